@@ -5,7 +5,7 @@
 //! changes are seen together.
 
 use std::sync::{
-    Arc, Weak,
+    Arc,
     atomic::{AtomicU64, Ordering::SeqCst},
 };
 
@@ -20,10 +20,18 @@ pub(crate) struct KeyLocks(Arc<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
-    keys: DashMap<Box<[u8]>, Weak<Mutex<()>>>,
+    keys: DashMap<Box<[u8]>, KeyLock>,
     /// How often several keys were locked at once, and let go.
     groups: AtomicU64,
     ended_groups: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct KeyLock {
+    mutex: Arc<Mutex<()>>,
+    /// Commands that hold it or wait for it. Counted under the lock of the map, so that one of them
+    /// is the last.
+    users: usize,
 }
 
 /// The right to change a key, until dropped.
@@ -31,7 +39,6 @@ struct Locks {
 pub(crate) struct KeyGuard {
     locks: KeyLocks,
     key: Box<[u8]>,
-    mutex: Arc<Mutex<()>>,
     guard: Option<OwnedMutexGuard<()>>,
 }
 
@@ -57,19 +64,12 @@ impl KeyLocks {
     pub(crate) async fn lock(&self, key: &[u8]) -> KeyGuard {
         let mutex = {
             let mut entry = self.0.keys.entry(key.into()).or_default();
-            match entry.upgrade() {
-                Some(mutex) => mutex,
-                None => {
-                    let mutex = Arc::default();
-                    *entry = Arc::downgrade(&mutex);
-                    mutex
-                }
-            }
+            entry.users += 1;
+            entry.mutex.clone()
         };
         let mut turn = KeyGuard {
             locks: self.clone(),
             key: key.into(),
-            mutex: mutex.clone(),
             guard: None,
         };
         if !fail_point("one_change_at_a_time") {
@@ -151,9 +151,9 @@ impl Drop for Group {
 impl Drop for KeyGuard {
     fn drop(&mut self) {
         self.guard = None;
-        // A command that waits holds the mutex too; the last one to leave removes the entry.
-        self.locks.0.keys.remove_if(&self.key, |_, entry| {
-            std::ptr::eq(entry.as_ptr(), Arc::as_ptr(&self.mutex)) && entry.strong_count() == 1
+        self.locks.0.keys.remove_if_mut(&self.key, |_, entry| {
+            entry.users -= 1;
+            entry.users == 0
         });
     }
 }
@@ -227,5 +227,26 @@ mod tests {
         assert!(key_locks.is_locked(b"a"));
         drop(more);
         assert!(!key_locks.is_locked(b"a") && !key_locks.is_locked(b"b"));
+    }
+
+    #[test]
+    fn no_lock_is_left_of_commands_that_leave_at_the_same_time() {
+        use futures_util::FutureExt;
+
+        let (key_locks, together) = (KeyLocks::default(), std::sync::Barrier::new(2));
+        let come_and_go = || {
+            together.wait();
+            for round in 0..200_000_u32 {
+                drop(key_locks.lock(&(round / 2).to_le_bytes()).now_or_never());
+                if round % 200 == 0 {
+                    together.wait();
+                }
+            }
+        };
+        std::thread::scope(|threads| {
+            threads.spawn(come_and_go);
+            come_and_go();
+        });
+        assert_eq!(key_locks.0.keys.len(), 0);
     }
 }
