@@ -32,6 +32,7 @@ pub mod read_retry;
 pub mod rebuild;
 pub mod source;
 mod stripe;
+mod sync;
 mod unit;
 pub mod write;
 

@@ -14,6 +14,7 @@ pub mod isolated;
 pub mod random;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod sync;
 pub mod task;
 pub mod watch;
 

@@ -2,11 +2,13 @@
 
 use std::{
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, PoisonError},
     task::{Poll, Waker},
 };
 
 use infinicache_wire::Reply;
+
+use crate::sync::{Mutex, MutexGuard};
 
 /// The answers so far.
 #[derive(Debug)]
