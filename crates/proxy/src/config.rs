@@ -29,7 +29,7 @@ pub struct Config {
     #[arg(
         long,
         env = "INFINICACHE_NODE_LISTEN",
-        default_value = "127.0.0.1:6379"
+        default_value = "127.0.0.1:6381"
     )]
     pub node_listen: SocketAddr,
 
