@@ -82,9 +82,9 @@ pub enum Incident {
     /// A unit was asked for because another was late.
     Hedged,
     /// A member did not have a unit that it should have.
-    Missing(ChunkId),
-    /// A unit did not match its checksum.
-    Corrupt(ChunkId),
+    Missing(ChunkId, MemberId),
+    /// A unit of a member did not match its checksum.
+    Corrupt(ChunkId, MemberId),
 }
 
 /// A value that can be read: where its chunks are may change while it is.

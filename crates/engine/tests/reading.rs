@@ -4,7 +4,7 @@ mod support;
 
 use std::time::Duration;
 
-use infinicache_engine::{Error, Incident, Pool, Reader};
+use infinicache_engine::{Error, Holders, Incident, Pool, Reader};
 use proptest::prelude::*;
 use support::{
     FakeFound, FakePool, Mood, assert_nothing_buffered, get, get_range, put, stripe, value,
@@ -107,7 +107,10 @@ async fn a_corrupt_unit_is_made_up_for_and_noted() {
     let found = put(&pool, "key", &value).await.unwrap();
     pool.nodes()[2].state().corrupt.insert(2);
     assert_eq!(get(&pool, &found).await.unwrap(), value);
-    assert_eq!(pool.noted(Incident::Corrupt(found.chunk(2))), 1);
+    assert_eq!(
+        pool.noted(Incident::Corrupt(found.chunk(2), found.holder(2).unwrap())),
+        1
+    );
     assert_eq!(pool.noted(Incident::Degraded), 1);
 
     pool.nodes()[0].state().corrupt.insert(0);
@@ -143,7 +146,7 @@ async fn a_chunk_that_its_member_lost_is_made_up_for_and_noted() {
     pool.nodes()[1].lose(found.chunk(1));
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert_eq!(
-        pool.noted(Incident::Missing(found.chunk(1))),
+        pool.noted(Incident::Missing(found.chunk(1), found.holder(1).unwrap())),
         2,
         "once for each stripe"
     );

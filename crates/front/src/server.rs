@@ -12,7 +12,7 @@ use infinicache_socket::{
 };
 use tokio::{sync::Semaphore, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{Instrument, debug, debug_span, info, warn};
+use tracing::{Instrument, debug, info, info_span, warn};
 
 use crate::{
     caller::Caller, error::SessionError, leader::LeadingProxy, options::FrontOptions, session,
@@ -85,7 +85,7 @@ impl Front {
             };
             // Not the port, which closes while clients are served.
             let (front, tls) = (self.clone(), entrance.tls.clone());
-            let span = debug_span!("connection", %peer);
+            let span = info_span!("connection", %peer);
             let connection = async move {
                 let serving = front.one(stream, tls.as_deref());
                 let result = front.abandoned.run_until_cancelled(serving).await;

@@ -301,6 +301,7 @@ impl Cache {
                 }
                 return Ok(Some(MeteredReader {
                     reader,
+                    write: found.0.write(),
                     length,
                     first,
                     metrics: self.0.metrics.clone(),
@@ -318,7 +319,7 @@ impl Cache {
             let text = "the value's chunks keep moving";
             return Err(ReadError::Unsettled(Error::Unreachable(text.into())));
         }
-        warn!(?found, have, need, "read of a lost value");
+        warn!(object = ?found.0, have, need, "read of a lost value");
         self.0.metrics.served().read_lost();
         self.0.holders.give_up_lost(&found.0);
         Ok(None)
@@ -500,9 +501,22 @@ impl Pool for Cache {
     }
 
     fn note(&self, incident: Incident) {
+        let nodes = &self.0.nodes;
+        let node = |member| {
+            Some(
+                nodes
+                    .list()
+                    .name(nodes.members().get(member)?.node)
+                    .to_string(),
+            )
+        };
         match incident {
-            Incident::Missing(chunk) => warn!(%chunk, "unit missing"),
-            Incident::Corrupt(chunk) => warn!(%chunk, "unit corrupt"),
+            Incident::Missing(chunk, member) => {
+                warn!(%chunk, %member, node = node(member), "unit missing");
+            }
+            Incident::Corrupt(chunk, member) => {
+                warn!(%chunk, %member, node = node(member), "unit corrupt");
+            }
             Incident::Degraded | Incident::Hedged => {}
         }
         self.0.metrics.incident(incident);

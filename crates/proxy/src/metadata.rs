@@ -189,4 +189,11 @@ mod tests {
         metadata.find(b"key").unwrap();
         assert!(value.reference_bit().is_set());
     }
+
+    #[test]
+    fn logs_name_an_object_by_the_hash_of_its_key() {
+        let named = format!("{:?}", object("abc", 10, (1, 2), None));
+        assert!(named.contains("key_hash: ba7816bf8f01cfea"), "{named}");
+        assert!(!named.contains("abc"), "{named}");
+    }
 }

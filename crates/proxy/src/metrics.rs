@@ -236,8 +236,8 @@ impl Metrics {
         let reason = match incident {
             Incident::Degraded => "degraded",
             Incident::Hedged => "hedged",
-            Incident::Missing(_) => "missing",
-            Incident::Corrupt(_) => "corrupt",
+            Incident::Missing(..) => "missing",
+            Incident::Corrupt(..) => "corrupt",
         };
         self.incidents.get_or_create(&ByReason { reason }).inc();
     }

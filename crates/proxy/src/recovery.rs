@@ -337,7 +337,7 @@ async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
         let mut pages = Vec::new();
         let mut after = None;
         loop {
-            let page = page(&link, after).await?;
+            let page = page(member.id, &link, after).await?;
             let Some(last) = page.last() else {
                 return Some(pages);
             };

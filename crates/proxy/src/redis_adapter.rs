@@ -21,7 +21,7 @@ use infinicache_wire::{
     control::{ControlCommand, NodeState},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::{
     cache::{
@@ -432,7 +432,6 @@ impl Observe for RedisObserver {
     }
 
     fn aborted_reply(&self) {
-        warn!("connection closed in the middle of a reply: its value could not be read on");
         self.metrics().closed("aborted_reply");
     }
 

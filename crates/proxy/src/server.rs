@@ -20,7 +20,7 @@ use infinicache_socket::{
 };
 use tokio::{sync::Semaphore, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{Instrument, debug, debug_span, info, warn};
+use tracing::{Instrument, debug, info, info_span, warn};
 
 use self::{
     draining::{ConnectionPlace, Draining},
@@ -163,7 +163,7 @@ async fn accept<S: Store>(
         // Not the port, which closes while clients are served.
         let (tls, is_for_peers) = (entrance.tls.clone(), entrance.is_for_peers);
         let server = server.clone();
-        let span = debug_span!("connection", %peer);
+        let span = info_span!("connection", %peer);
         let connection = async move {
             let _open = Open::new(server.state.observer.clone());
             let end = server.abandoned.child_token();

@@ -208,7 +208,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         };
         let (bytes, sealed) = match reply {
             Reply::Done { bytes, checksum } => (bytes, checksum),
-            Reply::NotFound => return self.give_up(index, Incident::Missing(chunk)),
+            Reply::NotFound => return self.give_up(chunk, Incident::Missing),
             _ => {
                 self.out_of_reach += 1;
                 return self.plan.failed(index);
@@ -221,15 +221,16 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         let sound = bytes.len() == self.geometry.unit_len(self.stripe, index)
             && checksum(chunk, self.stripe, &bytes) == sealed;
         if !sound {
-            return self.give_up(index, Incident::Corrupt(chunk));
+            return self.give_up(chunk, Incident::Corrupt);
         }
         self.units[index] = self.memory.split(bytes.len()).hold(bytes);
         self.plan.came(index);
     }
 
-    fn give_up(&mut self, index: usize, incident: Incident) {
-        self.pool.note(incident);
+    fn give_up(&mut self, chunk: ChunkId, incident: fn(ChunkId, MemberId) -> Incident) {
+        let index = usize::from(chunk.index);
         if let Some(member) = self.members[index] {
+            self.pool.note(incident(chunk, member));
             self.found.give_up(index, member);
         }
         self.plan.failed(index);

@@ -127,7 +127,7 @@ impl ChunkHolders {
             && self.metadata.catalog.remove(object, Change::Evicted)
         {
             let members = object.members();
-            warn!(write = %object.write(), size = object.size(), ?members, "object lost");
+            warn!(?object, ?members, "object lost");
             self.deletes.delete_in_background(object, "lost");
         }
     }

@@ -1,8 +1,11 @@
 //! A write becomes the value of its key, or leaves no trace.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -14,7 +17,7 @@ use infinicache_membership::{
 };
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, Version, WriteId, inventory};
 use tokio::time;
-use tracing::{debug, trace};
+use tracing::{Instrument, Span, debug, debug_span, trace};
 
 use super::{
     chunk_holders::ChunkHolders,
@@ -32,6 +35,11 @@ use crate::{
     },
     pool::{Members, Membership, member::Member},
 };
+
+/// The span of the commit of a value of `size` bytes.
+pub(super) fn span(write: WriteId, size: u64) -> Span {
+    debug_span!("commit", %write, size)
+}
 
 /// What a write is to become.
 #[derive(Debug)]
@@ -71,6 +79,17 @@ pub(super) struct Commits {
 impl Commits {
     /// Decides a commit, one at a time for each key. The caller may hold the key.
     pub(super) async fn commit_in_turn(
+        &self,
+        write: WriteId,
+        size: u64,
+        terms: &Terms,
+        held: &HeldKeys,
+    ) -> Result<CommitOutcome<ObjectRef>, Error> {
+        let deciding = pin!(self.decide(write, size, terms, held));
+        deciding.instrument(span(write, size)).await
+    }
+
+    async fn decide(
         &self,
         write: WriteId,
         size: u64,

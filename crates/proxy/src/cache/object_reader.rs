@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Reader};
+use infinicache_wire::WriteId;
+use tracing::warn;
 
 use crate::metrics::Metrics;
 
 /// A value on its way out, whose bytes are counted as they go.
 pub(crate) struct MeteredReader<P: Pool> {
     pub(super) reader: Reader<P>,
+    pub(super) write: WriteId,
     pub(super) length: u64,
     /// The first pieces, which are there already.
     pub(super) first: Option<Vec<Bytes>>,
@@ -26,7 +29,9 @@ impl<P: Pool> MeteredReader<P> {
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         let pieces = match self.first.take() {
             Some(first) => Some(first),
-            None => self.reader.next().await?,
+            None => self.reader.next().await.inspect_err(|error| {
+                warn!(write = %self.write, %error, "value cannot be read on");
+            })?,
         };
         if let Some(pieces) = &pieces {
             self.metrics

@@ -58,7 +58,7 @@ impl Reconciler {
         let mut after = None;
         let mut freed = 0;
         loop {
-            let entries = page(&link, after).await?;
+            let entries = page(member.id, &link, after).await?;
             let Some(last) = entries.last() else {
                 return Some(freed);
             };
@@ -125,6 +125,7 @@ impl Reconciler {
 
 /// A page of a member's inventory; `None` if it does not answer.
 pub(crate) async fn page(
+    member: infinicache_wire::MemberId,
     link: &MuxLink,
     after: Option<infinicache_wire::ChunkId>,
 ) -> Option<Vec<InventoryEntry>> {
@@ -133,7 +134,7 @@ pub(crate) async fn page(
     };
     let entries = inventory::read_page(bytes);
     if let Err(error) = &entries {
-        warn!(%error, "unreadable inventory");
+        warn!(%member, %error, "unreadable inventory");
     }
     entries.ok()
 }

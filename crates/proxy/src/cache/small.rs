@@ -12,8 +12,9 @@ use std::{convert::Infallible, ops::Range};
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Terms, read::reserve};
 use infinicache_wire::{ChunkId, LabelledUnit, Request, WriteId, checksum};
+use tracing::Instrument;
 
-use super::Cache;
+use super::{Cache, commit};
 use crate::{
     capacity::open_writes::{OpenWrite, RoomFor},
     metadata::catalog::{Object, ObjectRef},
@@ -112,13 +113,9 @@ impl Cache {
             checksum: checksum(chunk, 0, &unit),
             whole: whole.clone(),
         };
-        if !self
-            .0
-            .commits
-            .complete(&write, &members, store)
-            .await?
-            .is_empty()
-        {
+        let span = commit::span(opened.write, size);
+        let completing = self.0.commits.complete(&write, &members, store);
+        if !completing.instrument(span).await?.is_empty() {
             return Ok(None);
         }
 

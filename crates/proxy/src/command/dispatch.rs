@@ -1,5 +1,7 @@
 //! From a command's name to its file.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_resp::{Command, Error, Input, Output};
@@ -105,13 +107,17 @@ async fn run_admitted<S: Store, R: Input, W: Output>(
     {
         session.show(&args);
     }
-    let span = || debug_span!("request", command = spec.name);
+    let span = debug_span!("command", command = spec.name);
     let flow = match spec.verb {
-        Verb::Values(verb) => pipeline::run(session, spec, verb, command).await,
+        Verb::Values(verb) => {
+            // Pinned first: a large future would be copied into the one with the span.
+            let running = pin!(pipeline::run(session, spec, verb, command));
+            running.instrument(span).await
+        }
         Verb::Transaction(verb) => {
             session.tell();
             let running = transaction::run(session, spec, verb, command);
-            let flow = running.instrument(span()).await;
+            let flow = running.instrument(span).await;
             session.introduce();
             flow
         }
@@ -119,7 +125,7 @@ async fn run_admitted<S: Store, R: Input, W: Output>(
             // What was before is to be seen in the metrics.
             session.tell();
             let name = name(spec, &command.args);
-            let flow = whole(session, spec, command).instrument(span()).await;
+            let flow = whole(session, spec, command).instrument(span).await;
             report(session, name, flow)
         }
     };

@@ -18,7 +18,6 @@ use futures_util::{
 };
 use infinicache_resp::{Command, Connection, Error, Input, Output};
 use redis_protocol::resp2::types::BytesFrame;
-use tracing::{Instrument, debug_span};
 
 use super::{
     batch::Batch,
@@ -307,8 +306,7 @@ async fn run_large<S: Store, R: Input, W: Output>(
         let held = Held::new(store, is_behind);
         Ok(finish(held, begin(held, spec, verb, &args).await).await)
     };
-    let span = debug_span!("request", command = spec.name);
-    match running.instrument(span).await {
+    match running.await {
         Ok(outcome) => {
             answer(session, spec.name, outcome).await?;
             session.note(spec, &args, count);
@@ -428,10 +426,7 @@ pub(super) async fn answer<S: Store, R: Input, W: Output>(
                 bytes: moved,
                 elapsed: Duration::ZERO,
             };
-            let sending = session.send_value(value, record);
-            sending
-                .instrument(debug_span!("request", command = name))
-                .await
+            session.send_value(value, record).await
         }
     }
 }

@@ -19,7 +19,7 @@ use infinicache_wire::{
     wake_answer::WakeAnswer,
 };
 use tokio::{sync::Semaphore, time};
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, info_span, warn};
 
 use super::{
     lifecycle::LifecycleAction,
@@ -171,7 +171,8 @@ impl Wakes {
             purpose,
             member,
         };
-        task::spawn(attempt.run());
+        let span = info_span!("wake", node = %self.nodes.name(index), ?purpose);
+        task::spawn(attempt.run().instrument(span));
     }
 
     /// A node accepted a wake, and no instance dialled.

@@ -17,7 +17,7 @@ use infinicache_engine::{Error, Holders};
 use infinicache_host::clock;
 use infinicache_wire::{Reply, Request, copy::Target};
 use tokio::time;
-use tracing::debug;
+use tracing::{Instrument, debug, info_span};
 
 use crate::{
     cache::Cache,
@@ -46,7 +46,8 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
     loop {
         let object = worker.next().await;
         let started = clock::now();
-        let evacuated = evacuate(&cache, &object).await;
+        let span = info_span!("evacuation", write = %object.write(), size = object.size());
+        let evacuated = evacuate(&cache, &object).instrument(span).await;
         if object.lacks_chunks() {
             queue.add(&object, QueueKind::Degraded);
         }

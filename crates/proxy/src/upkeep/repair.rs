@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, Holders, rebuild::rebuild};
 use infinicache_host::clock;
-use tracing::info;
+use tracing::{Instrument, info, info_span};
 
 use crate::{
     cache::{Cache, reencode},
@@ -38,17 +38,19 @@ pub(crate) async fn run(
         let (started, work) = (clock::now(), limiter.begin());
         let urgent = object.chunks_left() <= object.code().data();
         let is_too_wide = object.lacks_chunks() && is_too_wide(&cache, &object, reencode_after);
+        let span = info_span!("repair", write = %object.write(), size = object.size());
         let repaired = if is_too_wide || gains_parity(&cache, &object) {
-            reencode(&cache, &object).await
+            reencode(&cache, &object).instrument(span).await
         } else {
-            let repaired = repair(&cache, &object).await;
+            let repaired = repair(&cache, &object).instrument(span).await;
             repaired.and_then(|chunks| has_all_parity(&cache, &object).map(|()| chunks))
         };
         match repaired {
             Ok(chunks) => {
                 worker.done(&object);
                 if chunks > 0 {
-                    info!(chunks, size = object.size(), elapsed = ?(clock::now() - started), "object repaired");
+                    let (write, elapsed) = (object.write(), clock::now() - started);
+                    info!(%write, chunks, size = object.size(), ?elapsed, "object repaired");
                 }
             }
             Err(error) => {

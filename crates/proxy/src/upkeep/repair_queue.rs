@@ -268,7 +268,7 @@ impl RepairQueue {
     /// What the object was taken for failed: it is tried again later.
     fn failed(self: &Arc<Self>, object: &Arc<Object>, kind: QueueKind, error: &Error) {
         let (until, waits) = self.state().failed(object, kind);
-        debug!(%error, ?kind, "object not whole yet");
+        debug!(write = %object.write(), %error, ?kind, "object not whole yet");
         self.tell(waits);
         let (queue, object) = (self.clone(), Arc::downgrade(object));
         task::spawn(async move {

@@ -85,8 +85,8 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
             let finding = look(cache, &member, chunk, unit, length).await;
             let incident = match finding {
                 Finding::Sound => None,
-                Finding::Missing => Some(Incident::Missing(chunk)),
-                Finding::Corrupt => Some(Incident::Corrupt(chunk)),
+                Finding::Missing => Some(Incident::Missing(chunk, member.id)),
+                Finding::Corrupt => Some(Incident::Corrupt(chunk, member.id)),
                 Finding::Unknown => break,
             };
             let upkeep = cache.metrics().upkeep();

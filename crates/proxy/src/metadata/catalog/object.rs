@@ -18,8 +18,10 @@ use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
+use sha2::{Digest, Sha256};
 
 use super::{expiration::Expiration, reference_bit::ReferenceBit};
+use crate::database::Database;
 
 /// Stands for no member in a list of holders, which is kept small.
 const NOBODY: MemberId = MemberId(u32::MAX);
@@ -316,10 +318,14 @@ impl Drop for Object {
     }
 }
 
+/// As logs name it. A key may be a secret, so they have the beginning of its SHA-256.
 impl fmt::Debug for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let digest = Sha256::digest(Database::key(&self.key));
+        let hash = digest.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
         f.debug_struct("Object")
-            .field("write", &self.write)
+            .field("key_hash", &format_args!("{hash:016x}"))
+            .field("write", &format_args!("{}", self.write))
             .field("size", &self.size())
             .finish_non_exhaustive()
     }
