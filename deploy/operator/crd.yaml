@@ -421,6 +421,13 @@ spec:
                       rule: >-
                         isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('128Mi'))
                         >= 0
+                  otlpEndpoint:
+                    description: |-
+                      A collector of OpenTelemetry that takes traces by OTLP over plain HTTP, as a URL. None are sent
+                      if it is not given.
+                    maxLength: 2048
+                    pattern: ^http://[^ ]+$
+                    type: string
                   podTemplate:
                     description: "Merged into the pod template of the proxy's Deployment (RFC 7386): null removes a field"
                     type: object

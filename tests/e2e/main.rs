@@ -36,7 +36,8 @@
 //! - `scale_to_zero`, `bounded`, `resident`, `room`: what may run and what may be held;
 //! - `mixing`, `model`: never a wrong byte;
 //! - [`faults`]: never a wrong answer, whatever goes wrong under load;
-//! - `pages`: what operators see; `monitoring`: what they are called for;
+//! - `pages`: what operators see; `monitoring`: what they are called for; `traces`: what their
+//!   collector receives;
 //! - `measured`: benchmarks and replays, against it and a real Redis;
 //! - `other_clients`, `rust_clients`: clients and frameworks that others wrote; `object_store`: what
 //!   those of object stores expect of the Rust client.
@@ -92,3 +93,4 @@ mod sessions;
 mod shrunken;
 mod survival;
 mod tenants;
+mod traces;

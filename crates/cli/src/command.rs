@@ -22,7 +22,7 @@ mod up;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-use infinicache_daemon::telemetry;
+use infinicache_daemon::{telemetry, traces::TraceOptions};
 
 #[cfg(not(feature = "kubernetes"))]
 use self::{no_kubernetes as cache, no_kubernetes as doctor};
@@ -121,7 +121,11 @@ impl Cli {
     ///
     /// Whatever keeps it from doing what was asked.
     pub fn run(self) -> Result<()> {
-        telemetry::init(&self.log)?;
+        let traces = match &self.command {
+            Command::Proxy(proxy) => &proxy.options.traces,
+            _ => &TraceOptions::default(),
+        };
+        let _traces = telemetry::init(&self.log, traces)?;
         match self.command {
             Command::Up(up) => up.run(self.log),
             Command::Put(put) => put.run(),

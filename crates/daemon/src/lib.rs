@@ -4,7 +4,7 @@
 //! - [`units`]: sizes and durations as people write them;
 //! - [`follow`]: files that are read again when they change;
 //! - [`secret`]: where the pool's secret comes from;
-//! - [`telemetry`]: what logs look like and where they go;
+//! - [`telemetry`]: what logs look like and where they go; [`traces`]: the same of spans;
 //! - [`signals`]: what asks a process to stop;
 //! - [`memory`]: how much memory the process has;
 //! - [`files`]: how many files it may have open;
@@ -22,6 +22,7 @@ pub mod processor;
 pub mod secret;
 pub mod signals;
 pub mod telemetry;
+pub mod traces;
 pub mod units;
 
 pub use chain::chain;

@@ -11,21 +11,29 @@ use std::{
 use anyhow::{Context, bail};
 use tracing_subscriber::{filter::Targets, prelude::*, registry};
 
+use crate::traces::{self, TraceExporter, TraceOptions};
+
 /// Sends the events of this process to standard error, as the environment says.
 ///
 /// # Errors
 ///
 /// If a variable has a value that means nothing, or logs go somewhere already.
 pub fn init_from_env() -> anyhow::Result<()> {
-    init(&env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into()))
+    init(&filter_from_env(), &TraceOptions::default()).map(drop)
 }
 
-/// Sends those events of this process that pass `filter` to standard error.
+/// The filter that the environment has.
+pub fn filter_from_env() -> String {
+    env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into())
+}
+
+/// Sends those events of this process that pass `filter` to standard error, and its spans where
+/// `traces` says, for as long as the exporter is kept.
 ///
 /// # Errors
 ///
-/// If the filter or the format means nothing, or logs go somewhere already.
-pub fn init(filter: &str) -> anyhow::Result<()> {
+/// If the filter, the format or the collector means nothing, or logs go somewhere already.
+pub fn init(filter: &str, traces: &TraceOptions) -> anyhow::Result<Option<TraceExporter>> {
     let filter: Targets = filter
         .parse()
         .with_context(|| format!("unusable log filter {filter:?}"))?;
@@ -34,11 +42,16 @@ pub fn init(filter: &str) -> anyhow::Result<()> {
         // Where there is no place for an event there is none to say so either.
         .log_internal_errors(false)
         .with_ansi(stderr().is_terminal());
-    let filtered = registry().with(filter);
-    let started = match env::var("INFINICACHE_LOG_FORMAT").as_deref() {
-        Ok("json") => filtered.with(events.json().flatten_event(true)).try_init(),
-        Ok("text" | "") | Err(_) => filtered.with(events).try_init(),
+    let events = match env::var("INFINICACHE_LOG_FORMAT").as_deref() {
+        Ok("json") => events.json().flatten_event(true).boxed(),
+        Ok("text" | "") | Err(_) => events.boxed(),
         Ok(other) => bail!("INFINICACHE_LOG_FORMAT is {other:?}, text or json expected"),
     };
-    started.map_err(|error| anyhow::anyhow!(error))
+    let export = |url| traces::export(url, traces.otlp_sample_ratio);
+    let exported = traces.otlp_endpoint.as_deref().map(export).transpose()?;
+    let (spans, exporter) = exported.unzip();
+    let mut layers = vec![events.with_filter(filter).boxed()];
+    layers.extend(spans);
+    registry().with(layers).try_init()?;
+    Ok(exporter)
 }

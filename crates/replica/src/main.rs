@@ -20,7 +20,7 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Arguments { options } = Arguments::parse();
-    telemetry::init_from_env()?;
+    let _traces = telemetry::init(&telemetry::filter_from_env(), &options.traces)?;
     files::raise_limit();
     infinicache_replica::run(options, Box::pin(signals::stop()?)).await
 }

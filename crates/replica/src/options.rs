@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duratio
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use infinicache_daemon::parse_duration;
+use infinicache_daemon::{parse_duration, traces::TraceOptions};
 use infinicache_discovery::Watched;
 use infinicache_proxy::{Config, Predecessor};
 use infinicache_witness::{FileWitness, Witness};
@@ -18,6 +18,10 @@ pub struct ReplicaOptions {
     /// The proxy itself.
     #[command(flatten)]
     pub proxy: Config,
+
+    /// Where its traces go.
+    #[command(flatten)]
+    pub traces: TraceOptions,
 
     /// The other proxies of the pool, HOST:PORT of their --peer-listen; a name stands for all of its
     /// addresses. One proxy leads, the others serve clients as well and take over. --lease is 2s then

@@ -12,7 +12,7 @@ use crate::{launcher, leash};
 #[derive(Args)]
 pub struct Proxy {
     #[command(flatten)]
-    options: ReplicaOptions,
+    pub(super) options: ReplicaOptions,
 }
 
 impl Proxy {

@@ -32,6 +32,8 @@ impl Desired<'_> {
         };
         let mut variables = settings.variables();
         variables.extend(access.variables);
+        let collector = spec.proxies.otlp_endpoint.clone();
+        variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
         let image = spec.images.proxy.clone();
         ProxyManifest {
             name: self.names.proxy(),

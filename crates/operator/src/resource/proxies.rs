@@ -37,6 +37,12 @@ pub struct Proxies {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,
+
+    /// A collector of OpenTelemetry that takes traces by OTLP over plain HTTP, as a URL. None are sent
+    /// if it is not given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048), regex(pattern = "^http://[^ ]+$"))]
+    pub otlp_endpoint: Option<String>,
 }
 
 impl Default for Proxies {
@@ -46,6 +52,7 @@ impl Default for Proxies {
             cpu: "500m".into(),
             memory: "1Gi".into(),
             pod_template: None,
+            otlp_endpoint: None,
         }
     }
 }

@@ -258,3 +258,14 @@ async fn a_password_that_was_changed_is_told_and_one_that_is_not_asked_for_is_no
     assert_eq!(told("uri").unwrap(), "redis://media.acme.svc:6379");
     assert_eq!(pool(), before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn proxies_send_traces_where_the_spec_says() {
+    let mut spec = small(5);
+    spec["proxies"] = json!({ "otlpEndpoint": "http://collector:4318" });
+    let world = served(spec).await;
+    let proxies = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
+    let variables = &proxies["spec"]["template"]["spec"]["containers"][0]["env"];
+    let expected = json!({ "name": "INFINICACHE_OTLP_ENDPOINT", "value": "http://collector:4318" });
+    assert!(variables.as_array().unwrap().contains(&expected));
+}

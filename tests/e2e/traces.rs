@@ -1,0 +1,81 @@
+//! What a collector of OpenTelemetry receives.
+
+use std::sync::{Arc, Mutex};
+
+use axum::{Router, body::Bytes, routing::post};
+use opentelemetry_proto::tonic::{
+    collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span,
+};
+use prost::Message;
+use tokio::net::TcpListener;
+
+use crate::{
+    cluster::{Cluster, until},
+    values::Value,
+};
+
+/// A cache that sends all its traces there.
+async fn traced(collector: &TcpListener) -> Cluster {
+    let url = format!("http://{}", collector.local_addr().unwrap());
+    Cluster::start(|up| {
+        up.nodes(4)
+            .code(2, 1)
+            .env("INFINICACHE_OTLP_ENDPOINT", url)
+            .env("INFINICACHE_OTLP_SAMPLE_RATIO", 1)
+            .env("OTEL_BSP_SCHEDULE_DELAY", 100)
+    })
+    .await
+}
+
+/// The spans that have come so far.
+fn collect(listener: TcpListener) -> Arc<Mutex<Vec<Span>>> {
+    let spans = Arc::<Mutex<Vec<Span>>>::default();
+    let kept = spans.clone();
+    let receive = async move |body: Bytes| {
+        let request = ExportTraceServiceRequest::decode(body).unwrap();
+        let scopes = request
+            .resource_spans
+            .into_iter()
+            .flat_map(|it| it.scope_spans);
+        kept.lock().unwrap().extend(scopes.flat_map(|it| it.spans));
+    };
+    let routes = Router::new().route("/v1/traces", post(receive));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    spans
+}
+
+#[tokio::test]
+async fn a_set_is_a_trace_with_its_wakes_and_its_commit_and_without_its_key() {
+    let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cluster = traced(&collector).await;
+    let spans = collect(collector);
+    let find = async |is_it: &dyn Fn(&Span) -> bool| {
+        let look = async || spans.lock().unwrap().iter().find(|it| is_it(it)).cloned();
+        until("the span comes", look).await
+    };
+    let mut client = cluster.raw().await;
+    client.set("secret-key", &Value::new(1, 1_000_000)).await;
+
+    let commit = find(&|it| it.name == "commit").await;
+    let set = find(&|it| it.span_id == commit.parent_span_id).await;
+    assert_eq!((&*set.name, &*set.parent_span_id), ("command", &[][..]));
+    assert!(format!("{:?}", set.attributes).contains("\"set\""));
+    find(&|it| it.name == "wake" && it.trace_id == set.trace_id).await;
+
+    cluster.awake().await[0].kill();
+    let repair = find(&|it| it.name == "repair").await;
+    let write = |span: Span| span.attributes.into_iter().find(|it| it.key == "write");
+    assert_eq!(write(repair).unwrap(), write(commit).unwrap());
+    assert!(!format!("{spans:?}").contains("secret-key"));
+}
+
+#[tokio::test]
+async fn a_collector_that_does_not_answer_holds_no_command_up() {
+    let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cluster = traced(&collector).await;
+    let mut client = cluster.raw().await;
+    // More than the queue of spans holds.
+    for _ in 0..5_000 {
+        assert_eq!(client.ask("PING").await, "+PONG");
+    }
+}
