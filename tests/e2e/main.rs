@@ -36,7 +36,7 @@
 //! - `scale_to_zero`, `bounded`, `resident`, `room`: what may run and what may be held;
 //! - `mixing`, `model`: never a wrong byte;
 //! - [`faults`]: never a wrong answer, whatever goes wrong under load;
-//! - `pages`: what operators see; `monitoring`: what they are called for; `traces`: what their
+//! - `pages`, `status_page`: what operators see; `monitoring`: what they are called for; `traces`: what their
 //!   collector receives;
 //! - `measured`: benchmarks and replays, against it and a real Redis;
 //! - `other_clients`, `rust_clients`: clients and frameworks that others wrote; `object_store`: what
@@ -91,6 +91,7 @@ mod rust_clients;
 mod scale_to_zero;
 mod sessions;
 mod shrunken;
+mod status_page;
 mod survival;
 mod tenants;
 mod traces;

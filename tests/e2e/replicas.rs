@@ -23,7 +23,7 @@ async fn three() -> Cluster {
 }
 
 /// The proxy that leads, and the others.
-async fn roles(cluster: &Cluster) -> (Replica, Vec<Replica>) {
+pub(crate) async fn roles(cluster: &Cluster) -> (Replica, Vec<Replica>) {
     until("one of three leads", async || {
         let replicas = cluster.replicas().await;
         let mut leads = Vec::new();

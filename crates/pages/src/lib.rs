@@ -1,7 +1,9 @@
-//! Pages for operators over HTTP: probes, metrics, reports. What is on them is their programs' affair.
+//! Pages for operators over HTTP: probes, metrics, and the [`status`] of a cache.
 #![forbid(unsafe_code)]
 
 mod bounded;
+mod html;
+pub mod status;
 
 use std::sync::Arc;
 

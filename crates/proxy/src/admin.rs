@@ -1,6 +1,7 @@
-//! What operators see: probes, metrics and a report over HTTP.
+//! What operators see: probes, metrics, a report and the status page over HTTP.
 
 mod report;
+pub(crate) mod throughput;
 
 use std::{fmt::Write, sync::Arc};
 
@@ -13,15 +14,21 @@ use axum::{
 };
 use infinicache_daemon::process_metrics;
 use infinicache_engine::Pool;
+use infinicache_host::watch;
+use infinicache_pages::status;
 use infinicache_wire::{
     Secret,
-    cache_report::{CacheReport, ClosedReason},
+    cache_report::{CacheReport, ThroughputSample},
     control::NodeState,
 };
 
 use crate::{
-    cache::Cache, metadata::TenantUsage, tenant::Prefix, upkeep::repair_queue::RepairQueue,
+    cache::Cache, command::SlowLog, metadata::TenantUsage, tenant::Prefix,
+    upkeep::repair_queue::RepairQueue,
 };
+
+/// How many slow commands a report has.
+const SLOW_COMMANDS: usize = 10;
 
 /// What the handlers look at.
 #[derive(Clone)]
@@ -32,11 +39,14 @@ pub(crate) struct Admin {
     pub(crate) repair_bytes_per_second: u64,
     /// That of the pool.
     pub(crate) secret: Secret,
+    pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
 }
 
 /// The pages.
 pub(crate) fn routes(admin: Admin) -> Router {
     Router::new()
+        .route("/", get(show))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
@@ -46,21 +56,18 @@ pub(crate) fn routes(admin: Admin) -> Router {
 
 /// Whether clients are answered.
 async fn ready(State(admin): State<Admin>) -> Response {
-    let refusal = match report::closed(&admin.cache) {
-        None => return "ready\n".into_response(),
-        Some(ClosedReason::Loading) => "asking nodes what they hold\n",
-        Some(ClosedReason::OutOfTouch) => "too few members answer\n",
-        Some(ClosedReason::NoNode) => "no node can be used\n",
-        Some(ClosedReason::Following) => "another proxy leads\n",
-    };
-    (StatusCode::SERVICE_UNAVAILABLE, refusal).into_response()
+    match report::closed(&admin.cache) {
+        None => "ready\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
 }
 
 async fn tell(State(admin): State<Admin>) -> Json<CacheReport> {
-    Json(CacheReport {
-        key: admin.secret.fingerprint(),
-        ..report::report(&admin.cache, &admin.repair_queue)
-    })
+    Json(admin.report())
+}
+
+async fn show(State(admin): State<Admin>) -> Response {
+    status::of_cache(&admin.report())
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {
@@ -74,6 +81,15 @@ async fn metrics(State(admin): State<Admin>) -> Response {
 }
 
 impl Admin {
+    fn report(&self) -> CacheReport {
+        CacheReport {
+            key: self.secret.fingerprint(),
+            throughput: self.throughput.borrow(),
+            slow_commands: self.slow_log.report(SLOW_COMMANDS),
+            ..report::report(&self.cache, &self.repair_queue)
+        }
+    }
+
     /// Reads the gauges off what they measure.
     fn refresh(&self) {
         let (cache, budget) = (&self.cache, self.cache.budget());

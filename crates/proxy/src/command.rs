@@ -113,6 +113,7 @@ pub(crate) use front::{
 pub(crate) use observe::{CommandRecord, CommandResult, Observe};
 pub(crate) use reply::Flow;
 pub(crate) use session::{Next, RedisSession, ServerContext};
+pub(crate) use slow_log::SlowLog;
 pub(crate) use store::Store;
 
 #[cfg_attr(fuzzing, allow(dead_code))]

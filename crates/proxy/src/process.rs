@@ -28,7 +28,7 @@ use crate::{
     access_options::Access,
     admin,
     cache::Cache,
-    command::ServerContext,
+    command::{ServerContext, SlowLog},
     config::Config,
     connection_limit,
     gc_queue::GcQueue,
@@ -115,7 +115,9 @@ async fn serve(
     discover(&mut tasks, &cache, watched);
     let open = recover(&mut tasks, &config, &cache);
     run_upkeep(&mut tasks, &config, &cache, &queue);
-    let admin = Admin::start(&config, &cache, &queue, &secret, &ports, term.as_ref());
+    let shown = shown(&mut tasks, &config, &cache, queue, &secret);
+    let slow_log = shown.slow_log.clone();
+    let admin = Admin::start(shown, &ports, term.as_ref());
 
     let (shutdown, beside_others) = (shutdown.shared(), term.is_some());
     if let Some(term) = term {
@@ -148,6 +150,7 @@ async fn serve(
         config: &config,
         max_connections,
         secret,
+        slow_log,
         beside_others,
     };
     clients.serve(ports.redis, access, shutdown).await?;
@@ -270,6 +273,26 @@ fn run_upkeep(
     tasks.spawn(upkeep::scrub::run(cache(), config.scrub_bytes_per_second.0));
 }
 
+/// What operators see of the cache.
+fn shown(
+    tasks: &mut BackgroundTasks,
+    config: &Config,
+    cache: &Cache,
+    repair_queue: Arc<RepairQueue>,
+    secret: &Secret,
+) -> admin::Admin {
+    let (samples, throughput) = watch::channel(Vec::new());
+    tasks.spawn(admin::throughput::sample(cache.clone(), samples));
+    admin::Admin {
+        cache: cache.clone(),
+        repair_queue,
+        repair_bytes_per_second: config.repair_bytes_per_second.0,
+        secret: secret.clone(),
+        slow_log: Arc::default(),
+        throughput,
+    }
+}
+
 /// The admin port, while this run serves it.
 struct Admin {
     tracker: TaskTracker,
@@ -278,21 +301,9 @@ struct Admin {
 
 impl Admin {
     /// Serves it, or gives its pages to the replica that does.
-    fn start(
-        config: &Config,
-        cache: &Cache,
-        queue: &Arc<RepairQueue>,
-        secret: &Secret,
-        ports: &Ports,
-        term: Option<&Term>,
-    ) -> Self {
+    fn start(shown: admin::Admin, ports: &Ports, term: Option<&Term>) -> Self {
         let (tracker, stop) = (TaskTracker::new(), CancellationToken::new());
-        let routes = admin::routes(admin::Admin {
-            cache: cache.clone(),
-            repair_queue: queue.clone(),
-            repair_bytes_per_second: config.repair_bytes_per_second.0,
-            secret: secret.clone(),
-        });
+        let routes = admin::routes(shown);
         if let Some(term) = term {
             term.status
                 .send_modify(|status| status.admin = Some(routes));
@@ -318,6 +329,7 @@ struct Clients<'a> {
     config: &'a Config,
     max_connections: usize,
     secret: Secret,
+    slow_log: Arc<SlowLog>,
     beside_others: bool,
 }
 
@@ -340,7 +352,7 @@ impl Clients<'_> {
         let context = ServerContext::new(Keyspace::new(cache.clone()), Arc::new(observer));
         let acl_file = access.acl_file();
         let context = context.guarded_by(access.accounts, acl_file);
-        let context = context.trusting(self.secret);
+        let context = context.trusting(self.secret).logging_to(self.slow_log);
         let to_relay = ToRelay {
             cache: cache.clone(),
             timeouts: settings::timeouts(config),

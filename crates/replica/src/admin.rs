@@ -13,6 +13,8 @@ use axum::{
 };
 use infinicache_daemon::process_metrics;
 use infinicache_host::watch;
+use infinicache_pages::status;
+use infinicache_remote::Proxy;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use tower::ServiceExt;
 
@@ -26,12 +28,14 @@ const MAX_METRICS: usize = 16 << 20;
 pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) leader: watch::Receiver<Option<Proxy>>,
     /// The pages of the term, while there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
 }
 
 pub(crate) fn routes(admin: AdminPages) -> Router {
     Router::new()
+        .route("/", get(show))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
@@ -58,6 +62,14 @@ async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
         .into_response();
     };
     routes.oneshot(request).await.into_response()
+}
+
+/// The same for people.
+async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
+    match admin.term.borrow() {
+        Some(routes) => routes.oneshot(request).await.into_response(),
+        None => status::of_follower(admin.leader.borrow().as_ref().map(Proxy::address)),
+    }
 }
 
 async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response {

@@ -109,6 +109,7 @@ fn show(replica: &Replica, port: Arc<Listener>) -> impl Future<Output = ()> + us
     let pages = admin::routes(AdminPages {
         own: replica.own.subscribe(),
         metrics: replica.metrics.clone(),
+        leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
     });
     async {

@@ -2,7 +2,7 @@
 //!
 //! The proxy computes, the operator copies: it is the proxy that knows what its nodes hold.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,45 @@ pub struct CacheReport {
     pub nodes: Vec<NodeStatus>,
     /// Names that are not in the pool any more, behind which nothing is held.
     pub released: Vec<String>,
+    /// Bytes of the chunks that values lack.
+    pub repair_backlog_bytes: u64,
+    /// Chunks that were rebuilt, since the proxy started.
+    pub repaired_chunks: u64,
+    /// Values that were lost since then.
+    pub lost_objects: u64,
+    /// What was moved in the last minutes, the latest last.
+    pub throughput: Vec<ThroughputSample>,
+    /// The last commands that took long, the latest first.
+    pub slow_commands: Vec<SlowCommandReport>,
+}
+
+/// What a cache has moved in a second, on average over [`ThroughputSample::SPAN`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ThroughputSample {
+    /// Reads of clients, hits and misses.
+    pub reads: u64,
+    /// Bytes that nodes have received, parity included.
+    pub bytes_in: u64,
+    /// Bytes that nodes have given back.
+    pub bytes_out: u64,
+}
+
+impl ThroughputSample {
+    /// From one to the next.
+    pub const SPAN: Duration = Duration::from_secs(5);
+}
+
+/// A command of the slow log, without its arguments: the admin port asks for no password.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowCommandReport {
+    /// Its id in `SLOWLOG GET`.
+    pub id: u64,
+    /// Its name.
+    pub command: String,
+    /// How long it took, in microseconds.
+    pub micros: u64,
+    /// How long ago that was, in seconds.
+    pub age_seconds: u64,
 }
 
 impl CacheReport {
@@ -77,4 +116,15 @@ pub enum ClosedReason {
     NoNode,
     /// It does not lead: another does, or none for a moment.
     Following,
+}
+
+impl fmt::Display for ClosedReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Loading => "asking nodes what they hold",
+            Self::OutOfTouch => "too few members answer",
+            Self::NoNode => "no node can be used",
+            Self::Following => "another proxy leads",
+        })
+    }
 }

@@ -53,6 +53,7 @@ fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
          \x20   infinicache get backup -o ./copy.tar{server}\n\
          \n\
          {others}\
+         status    http://{admin}/\n\
          metrics   http://{admin}/metrics\n\
          nodes     http://{activator}/\n\
          \n\

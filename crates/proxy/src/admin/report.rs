@@ -29,6 +29,9 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
         used_bytes: awake().map(|node| node.used).sum(),
         released: released(cache),
         nodes,
+        repair_backlog_bytes: queue.bytes(),
+        repaired_chunks: cache.metrics().upkeep().repaired_chunks(),
+        lost_objects: cache.metrics().removals("lost"),
         ..CacheReport::default()
     }
 }

@@ -70,7 +70,7 @@ pub(crate) struct ServerContext<S> {
     /// What no other run of the proxy has: 40 hexadecimal digits.
     pub(super) run_id: String,
     pub(super) meter: Meter,
-    pub(super) slow_log: SlowLog,
+    pub(super) slow_log: Arc<SlowLog>,
     pub(super) latency: LatencyMonitor,
     pub(super) encodings: EncodingBounds,
     /// What the processes of the pool share, if fronts may know it.
@@ -91,7 +91,7 @@ impl<S: Store> ServerContext<S> {
             last_client: AtomicU64::new(0),
             run_id: run_id(),
             meter: Meter::default(),
-            slow_log: SlowLog::default(),
+            slow_log: Arc::default(),
             latency: LatencyMonitor::default(),
             encodings: EncodingBounds::default(),
             secret: None,
@@ -102,6 +102,11 @@ impl<S: Store> ServerContext<S> {
     pub(crate) fn trusting(self, secret: Secret) -> Self {
         let secret = Some(secret);
         Self { secret, ..self }
+    }
+
+    /// The same, with a slow log that others read too.
+    pub(crate) fn logging_to(self, slow_log: Arc<SlowLog>) -> Self {
+        Self { slow_log, ..self }
     }
 
     /// The same, for these users, who may be kept in a file.

@@ -17,10 +17,11 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::clock;
+use infinicache_wire::cache_report::SlowCommandReport;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    arguments::integer,
+    arguments::{integer, word},
     error_reply::{Answer, ErrorReply},
     reply::ok,
     subcommand,
@@ -35,7 +36,7 @@ pub(super) const LONGEST: i64 = 4_096;
 
 /// The slow log.
 #[derive(Debug)]
-pub(super) struct SlowLog {
+pub(crate) struct SlowLog {
     /// Microseconds that a command in it takes at least; negative if there is to be none.
     pub(super) slower_than: AtomicI64,
     /// How many commands there may be in it.
@@ -97,6 +98,23 @@ impl SlowLog {
             client: sender.name.clone(),
         });
         commands.latest.truncate(longest);
+    }
+
+    /// The last `count` of them, as all may see them.
+    pub(crate) fn report(&self, count: usize) -> Vec<SlowCommandReport> {
+        let now = clock::unix_ms() / 1_000;
+        let report = |it: &SlowCommand| SlowCommandReport {
+            id: it.id.unsigned_abs(),
+            command: it.args.first().map(|name| word(name)).unwrap_or_default(),
+            micros: it.elapsed.as_micros() as u64,
+            age_seconds: now.saturating_sub(it.at.unsigned_abs()),
+        };
+        self.commands()
+            .latest
+            .iter()
+            .take(count)
+            .map(report)
+            .collect()
     }
 
     fn commands(&self) -> MutexGuard<'_, SlowCommands> {

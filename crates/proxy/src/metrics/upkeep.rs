@@ -76,6 +76,10 @@ impl UpkeepMetrics {
         self.repaired_bytes.inc_by(bytes);
     }
 
+    pub(crate) fn repaired_chunks(&self) -> u64 {
+        self.repaired.get()
+    }
+
     pub(crate) fn repair_failed(&self) {
         self.repair_failures.inc();
     }

@@ -1,0 +1,88 @@
+//! What the cache has moved in the last minutes. Nodes count the bytes, so those of direct links are
+//! among them.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use infinicache_host::{clock, watch};
+use infinicache_wire::{MemberId, cache_report::ThroughputSample};
+use tokio::time;
+
+use crate::cache::Cache;
+
+/// How many samples are kept: five minutes.
+const KEPT: usize = 60;
+
+/// The counters at one moment.
+struct CounterReading {
+    at: Instant,
+    reads: u64,
+    /// Bytes in and out.
+    members: BTreeMap<MemberId, [u64; 2]>,
+}
+
+/// Adds to `samples`, for ever.
+pub(crate) async fn sample(cache: Cache, samples: watch::Sender<Vec<ThroughputSample>>) {
+    let mut before = CounterReading::of(&cache);
+    loop {
+        time::sleep(ThroughputSample::SPAN).await;
+        let now = CounterReading::of(&cache);
+        samples.send_modify(|samples| {
+            samples.drain(..samples.len().saturating_sub(KEPT - 1));
+            samples.push(now.since(&before));
+        });
+        before = now;
+    }
+}
+
+impl CounterReading {
+    fn of(cache: &Cache) -> Self {
+        let (hits, misses) = cache.metrics().served().reads();
+        let members = cache.nodes().members().all().into_iter();
+        let reports = members.map(|member| (member.id, member.report()));
+        let told = reports.filter(|(_, report)| report.capacity_bytes > 0);
+        Self {
+            at: clock::now(),
+            reads: hits + misses,
+            members: told
+                .map(|(id, it)| (id, [it.bytes_in, it.bytes_out]))
+                .collect(),
+        }
+    }
+
+    /// A member counts from its second reading on: it may have served earlier proxies for days.
+    fn since(&self, before: &Self) -> ThroughputSample {
+        let seconds = (self.at - before.at).as_secs_f64();
+        let rate = |count: u64| (count as f64 / seconds).round() as u64;
+        let [bytes_in, bytes_out] = [0, 1].map(|way| {
+            let moved =
+                |(id, now): (_, &[u64; 2])| now[way].checked_sub(before.members.get(id)?[way]);
+            rate(self.members.iter().filter_map(moved).sum())
+        });
+        ThroughputSample {
+            reads: rate(self.reads - before.reads),
+            bytes_in,
+            bytes_out,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_that_come_or_go_make_no_peak() {
+        let began = clock::now();
+        let reading = |spans: u32, members: [(u32, [u64; 2]); 2]| CounterReading {
+            at: began + ThroughputSample::SPAN * spans,
+            reads: u64::from(spans) * 50,
+            members: members.map(|(id, bytes)| (MemberId(id), bytes)).into(),
+        };
+        let before = reading(0, [(1, [9_000, 9_000]), (2, [100, 200])]);
+        let sample = reading(1, [(2, [600, 1_200]), (3, [7_000, 7_000])]).since(&before);
+        assert_eq!(
+            (sample.reads, sample.bytes_in, sample.bytes_out),
+            (10, 100, 200)
+        );
+    }
+}
