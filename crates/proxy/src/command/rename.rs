@@ -27,12 +27,12 @@ use crate::database::Database;
 pub(super) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[Bytes]) -> Answer {
     let (from, to) = (key(&args[1])?, key(&args[2])?);
     let store = store.hold(&args[1..3]).await;
-    let Some(value) = store.find(from).await? else {
+    let Some(value) = Movable::find(&store, from).await? else {
         return Err(ErrorReply::text("ERR no such key"));
     };
     let is_free = overwrite == Overwrite::Always || store.find(to).await?.is_none();
     if from != to && is_free {
-        write(&store, from, value, &store, to).await?;
+        value.write(&store, to).await?;
         store.delete(from).await?;
     }
     Ok(match overwrite {
@@ -84,13 +84,13 @@ async fn copy_to<S: Store>(
     to: &Bytes,
     replaces: bool,
 ) -> Result<bool, ErrorReply> {
-    let Some(value) = here.find(from).await? else {
+    let Some(value) = Movable::find(here, from).await? else {
         return Ok(false);
     };
     if !replaces && there.find(to).await?.is_some() {
         return Ok(false);
     }
-    write(here, from, value, there, to).await?;
+    value.write(there, to).await?;
     Ok(true)
 }
 
@@ -132,24 +132,35 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
     Ok(options)
 }
 
-/// Makes the value of a key that of another one too.
-async fn write<S: Store>(
-    here: &S,
-    from: &Bytes,
+/// A value that is to go to another key, and when it expires.
+pub(super) struct Movable<S: Store> {
     value: S::Value,
-    there: &S,
-    to: &Bytes,
-) -> Result<(), ErrorReply> {
-    let expires_at = here.stat(from).await?.and_then(|found| found.expires_at);
-    let terms = Terms {
-        expiry: expires_at.map_or(Expiry::Never, Expiry::At),
-        ..Terms::default()
-    };
-    if let Some(upload) = there.duplicate(&value, to).await? {
-        upload.commit(terms).await?;
-        return Ok(());
+    expiry: Expiry,
+}
+
+impl<S: Store> Movable<S> {
+    /// That of a key which is held.
+    pub(super) async fn find(store: &S, key: &Bytes) -> Result<Option<Self>, ErrorReply> {
+        let found = store.find(key).await?.zip(store.stat(key).await?);
+        Ok(found.map(|(value, info)| Self {
+            value,
+            expiry: info.expires_at.map_or(Expiry::Never, Expiry::At),
+        }))
     }
-    let parts = vec![Segment::Of(0..value.size())];
-    splice::store(there, to, Some(value), parts, terms).await?;
-    Ok(())
+
+    /// Makes it the value of another key too.
+    pub(super) async fn write(self, store: &S, key: &Bytes) -> Result<(), ErrorReply> {
+        let Self { value, expiry } = self;
+        let terms = Terms {
+            expiry,
+            ..Terms::default()
+        };
+        if let Some(upload) = store.duplicate(&value, key).await? {
+            upload.commit(terms).await?;
+            return Ok(());
+        }
+        let parts = vec![Segment::Of(0..value.size())];
+        splice::store(store, key, Some(value), parts, terms).await?;
+        Ok(())
+    }
 }

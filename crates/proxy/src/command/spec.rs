@@ -142,6 +142,7 @@ pub(crate) enum ValueVerb {
     SetBit,
     SetRange,
     StrLen,
+    SwapDb,
     Ttl(TimeUnit),
     Type,
 }
