@@ -151,25 +151,40 @@ async fn sessions_keep_what_clients_did_to_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_value_is_read_on_and_one_that_was_on_its_way_is_refused() {
+async fn long_values_on_their_way_are_read_and_written_to_their_end() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
-    let value = Value::new(1, 20_000_000);
-    let (mut reader, mut writer) = (front.raw().await, front.raw().await);
-    reader.set("whole", &value).await;
-    let length = reader.begin_get("whole").await.unwrap();
-    writer.begin_set("half", value.size).await;
-    writer.send_part(&value, 0, value.size / 2).await;
-    cluster.restart_proxy().await;
-    assert_eq!(reader.end_get(length, async || {}).await, value);
-    writer.send_part(&value, value.size / 2, value.size).await;
+    transfer_across(front.address, cluster.restart_proxy()).await;
+}
+
+/// While the proxy is `lost`, one long value is half read, one half written, and one waits for `EXEC`.
+pub(crate) async fn transfer_across(front: SocketAddr, lost: impl Future<Output = ()>) {
+    // Longer than a front may send before it asks the proxy for more room.
+    let [old, new] = [1, 2].map(|number| Value::new(number, 40_000_000));
+    let queued = Value::new(3, 1_000_000);
+    let connect = || Raw::connect(front);
+    let (mut reader, mut writer, mut queue) = tokio::join!(connect(), connect(), connect());
+    reader.set("key", &old).await;
+    assert_eq!(queue.ask("MULTI").await, "+OK");
+    queue.begin_set("queued", queued.size).await;
+    queue.send_part(&queued, 0, queued.size).await;
+    queue.send(b"\r\n").await;
+    assert_eq!(queue.line().await, "+QUEUED");
+    let length = reader.begin_get("key").await.unwrap();
+    writer.begin_set("key", new.size).await;
+    writer.send_part(&new, 0, new.size / 2).await;
+
+    lost.await;
+    writer.send_part(&new, new.size / 2, new.size).await;
     writer.send(b"\r\n").await;
-    let refused = writer.line().await;
-    assert!(refused.starts_with("-TRYAGAIN "), "{refused}");
-    // Both go on.
-    writer.set("half", &value).await;
-    let length = reader.begin_get("half").await.unwrap();
-    assert_eq!(reader.end_get(length, async || {}).await, value);
+    assert_eq!(writer.line().await, "+OK");
+    assert_eq!(reader.end_get(length, async || {}).await, old);
+    assert_eq!(queue.ask("EXEC").await, "*1");
+    assert_eq!(queue.line().await, "+OK");
+    for (key, value) in [("key", new), ("queued", queued)] {
+        let length = reader.begin_get(key).await.unwrap();
+        assert_eq!(reader.end_get(length, async || {}).await, value);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

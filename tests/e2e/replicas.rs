@@ -9,7 +9,7 @@ use tokio::time;
 
 use crate::{
     cluster::{Cluster, Replica, until},
-    failover::{Load, work},
+    failover::{Load, transfer_across, work},
     fronts::Front,
     processes::kill,
     resp::Raw,
@@ -177,4 +177,16 @@ async fn a_cache_that_holds_nothing_is_led_on_and_wakes_no_node_for_that() {
     let nodes = cluster.nodes().await;
     assert!(nodes.iter().all(|node| node.started == 0));
     assert_eq!(client.ask("SET some 1").await, "+OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_values_on_their_way_outlive_the_leader() {
+    for signal in [Signal::TERM, Signal::KILL, Signal::STOP] {
+        let cluster = three().await;
+        let (leader, others) = roles(&cluster).await;
+        transfer_across(others[1].redis, async { kill(leader.process, signal) }).await;
+        if signal == Signal::STOP {
+            kill(leader.process, Signal::CONT);
+        }
+    }
 }

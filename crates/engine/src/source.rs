@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, future::Future, io};
 
 use bytes::{Bytes, BytesMut};
-use infinicache_wire::WriteId;
+use infinicache_wire::write_reference::WriteReference;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Gives a value piece by piece.
@@ -13,7 +13,7 @@ pub trait Source: Send {
 
     /// The write whose units are the value, if another process has sent them to the nodes already:
     /// there is nothing to be read then.
-    fn sent(&self) -> Option<WriteId> {
+    fn sent(&self) -> Option<&WriteReference> {
         None
     }
 }
@@ -23,7 +23,7 @@ impl<S: Source> Source for &mut S {
         S::read(self, length)
     }
 
-    fn sent(&self) -> Option<WriteId> {
+    fn sent(&self) -> Option<&WriteReference> {
         S::sent(self)
     }
 }

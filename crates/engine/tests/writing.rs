@@ -625,7 +625,7 @@ async fn duplicate_value(pool: &FakePool, size: usize) -> Result<(), Error> {
     let code = found.geometry.code();
     let members = opened.members;
     let upload = take_over(pool.clone(), opened.write, size, code, members);
-    commit(duplicate(&found, upload).await?).await
+    commit(duplicate(found.write, upload).await?).await
 }
 
 #[tokio::test]

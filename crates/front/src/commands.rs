@@ -4,7 +4,7 @@
 //! to the nodes first, while earlier commands are run; what follows it waits, as it would anywhere.
 //!
 //! A proxy that is lost takes nothing from the client: what has not been sent goes to the next one.
-//! Only a value that was on its way is gone, and its command is refused.
+//! Only a long argument that was on its way to the proxy itself is gone, and its command is refused.
 
 use std::{
     future::{Future, pending},
@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use infinicache_engine::{Source, Upload, upload};
+use infinicache_engine::{Pool, Source};
 use infinicache_host::watch;
 use infinicache_remote::{Proxy, SentValues, refusal_text};
 use infinicache_resp::{
@@ -34,6 +34,7 @@ use crate::{
     counters::Counters,
     error::{Interruption, SessionError},
     journal::{Journal, NOT_RUN},
+    write::{UploadedValue, Uploader},
 };
 
 /// Commands are passed on once they are this many bytes, even if more have come.
@@ -57,6 +58,9 @@ pub(crate) struct Commands<'a, R, W> {
     counters: &'a Counters,
     /// Whether the client has said who it is, or need not.
     is_known: watch::Receiver<bool>,
+    uploader: Uploader<'a>,
+    /// What was sent has to outlast the proxy's taking it over.
+    sent: SentValues,
     /// Commands that were not sent yet, and how long each is.
     requests: BytesMut,
     lengths: Vec<usize>,
@@ -90,6 +94,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         journal: &'a Mutex<Journal>,
         counters: &'a Counters,
         is_known: watch::Receiver<bool>,
+        uploader: Uploader<'a>,
     ) -> Self {
         Self {
             caller,
@@ -97,6 +102,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             journal,
             counters,
             is_known,
+            uploader,
+            sent: SentValues::default(),
             requests: BytesMut::new(),
             lengths: Vec::new(),
             is_over: false,
@@ -111,6 +118,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         mut to: Upstream<'_, P>,
         stop: impl Future,
     ) -> Result<(), SessionError> {
+        // Commands that are sent again may refer to these.
+        let _earlier = mem::take(&mut self.sent);
         let passing = async {
             to.write(&mut resumes).await?;
             self.pass_all(&mut to, stop).await?;
@@ -129,8 +138,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         stop: impl Future,
     ) -> Result<(), Interruption> {
         let mut stop = pin!(stop);
-        // What was sent has to outlast the proxy's taking it over.
-        let mut sent = SentValues::default();
         while !self.is_over {
             if self.requests.len() >= FLUSH_AT || !self.client.is_ready() {
                 self.flush(to).await?;
@@ -143,7 +150,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 }
             };
             match self.client.next_command(stop).await {
-                Ok(Some(command)) => self.one(command, to, &mut sent).await?,
+                Ok(Some(command)) => self.one(command, to).await?,
                 Ok(None) if to.lost.is_cancelled() => return Err(Interruption::Lost),
                 Ok(None) => return Ok(()),
                 Err(error) => self.end(error)?,
@@ -208,9 +215,13 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         if self.lengths.is_empty() {
             return Ok(());
         }
+        if to.lost.is_cancelled() {
+            // They go to the next proxy, and are in no doubt.
+            return Err(Interruption::Lost);
+        }
         let mut requests = self.requests.split().freeze();
         let now = self.counters.committed();
-        lock(self.journal).send(&requests, &self.lengths, now);
+        lock(self.journal).send(&requests, &self.lengths, now, to.proxy.budget());
         self.lengths.clear();
         to.write(&mut requests).await
     }
@@ -219,11 +230,13 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         &mut self,
         command: Command,
         to: &mut Upstream<'_, P>,
-        sent: &mut SentValues,
     ) -> Result<(), Interruption> {
         if command.large.is_some() {
-            self.flush(to).await?;
-            return self.long(command, to, sent).await;
+            if let Err(lost) = self.flush(to).await {
+                self.client.put_back(command);
+                return Err(lost);
+            }
+            return self.long(command, to).await;
         }
         let is_any_of = |names: &[&str]| {
             let name = command.args.first();
@@ -253,7 +266,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         &mut self,
         mut command: Command,
         to: &mut Upstream<'_, P>,
-        sent: &mut SentValues,
     ) -> Result<(), Interruption> {
         request::begin(&mut self.requests, command.count);
         let (mut arguments, mut values) = (Arguments::default(), Vec::new());
@@ -269,8 +281,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             let passed = match key {
                 Some(key) if self.may_send().await => match self.send(&key, length, to).await {
                     Ok(value) => {
-                        let reference = format!("@{length} {}\r\n\r\n", value.write());
-                        self.requests.put_slice(reference.as_bytes());
+                        self.requests.put_slice(value.reference().as_bytes());
                         values.push(value);
                         Ok(())
                     }
@@ -298,7 +309,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             .for_each(|arg| request::argument(&mut self.requests, arg));
         values
             .into_iter()
-            .for_each(|value| to.proxy.leave(value, sent));
+            .for_each(|value| value.leave(&mut self.sent));
         if is_begun {
             // It may be whole by now.
             let mut rest = self.requests.split();
@@ -341,13 +352,10 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         key: &Bytes,
         length: u64,
         to: &Upstream<'_, P>,
-    ) -> Result<Upload<Proxy>, String> {
-        let uploading = upload(to.proxy, key, Some(length), Body(self.client.value()));
-        tokio::select! {
-            biased;
-            () = to.lost.cancelled() => Err(NOT_RUN.to_owned()),
-            uploaded = uploading => uploaded.map_err(|error| refusal_text(&error)),
-        }
+    ) -> Result<UploadedValue, String> {
+        let value = Body(self.client.value());
+        let sent = self.uploader.send(to.proxy, key, length, value).await;
+        sent.map_err(|error| refusal_text(&error))
     }
 
     /// Passes a long argument on as it comes.

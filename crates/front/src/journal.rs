@@ -7,15 +7,16 @@
 //! ```
 //!
 //! A command is kept as it was sent, with the last commit before that: by this the next proxy tells
-//! whether it was run. Those that are too long are not kept, and nobody knows of them.
+//! whether it was run. Those for which there is no memory are not kept, and their outcome is unknown.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use infinicache_engine::Budget;
 use infinicache_resp::request;
 use infinicache_wire::{Version, front};
 
-/// Bytes of commands that are kept for a session.
+/// Bytes of commands that are kept for a session in any case; more, while the process has memory to spare.
 const MOST: usize = 64 << 10;
 
 /// What a command takes besides its bytes.
@@ -85,12 +86,23 @@ impl Journal {
     }
 
     /// Commands of these lengths are about to be sent.
-    pub(crate) fn send(&mut self, requests: &Bytes, lengths: &[usize], since: Version) {
+    pub(crate) fn send(
+        &mut self,
+        requests: &Bytes,
+        lengths: &[usize],
+        since: Version,
+        budget: &Budget,
+    ) {
         let mut end = 0;
         for length in lengths {
             let request = requests.slice(end..end + length);
             end += length;
-            self.push(Some(request), since);
+            if self.bytes + length + OVERHEAD <= MOST {
+                self.push(Some(request), since);
+            } else {
+                let memory = budget.reserve_spare(length + OVERHEAD);
+                self.push(memory.map(|it| it.hold(request)), since);
+            }
         }
     }
 
@@ -110,8 +122,6 @@ impl Journal {
     }
 
     fn push(&mut self, request: Option<Bytes>, since: Version) {
-        let fits = |request: &Bytes| self.bytes + request.len() + OVERHEAD <= MOST;
-        let request = request.filter(fits);
         self.bytes += cost(request.as_ref());
         self.commands.push_back(Sent {
             request,
@@ -229,7 +239,7 @@ mod tests {
         let mut journal = Journal::default();
         for (number, command) in (1..).zip(commands) {
             let line = Bytes::from(format!("{command}\r\n"));
-            journal.send(&line, &[line.len()], at(number));
+            journal.send(&line, &[line.len()], at(number), &Budget::new(0));
         }
         journal
     }
@@ -251,7 +261,7 @@ mod tests {
         assert_eq!(journal.unanswered(), 2);
         assert_eq!(resumed(&mut journal), "IC.BEGIN b c", "it was not begun");
         journal.lose();
-        journal.send(&"d\r\n".into(), &[3], at(4));
+        journal.send(&"d\r\n".into(), &[3], at(4), &Budget::new(0));
         let again = "IC.BEGIN IC.AGAIN 1-9 b IC.AGAIN 1-9 c d";
         assert_eq!(resumed(&mut journal), again);
         // Another proxy that has not begun it changes nothing.
@@ -272,7 +282,7 @@ mod tests {
         assert!(journal.is_in_transaction());
         journal.answered(1, 3).unwrap();
         assert_eq!(resumed(&mut journal), "select multi set set2 IC.BEGIN");
-        journal.send(&"exec\r\n".into(), &[6], at(5));
+        journal.send(&"exec\r\n".into(), &[6], at(5), &Budget::new(0));
         journal.answered(1, 0).unwrap();
         assert_eq!(resumed(&mut journal), "select IC.BEGIN");
     }
@@ -281,7 +291,7 @@ mod tests {
     fn what_is_too_long_is_not_kept() {
         let mut journal = journal(&["a"]);
         let long = Bytes::from(vec![b'x'; MOST]);
-        journal.send(&long, &[long.len()], at(2));
+        journal.send(&long, &[long.len()], at(2), &Budget::new(0));
         let expected = format!("IC.BEGIN a IC.REFUSE {NOT_RUN}");
         assert_eq!(resumed(&mut journal), expected);
         journal.lose();
@@ -300,5 +310,15 @@ mod tests {
         assert_eq!(journal.answered(2, 0), Err(TooManyAnswers));
         assert_eq!(journal.answered(1, 2), Err(TooManyAnswers));
         assert_eq!(journal.answered(1, 0), Ok(()));
+    }
+
+    #[test]
+    fn a_long_pipeline_is_kept_in_spare_memory_until_it_is_answered() {
+        let (mut journal, budget) = (Journal::default(), Budget::new(100 * MOST));
+        let long = Bytes::from(vec![b'x'; 3 * MOST]);
+        journal.send(&long, &[MOST; 3], at(1), &budget);
+        assert!(journal.resume(at(2)).ends_with(&long) && budget.used() > long.len());
+        journal.answered(3, 0).unwrap();
+        assert_eq!(budget.used(), 0);
     }
 }

@@ -12,7 +12,8 @@ use tracing::debug;
 use crate::search::Search;
 
 /// Between attempts to reach a proxy.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
 /// How long a proxy that leads no more may take to end its sessions in order.
 const FAREWELL: Duration = Duration::from_secs(1);

@@ -14,7 +14,8 @@
 //!
 //! - `server`: accepts clients; `caller`: who they are; `options`: how they are served;
 //! - `session`: joins one to the proxy; `leader`: which that is; `search`: how a front finds it;
-//! - `commands`: from the client to the proxy; `argument`: which arguments are values;
+//! - `commands`: from the client to the proxy; `argument`: which arguments are values; `write`:
+//!   their way to the nodes;
 //! - `replies`: from the proxy to the client; `scanner`: finds references and marks among them;
 //! - `journal`: what a session needs to go on at another proxy; `counters`: how often that happened.
 #![forbid(unsafe_code)]
@@ -32,6 +33,7 @@ mod scanner;
 mod search;
 mod server;
 mod session;
+mod write;
 
 pub use counters::Counters;
 pub use error::SessionError;

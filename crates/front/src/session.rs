@@ -16,6 +16,7 @@ use crate::{
     leader::LeadingProxy,
     options::FrontOptions,
     replies::{Ended, Replies},
+    write::Uploader,
 };
 
 /// What a client is told whose command was not sent.
@@ -42,6 +43,11 @@ pub(crate) async fn serve<R: Input, W: Output>(
             &journal,
             &options.counters,
             is_known,
+            Uploader {
+                leader: &leader,
+                peer: &client.peer,
+                failover_wait: options.failover_wait,
+            },
         ),
         replies: Replies {
             client: writer,

@@ -219,7 +219,7 @@ pub(crate) async fn wait_at_barrier(next: &'static str) {
     };
     let gate = WORLD.with_borrow(|world| {
         let mut barriers = world.iter().flat_map(|it| &it.barriers);
-        let is_here = |it: &&Arc<Gate>| it.next == next && it.process.is(&process);
+        let is_here = |it: &&Arc<Gate>| it.next == next && it.process.is(process.whole());
         barriers.find(is_here).cloned()
     });
     if let Some(gate) = gate {

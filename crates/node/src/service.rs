@@ -9,6 +9,7 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
 use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
 use tokio::sync::Notify;
 use tracing::{debug, warn};
@@ -17,7 +18,7 @@ use crate::{
     acceptor::Acceptor,
     closed_chunks::ClosedChunks,
     metrics::{Counters, Resident},
-    store::{Finish, Limits, Put, Store, StoredUnit},
+    store::{Finish, Limits, Put, Store, StoredUnit, stale},
 };
 
 #[derive(Debug)]
@@ -52,22 +53,24 @@ impl Service {
     /// Answers a request that the proxy did not send, but had sent by another when it went by
     /// `epoch`, and that may come later than what the proxy sent after it. Never waits.
     pub(crate) fn answer_late(&self, now: Instant, request: Request, epoch: u64) -> Reply {
-        match &request {
-            Request::Put { chunk, .. }
-                if self.closed().has(*chunk, now) || !self.may_begin(*chunk, epoch) =>
-            {
-                Reply::Conflict
+        match request {
+            Request::Put { chunk, .. } if self.closed().has(chunk, now) => Reply::Conflict,
+            Request::Put {
+                chunk,
+                unit,
+                checksum,
+                bytes,
+            } if epoch < self.acceptor().epoch() => {
+                self.counters.bytes_in.inc_by(bytes.len() as u64);
+                let put = self.take(|store| stale::put(store, now, chunk, unit, bytes, checksum));
+                self.told(put, chunk, unit)
+            }
+            Request::Get { chunk, .. } => {
+                stale::touch(&mut self.store(), now, chunk);
+                self.answer(now, request)
             }
             _ => self.answer(now, request),
         }
-    }
-
-    /// Whether units of a chunk are taken that a proxy of `epoch` has sent. One that is over has
-    /// none begun: the proxy that is followed has planned something else for that room. It goes on
-    /// with a chunk by having it begun.
-    fn may_begin(&self, chunk: ChunkId, epoch: u64) -> bool {
-        let is_over = epoch < self.acceptor().epoch();
-        !is_over || self.store().has(chunk)
     }
 
     /// Answers a request. Never waits.
@@ -134,7 +137,7 @@ impl Service {
                 if !self.store().is_finished(chunk) {
                     self.closed().close(chunk, now);
                 }
-                self.change(|store| store.free(chunk));
+                self.change(|store| stale::release(store, now, chunk));
                 Reply::DONE
             }
             Request::Expire { chunk, expiry } => {
@@ -168,9 +171,14 @@ impl Service {
     }
 
     /// Holds units of one chunk for those of another too. Long ones are not copied: both refer to the
-    /// same bytes, though each counts for them.
+    /// same bytes, though each counts for them. So a stale chunk gives its units up: there may be no room
+    /// for both.
     fn duplicate(&self, now: Instant, of: ChunkId, chunk: ChunkId, units: Range<u32>) -> Reply {
         for number in units {
+            // The request is repeated while there is no room.
+            if self.unit(chunk, number).is_some() {
+                continue;
+            }
             // What is broken must not be sealed anew.
             let is_sound = |it: &StoredUnit| checksum(of, number, &it.bytes) == it.checksum;
             let Some(StoredUnit { bytes, .. }) = self.unit(of, number).filter(is_sound) else {
@@ -182,6 +190,10 @@ impl Service {
             let reply = self.told(put, chunk, number);
             if reply != Reply::DONE {
                 return reply;
+            }
+            let mut store = self.store();
+            if store.is_stale(of) {
+                stale::put(&mut store, now, of, number, Bytes::new(), 0);
             }
         }
         Reply::DONE
@@ -270,9 +282,9 @@ impl Service {
         self.change(Store::clear);
     }
 
-    /// Lets go of what only a proxy that is fenced could go on with.
-    pub(crate) fn forget_unfinished(&self) {
-        self.change(Store::forget_unfinished);
+    /// Another proxy has taken over.
+    pub(crate) fn begin_epoch(&self, now: Instant, epoch: u64) {
+        self.change(|store| stale::begin_epoch(store, now, epoch));
     }
 
     /// Waits until no chunk is held that anybody could miss. From then on none is taken: it would
@@ -521,24 +533,31 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_begun_for_no_proxy_that_is_over_and_gone_on_with_for_any() {
+    fn a_stale_chunk_becomes_one_of_another_write_where_there_is_no_room_for_both() {
         let (service, now) = (service(), Instant::now());
-        let lease = Duration::from_secs(5);
-        service.acceptor().welcomed(2, lease, now);
-        assert_eq!(service.answer_late(now, put(0, 100), 1), Reply::Conflict);
-        assert_eq!(service.used(), 0);
-        assert_eq!(service.answer_late(now, put(0, 100), 2), Reply::DONE);
-        assert_eq!(service.answer_late(now, put(1, 100), 1), Reply::DONE);
-
-        service.answer(
-            now,
-            Request::Free {
-                chunk: CHUNK,
-                removed: 0,
-            },
-        );
-        let adopted = service.answer(now, put(0, 100));
-        assert_eq!(adopted, Reply::DONE, "the proxy itself has it begun");
+        service.acceptor().welcomed(2, Duration::from_secs(5), now);
+        let bytes = Bytes::from(vec![7; service.capacity() as usize / 8]);
+        for unit in 0..5 {
+            let (chunk, checksum, bytes) = (CHUNK, checksum(CHUNK, unit, &bytes), bytes.clone());
+            let put = Request::Put {
+                chunk,
+                unit,
+                checksum,
+                bytes,
+            };
+            assert_eq!(service.answer_late(now, put, 1), Reply::DONE);
+        }
+        let mut chunk = CHUNK;
+        chunk.write.epoch += 1;
+        for _ in 0..2 {
+            let request = Request::Duplicate {
+                chunk,
+                of: CHUNK.write,
+                units: 0..5,
+            };
+            assert_eq!(service.answer(now, request), Reply::DONE);
+        }
+        assert!((0..5).all(|unit| service.unit(chunk, unit).unwrap().bytes == bytes));
     }
 
     #[test]

@@ -18,13 +18,15 @@
 //!
 //! Every chunk can be read in every state, because the pool decides who may:
 //! pending ones are read to rebuild what another node lost, dead ones by reads
-//! that had begun. The store does no I/O and reads no clock.
+//! that had begun. What an earlier proxy leaves unfinished is dead too (`stale`).
+//! The store does no I/O and reads no clock.
 
 mod chunk;
 mod deadlines;
 mod inventory;
 mod listing;
 mod slab;
+pub(crate) mod stale;
 mod units;
 
 #[cfg(test)]
@@ -128,6 +130,8 @@ pub struct Store {
     pending: Deadlines,
     dead: Deadlines,
     listing: Listing,
+    /// When a proxy took over last, and its epoch.
+    takeover: Option<(Instant, u64)>,
 }
 
 impl Store {
@@ -141,6 +145,7 @@ impl Store {
             pending: Deadlines::default(),
             dead: Deadlines::default(),
             listing: Listing::default(),
+            takeover: None,
         }
     }
 
@@ -170,6 +175,9 @@ impl Store {
     ) -> Put {
         if number >= MAX_UNITS {
             return Put::Full;
+        }
+        if self.is_stale(id) {
+            self.free(id);
         }
         let weight = unit_weight(bytes.len() as u64);
         let (more, less) = match self.chunks.get(&id) {
@@ -236,9 +244,11 @@ impl Store {
         })
     }
 
-    /// Whether anything is held of a chunk, whatever state it is in.
-    pub fn has(&self, id: ChunkId) -> bool {
-        self.chunks.contains_key(&id)
+    /// Whether a chunk is held that only clients of an earlier proxy know of.
+    pub fn is_stale(&self, id: ChunkId) -> bool {
+        let state = || self.chunks.get(&id).map(|chunk| &chunk.state);
+        self.usage.dead_chunks > 0
+            && matches!(state(), Some(ChunkState::Dead { is_stale: true, .. }))
     }
 
     /// Whether a complete chunk of exactly `count` units is held.
@@ -275,6 +285,9 @@ impl Store {
     /// A chunk that was completed with the same count keeps its label. With a
     /// count of 0 a chunk that is not known becomes an empty complete one.
     pub fn finish(&mut self, id: ChunkId, count: u32, label: Bytes) -> Finish {
+        if self.is_stale(id) {
+            self.free(id);
+        }
         let known = match self.chunks.get(&id) {
             None if count > 0 => return Finish::Incomplete,
             None => false,
@@ -360,21 +373,41 @@ impl Store {
 
     /// Holds a complete chunk for dead, and frees a pending one.
     pub fn delete(&mut self, now: Instant, id: ChunkId) {
+        match self.chunks.get(&id).map(|chunk| &chunk.state) {
+            Some(ChunkState::Pending { .. }) => self.free(id),
+            Some(ChunkState::Complete { .. }) => {
+                let due = now + self.limits.dead_timeout;
+                self.change_state(
+                    id,
+                    ChunkState::Dead {
+                        due,
+                        is_stale: false,
+                    },
+                );
+            }
+            Some(ChunkState::Dead { .. }) | None => {}
+        }
+    }
+
+    /// Gives a chunk another state, if it is held.
+    fn change_state(&mut self, id: ChunkId, state: ChunkState) {
         let Some(chunk) = self.chunks.get_mut(&id) else {
             return;
         };
-        match &mut chunk.state {
-            ChunkState::Pending { .. } => self.free(id),
-            ChunkState::Dead { .. } => {}
-            ChunkState::Complete { label, .. } => {
-                let due = now + self.limits.dead_timeout;
-                let label = std::mem::replace(label, Payload::Own(Box::default()));
-                chunk.state = ChunkState::Dead { due };
+        let weight = chunk.weight;
+        let before = std::mem::replace(&mut chunk.state, state);
+        self.leave_state(id, before, weight);
+        match self.chunks[&id].state {
+            ChunkState::Pending { due, .. } => {
+                self.pending.insert(due, id);
+                self.usage.pending += weight;
+                self.usage.pending_chunks += 1;
+            }
+            ChunkState::Complete { .. } => self.usage.complete_chunks += 1,
+            ChunkState::Dead { due, .. } => {
                 self.dead.insert(due, id);
-                self.usage.complete_chunks -= 1;
+                self.usage.dead += weight;
                 self.usage.dead_chunks += 1;
-                self.usage.dead += chunk.weight;
-                self.let_go(label);
             }
         }
     }
@@ -388,16 +421,24 @@ impl Store {
             return;
         };
         self.usage.used -= chunk.weight;
-        match chunk.state {
+        self.leave_state(id, chunk.state, chunk.weight);
+    }
+
+    /// A chunk counts no longer for the state that it had.
+    fn leave_state(&mut self, id: ChunkId, state: ChunkState, weight: u64) {
+        match state {
             ChunkState::Pending { due, .. } => {
                 self.pending.remove(due, id);
-                self.usage.pending -= chunk.weight;
+                self.usage.pending -= weight;
                 self.usage.pending_chunks -= 1;
             }
-            ChunkState::Complete { .. } => self.usage.complete_chunks -= 1,
-            ChunkState::Dead { due } => {
+            ChunkState::Complete { label, .. } => {
+                self.usage.complete_chunks -= 1;
+                self.let_go(label);
+            }
+            ChunkState::Dead { due, .. } => {
                 self.dead.remove(due, id);
-                self.usage.dead -= chunk.weight;
+                self.usage.dead -= weight;
                 self.usage.dead_chunks -= 1;
             }
         }
@@ -406,13 +447,6 @@ impl Store {
     /// Lets go of everything.
     pub fn clear(&mut self) {
         *self = Self::new(self.limits);
-    }
-
-    /// Drops all that is not complete: no proxy is left to go on with it.
-    pub fn forget_unfinished(&mut self) {
-        while let Some(id) = self.pending.first().or(self.dead.first()) {
-            self.free(id);
-        }
     }
 
     /// Lets go of what has been waiting too long. Costs what it lets go.
@@ -806,26 +840,6 @@ mod tests {
         let expected: Vec<ChunkId> = (0..CHUNKS - 1).map(chunk).collect();
         assert!(told == expected, "{} told", told.len());
         assert!(pages > 1);
-    }
-
-    #[test]
-    fn what_is_not_complete_is_forgotten_with_the_proxy_that_knew_of_it() {
-        let (mut store, now) = (room_for(4), Instant::now());
-        for sequence in 1..=3 {
-            complete_one(&mut store, now, chunk(sequence));
-        }
-        put_one(&mut store, now, chunk(4));
-        store.delete(now, chunk(1));
-        store.forget_unfinished();
-        let usage = store.usage();
-        assert_eq!(
-            (
-                usage.complete_chunks,
-                usage.pending_chunks,
-                usage.dead_chunks
-            ),
-            (2, 0, 0)
-        );
     }
 
     #[test]

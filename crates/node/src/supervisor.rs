@@ -240,7 +240,9 @@ impl Supervisor {
         if welcome.fresh {
             self.instance.service.clear();
         } else if welcome.epoch > before {
-            self.instance.service.forget_unfinished();
+            self.instance
+                .service
+                .begin_epoch(clock::now(), welcome.epoch);
         }
         self.instance.service.counters.links.inc();
         let span = info_span!("link", %proxy, %session);

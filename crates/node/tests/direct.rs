@@ -281,7 +281,7 @@ async fn a_client_s_unit_that_comes_after_its_chunk_was_freed_is_not_kept() {
 }
 
 #[tokio::test]
-async fn a_client_begins_no_chunk_of_a_write_that_an_earlier_proxy_opened() {
+async fn what_a_client_puts_for_an_earlier_proxy_counts_as_dead() {
     let node = TestNode::start(&[]).await;
     let (mut proxy, link) = node.linked().await;
     let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
@@ -291,14 +291,11 @@ async fn a_client_begins_no_chunk_of_a_write_that_an_earlier_proxy_opened() {
     proxy.epoch = 2;
     assert_eq!(node.wake(&proxy.wake("s2")).await.0, 200);
     let mut link = proxy.accept(false).await;
-    assert_eq!(link.report().await.used_bytes, 0);
-    let unit = ask(&mut stream, &mut decoder, put(1, 1, 1000)).await;
-    assert_eq!(unit, Some(Reply::Conflict));
-    assert_eq!(link.report().await.used_bytes, 0);
-    // A proxy that goes on with the write has its chunk begun.
-    assert_eq!(link.ask(put(1, 0, 1000)).await, Reply::DONE);
     let unit = ask(&mut stream, &mut decoder, put(1, 1, 1000)).await;
     assert_eq!(unit, Some(Reply::DONE));
+    let report = link.report().await;
+    assert!(report.used_bytes > 2000 && report.dead_bytes == report.used_bytes);
+    assert_eq!(link.ask(finish(1, 2)).await, Reply::Incomplete);
 }
 
 #[tokio::test]

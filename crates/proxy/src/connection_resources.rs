@@ -1,5 +1,5 @@
 //! What the connection of a smart client owns: the writes that it opened, and the leases that it
-//! was granted. They end with it.
+//! was granted. They end with it, unless the proxy ends it in order to hand over.
 //!
 //! So a client that dies gives back at once what it held, as one that sends its value over the
 //! connection does. A write that is committed, and a lease that is released, over another
@@ -72,6 +72,9 @@ impl ConnectionResources {
 
 impl Drop for ConnectionResources {
     fn drop(&mut self) {
+        if self.cache.writes().open().is_handing_over() {
+            return;
+        }
         for write in self.writes.drain() {
             self.cache.abort(write);
         }

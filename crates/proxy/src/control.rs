@@ -18,8 +18,11 @@ use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
 use crate::{
-    cache::Cache, capacity::open_writes::RoomFor, command::Answer,
-    connection_resources::ConnectionResources, metadata::catalog::ObjectRef,
+    cache::{Cache, handover},
+    capacity::open_writes::RoomFor,
+    command::Answer,
+    connection_resources::ConnectionResources,
+    metadata::catalog::ObjectRef,
 };
 
 /// To a smart client it is an exchange to ask for more room.
@@ -96,6 +99,7 @@ fn open(
     direct: bool,
 ) -> Answer {
     owned.opened(opened.write);
+    opened.reference = handover::reference(cache, opened.write);
     if direct {
         let members = opened.members.iter().copied();
         opened.routes = cache

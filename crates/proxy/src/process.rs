@@ -364,6 +364,7 @@ impl Clients<'_> {
                 () = shutdown => {}
                 why = cache.nodes().termination().over() => over = Some(why),
             }
+            cache.writes().open().hand_over();
         };
         let limits = settings::server(config, self.max_connections, self.beside_others);
         server::serve(entrances, Arc::new(context), to_relay, limits, ending).await;

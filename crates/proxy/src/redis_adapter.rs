@@ -19,6 +19,7 @@ use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{
     Version,
     control::{ControlCommand, NodeState},
+    write_reference::WriteReference,
 };
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -216,10 +217,10 @@ impl store::Store for Keyspace {
         source: impl Source,
     ) -> Result<Upload<Cache>, Error> {
         let key = self.keys.stored(key);
-        match source.sent() {
-            Some(write) => {
+        match source.sent().cloned() {
+            Some(sent) => {
                 let key = Bytes::copy_from_slice(&key);
-                take_over_write(&self.cache, key, write, size).await
+                take_over_write(&self.cache, key, &sent, size).await
             }
             None => self.cache.upload(&key, size, blind, source).await,
         }
@@ -275,8 +276,7 @@ impl store::Store for Keyspace {
     }
 
     fn is_sent(&self, found: &ObjectRef, reference: &[u8]) -> bool {
-        let reference = str::from_utf8(reference).ok();
-        reference.and_then(|it| it.parse().ok()) == Some(found.0.write())
+        WriteReference::parse(reference).map(|it| it.write) == Some(found.0.write())
     }
 
     fn no_resources(&self) -> ConnectionResources {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use infinicache_engine::{Error, Upload, hand_over};
+use infinicache_engine::{Error, Pool, Upload, hand_over};
 use infinicache_wire::{control::Located, front};
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
@@ -66,7 +66,7 @@ impl Proxy {
     }
 
     /// Leaves a value that was sent to the proxy: a command refers to it.
-    pub fn leave(&self, value: Upload<Self>, sent: &mut SentValues) {
+    pub fn leave(&self, value: Upload<impl Pool>, sent: &mut SentValues) {
         let owner = self.sent(hand_over(value));
         let is_new = |owner: &Owner| !sent.0.iter().any(|it| Arc::ptr_eq(&it.0, &owner.0));
         if let Some(owner) = owner.filter(is_new) {

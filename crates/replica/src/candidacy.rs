@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{clock, isolated::isolated, watch};
+use infinicache_host::{clock, fail_point, isolated::isolated, watch};
 use infinicache_proxy::{NodeAddress, Term, TermStatus, lead, pre_vote};
 use infinicache_wire::control::ProxyStatus;
 use tracing::warn;
@@ -37,7 +37,7 @@ impl Candidacy<'_> {
     /// Whether no other replica can lead, as far as the members of the last leader say. There has been
     /// none since `vacant`.
     pub(crate) async fn may_stand(&self, members: &[NodeAddress], vacant: Instant) -> bool {
-        if members.is_empty() {
+        if members.is_empty() || fail_point("pre_vote") {
             return true;
         }
         let vote = pre_vote(members, &self.replica.secret, ASKING).await;

@@ -34,7 +34,9 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::WithoutMembers
         | Directed::Seesaw
         | Directed::OneTooMany => small((3, 1, 1)),
-        Directed::Substitutes => Swarm::directed((5, 2, 2), Size::Large),
+        Directed::Substitutes | Directed::Uncommitted | Directed::UnheardLeader => {
+            Swarm::directed((5, 2, 2), Size::Large)
+        }
         Directed::ManySilent => small((7, 3, 1)),
         Directed::ExpiryInRepair => Swarm {
             skew: 60_000,
@@ -84,5 +86,9 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::UnheardSuccessor => replicas::unheard_successor(world).await,
         Directed::UnwitnessedMembers => replicas::unwitnessed_members(world).await,
         Directed::NeededMember => replicas::needed_member(world).await,
+        Directed::Handover => replicas::handover(world).await,
+        Directed::UnheardLeader => replicas::unheard_leader(world).await,
+        Directed::Unanswered => replicas::unanswered(world).await,
+        Directed::Uncommitted => replicas::uncommitted(world).await,
     }
 }

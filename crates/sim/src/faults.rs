@@ -120,6 +120,11 @@ fn strike_run(world: &Arc<World>) {
     match fault {
         RunFault::Killed => end_run(world, &victim),
         RunFault::SwitchedOff => platform::switch_run_off(world, &victim),
+        RunFault::Terminated => {
+            info!(run = victim.id, "a proxy gets SIGTERM");
+            // It is started again once it has ended.
+            return victim.term.cancel();
+        }
         RunFault::Frozen => {
             info!(run = victim.id, "a proxy freezes");
             victim.process.freeze();

@@ -168,6 +168,7 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         id,
         process: Process::new(format!("proxy {id}"), address, -(skew as i64)),
         started: now(),
+        term: CancellationToken::new(),
     };
     world.state().runs.insert(id, run.clone());
     info!(run = id, "the platform starts a proxy");
@@ -213,11 +214,11 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
     name_proxies(world);
     let (world, ended_run) = (world.clone(), run.clone());
     run.process.spawn(async move {
-        let for_ever = Box::pin(std::future::pending());
+        let term = Box::pin(ended_run.term.clone().cancelled_owned());
         let ended = if world.has_replicas() {
-            beside_peers(options, world.witness.clone(), for_ever).await
+            beside_peers(options, world.witness.clone(), term).await
         } else {
-            infinicache_replica::run(options, for_ever).await
+            infinicache_replica::run(options, term).await
         };
         info!(run = ended_run.id, ?ended, "a proxy ends by itself");
         // Not by the process that is about to end.

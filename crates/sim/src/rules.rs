@@ -21,6 +21,11 @@ const fn rule(name: &'static str, world: Directed, says: &'static str) -> Rule {
 /// All of them.
 pub const RULES: &[Rule] = &[
     rule(
+        "at_most_once",
+        Directed::Unanswered,
+        "a command is run again only if it is known that it was not run",
+    ),
+    rule(
         "delete_quorum",
         Directed::Changes,
         "a delete, and an overwrite, wait until the value is gone from all who count",
@@ -171,6 +176,11 @@ pub const RULES: &[Rule] = &[
         "members are not silent while the proxy itself is frozen",
     ),
     rule(
+        "pre_vote",
+        Directed::UnheardLeader,
+        "a proxy tries to lead only if members say that they hear no leader",
+    ),
+    rule(
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a member that was removed is reconciled after that is committed, not before",
@@ -201,6 +211,11 @@ pub const RULES: &[Rule] = &[
         "a repair looks whether the value is still current before it completes a chunk",
     ),
     rule(
+        "resignation",
+        Directed::Handover,
+        "a leader that goes in order gives up its lease",
+    ),
+    rule(
         "silence_is_no_loss",
         Directed::ManySilent,
         "a member that is silent is not lost by that alone",
@@ -219,5 +234,10 @@ pub const RULES: &[Rule] = &[
         "view_quorum",
         Directed::UnstoredView,
         "a view is committed when a quorum has stored it, not the first member",
+    ),
+    rule(
+        "writes_are_adopted",
+        Directed::Uncommitted,
+        "a proxy commits what a front has sent to the nodes for an earlier one",
     ),
 ];

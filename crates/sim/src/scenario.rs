@@ -135,6 +135,14 @@ pub enum Directed {
     UnwitnessedMembers,
     /// A proxy takes over that does not hear a member for some seconds, and a value needs it.
     NeededMember,
+    /// The leader gets SIGTERM.
+    Handover,
+    /// The leader reaches most members, but not the other proxy.
+    UnheardLeader,
+    /// The leader is killed when it has committed a write of a follower, and not answered it.
+    Unanswered,
+    /// The leader is killed when a follower has sent a long value, which is not committed yet.
+    Uncommitted,
 }
 
 impl Directed {
@@ -164,12 +172,22 @@ impl Directed {
         Self::UnheardSuccessor,
         Self::UnwitnessedMembers,
         Self::NeededMember,
+        Self::Handover,
+        Self::UnheardLeader,
+        Self::Unanswered,
+        Self::Uncommitted,
     ];
 
     /// How many proxies there are beside each other.
     pub(crate) fn replicas(self) -> usize {
         match self {
-            Self::UnheardSuccessor | Self::UnwitnessedMembers | Self::NeededMember => 2,
+            Self::UnheardSuccessor
+            | Self::UnwitnessedMembers
+            | Self::NeededMember
+            | Self::Handover
+            | Self::UnheardLeader
+            | Self::Unanswered
+            | Self::Uncommitted => 2,
             _ => 1,
         }
     }
@@ -183,7 +201,11 @@ impl Directed {
             | Self::UnheardView
             | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
-            | Self::NeededMember => Faults::Within,
+            | Self::NeededMember
+            | Self::Handover
+            | Self::UnheardLeader
+            | Self::Unanswered
+            | Self::Uncommitted => Faults::Within,
             // Nothing is late by far where one thing has to come before another.
             Self::Overtaken => Faults::Beyond,
             _ => Faults::Often,

@@ -80,13 +80,6 @@ impl Responder {
         chunks.map(move |(it, label)| (label.version, sequence(it.expiry, label.expiry)))
     }
 
-    fn promise(&self) -> PromiseInfo {
-        match self.link.call(Request::ReadState) {
-            Reply::Done { bytes, .. } => PromiseInfo::from_bytes(&bytes).expect("a promise"),
-            reply => unreachable!("{reply:?}"),
-        }
-    }
-
     /// The beginning of a chunk.
     fn read(&self, chunk: ChunkId) -> Option<u64> {
         let want = u32::MAX;
@@ -118,7 +111,7 @@ pub(crate) fn witnesses(world: &World) -> Vec<Instance> {
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
     let responders = instances.into_iter();
     let responders = responders.filter_map(|it| Responder::of(it, &[]));
-    let stored = responders.filter_map(|it| Some((it.promise().view?.id, it.instance)));
+    let stored = responders.filter_map(|it| Some((promise(&it.link).view?.id, it.instance)));
     let stored: Vec<_> = stored.collect();
     let latest = stored.iter().map(|(id, _)| *id).max();
     let witnesses = stored.into_iter().filter(|(id, _)| Some(*id) == latest);
@@ -195,7 +188,7 @@ fn believed(world: &World, heard: &[&Responder]) -> Option<MembershipView> {
     for it in heard {
         let pod = it.instance.id.to_string();
         let (node, instance) = (name_of(it.instance.name), it.link.instance());
-        prepare.heard(&node, &pod, instance, it.promise(), now);
+        prepare.heard(&node, &pod, instance, promise(&it.link), now);
     }
     let is_ready = prepare.status(now + LATE) == PrepareStatus::Ready;
     is_ready.then(|| prepare.view()).flatten()
@@ -227,4 +220,21 @@ fn is_right(
         .map_or(u64::MAX, |at| at.saturating_sub(BEGINNING));
     let expires = if expires > NEVER { u64::MAX } else { expires };
     world.history().may_be_found(key, id, expires)
+}
+
+/// Whether all members would have it wait for a lease of an earlier run.
+pub(crate) fn all_tell_of_leases(world: &World) -> bool {
+    let state = world.state();
+    let links = state.instances.values().filter_map(|it| it.inside.get());
+    links
+        .map(promise)
+        .filter(|it| it.view.is_some())
+        .all(|it| !it.leases.is_empty())
+}
+
+fn promise(link: &LocalLink) -> PromiseInfo {
+    match link.call(Request::ReadState) {
+        Reply::Done { bytes, .. } => PromiseInfo::from_bytes(&bytes).expect("a promise"),
+        reply => unreachable!("{reply:?}"),
+    }
 }

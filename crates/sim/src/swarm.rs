@@ -119,6 +119,8 @@ pub(crate) enum RunFault {
     Killed,
     SwitchedOff,
     Frozen,
+    /// It gets SIGTERM.
+    Terminated,
     /// It reaches no node.
     CutOff,
     /// Its successor starts while it is well.
@@ -245,6 +247,7 @@ impl Swarm {
                 (R::Killed, 2),
                 (R::SwitchedOff, 1),
                 (R::Frozen, 3),
+                (R::Terminated, 3),
                 (R::CutOff, 2),
                 (R::Succeeded, 3),
             ]),

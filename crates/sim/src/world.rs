@@ -51,6 +51,8 @@ pub(crate) struct Run {
     pub(crate) id: u32,
     pub(crate) process: Process,
     pub(crate) started: Millis,
+    /// SIGTERM.
+    pub(crate) term: CancellationToken,
 }
 
 impl Run {

@@ -62,6 +62,9 @@ pub struct Opened {
     /// How to reach members directly, if that was asked for.
     #[serde(rename = "ways", default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+    /// What [stands for the value](crate::write_reference) in the command of a front; the id, if none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<String>,
 }
 
 /// Who shall hold a chunk instead.

@@ -10,12 +10,7 @@ use tokio::time;
 use tracing::debug;
 
 use super::{STALL_TIMEOUT, STRAGGLER_TIMEOUT, Upload};
-use crate::{
-    error::Error,
-    link::NodeLink,
-    pool::{Holders, Pool},
-    unit::ask_to_keep,
-};
+use crate::{error::Error, link::NodeLink, pool::Pool, unit::ask_to_keep};
 
 /// Fills an upload of which nothing was sent with the units of another write, which is cut in the
 /// same way and whose chunks are on the same members.
@@ -23,10 +18,7 @@ use crate::{
 /// # Errors
 ///
 /// If more members fail than a value can do without. The upload is given up then.
-pub async fn duplicate<P: Pool>(
-    found: &impl Holders,
-    mut upload: Upload<P>,
-) -> Result<Upload<P>, Error> {
+pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Upload<P>, Error> {
     let geometry = upload.geometry;
     let members = upload.chunks.iter().map(|chunk| chunk.member).enumerate();
     let mut asked: FuturesUnordered<_> = members
@@ -36,7 +28,7 @@ pub async fn duplicate<P: Pool>(
                 write: upload.write,
                 index: index as u8,
             };
-            let (of, units) = (found.write(), geometry.chunk_units(index));
+            let units = geometry.chunk_units(index);
             async move {
                 let reply = match link {
                     Some(link) => ask(&link, chunk, of, units).await,

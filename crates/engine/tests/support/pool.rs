@@ -263,6 +263,7 @@ impl Pool for FakePool {
         );
         let (data, parity) = (code.data() as u8, code.parity() as u8);
         Ok(Opened {
+            reference: None,
             write,
             data,
             parity,

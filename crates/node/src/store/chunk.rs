@@ -88,6 +88,8 @@ pub(super) enum ChunkState {
     Dead {
         /// When its memory is let go unasked.
         due: Instant,
+        /// Whether the proxy knows nothing of it, and may want another chunk of its id here.
+        is_stale: bool,
     },
 }
 

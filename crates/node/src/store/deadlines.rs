@@ -20,6 +20,10 @@ impl Deadlines {
         self.0.remove(&(at, chunk));
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = ChunkId> {
+        self.0.iter().map(|&(_, chunk)| chunk)
+    }
+
     /// The chunk whose deadline is the earliest.
     pub(crate) fn first(&self) -> Option<ChunkId> {
         self.0.first().map(|&(_, chunk)| chunk)

@@ -85,6 +85,7 @@ impl Commits {
         terms: &Terms,
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
+        sync_point("commit").await;
         let deciding = pin!(self.decide(write, size, terms, held));
         deciding.instrument(span(write, size)).await
     }

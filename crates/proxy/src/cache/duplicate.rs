@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Upload, duplicate, take_over};
-use infinicache_wire::MemberId;
+use infinicache_wire::{MemberId, WriteId};
 use tracing::debug;
 
 use super::Cache;
@@ -33,12 +33,22 @@ pub(crate) async fn duplicate_value(
     if placement.is_roomier_elsewhere(&members, write.share(size)) {
         return None;
     }
+    duplicate_write(cache, object.write(), write).await
+}
+
+/// Opens a write, and has its members fill it with what they hold of another.
+pub(super) async fn duplicate_write(
+    cache: &Cache,
+    of: WriteId,
+    write: OpenWrite,
+) -> Option<Upload<Cache>> {
+    let (size, code) = (write.size?, write.code);
     let write = write.with_room_for(RoomFor::Whole);
-    let opened = writes.open_write(write).await.ok()?;
+    let opened = cache.writes().open_write(write).await.ok()?;
     // It is given up if this is dropped before its commit.
     let upload = take_over(cache.clone(), opened.write, size, code, opened.members);
-    let duplicated = duplicate(found, upload).await;
+    let duplicated = duplicate(of, upload).await;
     duplicated
-        .inspect_err(|error| debug!(?found, %error, "members cannot duplicate a value"))
+        .inspect_err(|error| debug!(write = %of, %error, "members cannot duplicate a value"))
         .ok()
 }

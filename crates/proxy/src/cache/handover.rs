@@ -4,10 +4,12 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Upload, take_over};
-use infinicache_wire::{Version, WriteId};
+use infinicache_engine::{Code, Error, Upload, take_over};
+use infinicache_host::fail_point;
+use infinicache_wire::{Version, WriteId, write_reference::WriteReference};
+use tracing::info;
 
-use super::Cache;
+use super::{Cache, duplicate::duplicate_write};
 use crate::capacity::open_writes::OpenWrite;
 
 /// The last commit of this run; it may be under way.
@@ -16,6 +18,21 @@ pub(crate) fn last_commit(cache: &Cache) -> Version {
         epoch: cache.settings().epoch.get(),
         counter: cache.0.commits.last.load(Relaxed),
     }
+}
+
+/// What is to stand for an open write in the command of a front.
+pub(crate) fn reference(cache: &Cache, write: WriteId) -> Option<String> {
+    let open = cache.writes().open().get(write)?;
+    let holders = open.state().members.iter().map(|it| it.instance).collect();
+    let data = open.code.data() as u8;
+    Some(
+        WriteReference {
+            write,
+            data,
+            holders,
+        }
+        .to_string(),
+    )
 }
 
 /// Makes a write that was opened for a front, and whose units it has sent, one of `key`.
@@ -27,10 +44,15 @@ pub(crate) fn last_commit(cache: &Cache) -> Version {
 pub(crate) async fn take_over_write(
     cache: &Cache,
     key: Bytes,
-    write: WriteId,
+    sent: &WriteReference,
     size: u64,
 ) -> Result<Upload<Cache>, Error> {
-    let open = cache.writes().open();
+    if sent.write.epoch < cache.settings().epoch.get() && !fail_point("writes_are_adopted") {
+        cache.writes().check_length(size)?;
+        let adopted = Box::pin(adopt(cache, key, sent, size)).await;
+        return adopted.ok_or(Error::NoWrite);
+    }
+    let (open, write) = (cache.writes().open(), sent.write);
     let is_it = |write: &Arc<OpenWrite>| write.size == Some(size);
     open.get(write).filter(is_it).ok_or(Error::NoWrite)?;
     let write = open.assign(write, key).ok_or(Error::NoWrite)?;
@@ -39,4 +61,49 @@ pub(crate) async fn take_over_write(
     let upload = take_over(cache.clone(), write.id, size, write.code, members);
     cache.writes().ensure_capacity(write.id, size).await?;
     Ok(upload)
+}
+
+/// Has members make a write of this run of what a front has sent them for an earlier one. It has
+/// another id, so whatever the earlier run did with its own does not touch it.
+async fn adopt(
+    cache: &Cache,
+    key: Bytes,
+    sent: &WriteReference,
+    size: u64,
+) -> Option<Upload<Cache>> {
+    let data = usize::from(sent.data);
+    let code = Code::new(data, sent.holders.len().checked_sub(data)?).ok()?;
+    let (nodes, writes) = (cache.nodes(), cache.writes());
+    let mut taken = Vec::new();
+    let holders = sent.holders.iter().map(|instance| {
+        let member = nodes.members().of_instance(*instance)?;
+        (!taken.contains(&member.node)).then(|| {
+            taken.push(member.node);
+            member
+        })
+    });
+    let holders: Vec<_> = holders.collect();
+    // Others stand in for those that are gone. They lack their chunks, which are rebuilt.
+    let mut others = match code.width() - taken.len() {
+        0 => Vec::new(),
+        gone if gone > code.parity() => return None,
+        gone => writes
+            .placement
+            .place(gone, code.parity(), &taken)
+            .await
+            .ok()?,
+    };
+    let members = holders.into_iter().map(|it| it.or_else(|| others.pop()));
+    let members = members.collect::<Option<_>>()?;
+    let write = OpenWrite::new(
+        writes.open().next_id(),
+        key,
+        code,
+        Some(size),
+        false,
+        members,
+    );
+    let upload = duplicate_write(cache, sent.write, write).await?;
+    info!(of = %sent.write, write = %upload.write(), size, "write adopted");
+    Some(upload)
 }

@@ -108,6 +108,7 @@ impl Writes {
             members: ids,
             reserved,
             routes: Vec::new(),
+            reference: None,
         })
     }
 
@@ -285,13 +286,16 @@ impl Writes {
         })))
     }
 
-    /// Gives a write up and frees what was sent.
+    /// Gives a write up and frees what was sent, unless the next run may adopt it.
     pub(super) fn give_up(&self, write: WriteId) {
         let Some(write) = self.open.close(write) else {
             return;
         };
         self.metrics.write_aborted();
-        self.release(&write);
+        let is_for_successor = self.open.is_handing_over() && !write.state().finishing;
+        if !is_for_successor {
+            self.release(&write);
+        }
     }
 
     /// Takes room for a write.

@@ -7,7 +7,7 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -183,6 +183,7 @@ pub(crate) struct OpenWrites {
     epoch: Epoch,
     last: AtomicU64,
     open: DashMap<WriteId, Arc<OpenWrite>>,
+    is_handing_over: AtomicBool,
 }
 
 impl OpenWrites {
@@ -191,7 +192,17 @@ impl OpenWrites {
             epoch,
             last: AtomicU64::new(0),
             open: dash_map(),
+            is_handing_over: AtomicBool::new(false),
         }
+    }
+
+    /// This run is about to end its connections. Fronts go on with what they have begun.
+    pub(crate) fn hand_over(&self) {
+        self.is_handing_over.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.is_handing_over.load(Relaxed)
     }
 
     /// An id that no other write has or will have.

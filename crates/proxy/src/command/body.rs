@@ -5,29 +5,32 @@ use std::io;
 use bytes::Bytes;
 use infinicache_engine::Source;
 use infinicache_resp::{Input, Value};
-use infinicache_wire::WriteId;
+use infinicache_wire::{WriteId, write_reference::WriteReference};
 
 /// A value that a client is sending: the store takes it piece by piece. Or a front has sent it to
 /// the nodes, and tells the write.
 #[derive(Debug)]
 pub(super) struct Body<'a, R> {
     value: Value<'a, R>,
-    sent: Option<WriteId>,
+    sent: Option<WriteReference>,
 }
 
 impl<'a, R> Body<'a, R> {
     /// `reference` is what stands for the value, if its bytes do not come.
     pub(super) fn new(value: Value<'a, R>, reference: Option<&Bytes>) -> Self {
-        let write = |reference: &Bytes| str::from_utf8(reference).ok()?.parse().ok();
-        let sent = reference.map(|reference| write(reference).unwrap_or(NO_WRITE));
+        let sent = reference.map(|text| WriteReference::parse(text).unwrap_or(NO_WRITE));
         Self { value, sent }
     }
 }
 
-/// An id that no write has.
-const NO_WRITE: WriteId = WriteId {
-    epoch: 0,
-    sequence: 0,
+/// What stands for no write.
+const NO_WRITE: WriteReference = WriteReference {
+    write: WriteId {
+        epoch: 0,
+        sequence: 0,
+    },
+    data: 0,
+    holders: Vec::new(),
 };
 
 impl<R: Input> Source for Body<'_, R> {
@@ -35,7 +38,7 @@ impl<R: Input> Source for Body<'_, R> {
         self.value.read(length).await
     }
 
-    fn sent(&self) -> Option<WriteId> {
-        self.sent
+    fn sent(&self) -> Option<&WriteReference> {
+        self.sent.as_ref()
     }
 }

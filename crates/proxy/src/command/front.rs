@@ -20,7 +20,7 @@ pub(super) mod turn;
 
 use bytes::Bytes;
 use infinicache_resp::{Input, Output};
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{control::ControlCommand, write_reference::WriteReference};
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::link::FrontLink;
@@ -78,10 +78,7 @@ pub(crate) async fn give_up_refused<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
 ) {
     for reference in session.connection.take_refused() {
-        if let Some(write) = str::from_utf8(&reference)
-            .ok()
-            .and_then(|it| it.parse().ok())
-        {
+        if let Some(WriteReference { write, .. }) = WriteReference::parse(&reference) {
             let abort = ControlCommand::Abort { write };
             let _ = session.store.control(&mut session.owned, abort).await;
         }

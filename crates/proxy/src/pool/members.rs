@@ -70,7 +70,7 @@ impl Members {
         Some((member, link))
     }
 
-    pub(super) fn of_instance(&self, instance: InstanceId) -> Option<Arc<Member>> {
+    pub(crate) fn of_instance(&self, instance: InstanceId) -> Option<Arc<Member>> {
         let mut members = self.all.iter();
         let found = members.find(|member| member.instance == instance);
         found.map(|member| member.value().clone())

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use infinicache_host::fail_point;
 use tokio::time;
 use tracing::info;
 
@@ -31,6 +32,9 @@ pub(super) struct Resignation {
 impl Resignation {
     /// Gives up the lead for good. What is being answered has to be answered before.
     pub(super) async fn resign(&self) {
+        if fail_point("resignation") {
+            return;
+        }
         give_up_lease(&self.membership);
         let members = self.members.all();
         let heard = members.iter().map(|member| async {

@@ -1,14 +1,18 @@
 //! Several proxies beside each other.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use infinicache_host::simulation::Barrier;
 use infinicache_socket::simulation as network;
 
-use super::stage::{GET, ask, holders, part, pause, rejoin, set, until, until_open, until_well};
+use super::stage::{
+    GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_open, until_well,
+};
 use crate::{
     clients::ask_of,
-    history::Invocation,
+    history::{Completion, Invocation},
     platform::{self, end_run, start_run},
+    successor,
     world::{Run, World},
 };
 
@@ -30,15 +34,18 @@ async fn begin(world: &Arc<World>) -> [Run; 2] {
 async fn apart(world: &Arc<World>) -> [Run; 2] {
     let [leader, other] = begin(world).await;
     world.witness.cut_off(&leader.process);
-    let ends = [&leader, &other].map(|run| run.process.address());
-    // They notice it at once.
+    cut([&leader, &other].map(|run| run.process.address()));
+    [leader, other]
+}
+
+/// Two processes do not reach each other, and notice it at once.
+fn cut(ends: [IpAddr; 2]) {
     for (id, of) in network::connections() {
         if of.iter().all(|end| ends.contains(&end.ip())) {
             network::sever(id, [Duration::ZERO; 2]);
         }
     }
     network::part(ends[0], ends[1]);
-    [leader, other]
 }
 
 /// Another proxy leads a pool without members, and is asked to store a value.
@@ -78,4 +85,80 @@ pub(super) async fn needed_member(world: &Arc<World>) {
     rejoin(&other, late);
     until_open(world, &other).await;
     ask(world, &other, GET).await;
+}
+
+/// Two proxies of a pool with members, of which the one that follows has stored a value.
+async fn in_use(world: &Arc<World>) -> [Run; 2] {
+    let mut runs = begin(world).await;
+    // Until there are members, a witness that is slow has them take turns.
+    for _ in 0..20 {
+        let answer = ask(world, &runs[1], set(1)).await;
+        until_well(world).await;
+        // The follower has heard of all members by then.
+        pause(1_000, 2_000).await;
+        if !world.history().is_led_by(runs[0].id) {
+            runs.reverse();
+        } else if answer == Completion::Done {
+            break;
+        }
+    }
+    runs
+}
+
+/// The leader gets SIGTERM: the next one waits for no lease.
+pub(super) async fn handover(world: &Arc<World>) {
+    let [leader, other] = in_use(world).await;
+    leader.term.cancel();
+    let is_leased = || !leader.process.is_alive() && successor::all_tell_of_leases(world);
+    until(|| is_leased() || world.history().is_led_by(other.id)).await;
+    if is_leased() {
+        world.violation("the lease of a leader that has gone in order is waited for".into());
+    }
+    ask(world, &other, Invocation::Get { key: 1 }).await;
+}
+
+/// The leader reaches neither the other proxy nor one member for a while: it leads on, and has that
+/// member back afterwards.
+pub(super) async fn unheard_leader(world: &Arc<World>) {
+    let [leader, other] = in_use(world).await;
+    for process in [&other.process, &instances(world)[0].process] {
+        cut([leader.process.address(), process.address()]);
+    }
+    pause(4_000, 5_000).await;
+    network::reunite();
+    until_well(world).await;
+    if world.is_fenced(&leader) || world.history().is_led_by(other.id) {
+        world.violation("a proxy has disturbed a leader that most members hear".into());
+    }
+}
+
+/// What a client of the follower is answered when the leader is killed before this step.
+async fn killed_before(world: &Arc<World>, step: &'static str, command: Invocation) -> Completion {
+    let [leader, other] = in_use(world).await;
+    let barrier = Barrier::new(&leader.process, step);
+    let asked = ask_of(world, &other, command);
+    reached(&barrier).await;
+    end_run(world, &leader);
+    let answer = asked.await.unwrap_or(Completion::Unknown);
+    ask(world, &other, GET).await;
+    answer
+}
+
+/// A write is committed and not answered: run again, it would find its own value.
+pub(super) async fn unanswered(world: &Arc<World>) {
+    let if_absent = Invocation::Set {
+        key: 0,
+        value: 0,
+        if_absent: true,
+        after: 0,
+    };
+    killed_before(world, "supersede", if_absent).await;
+}
+
+/// A long value is with the nodes: the next leader commits it.
+pub(super) async fn uncommitted(world: &Arc<World>) {
+    let answer = killed_before(world, "commit", set(0)).await;
+    if answer != Completion::Done {
+        world.violation(format!("a write that the nodes have ends {answer:?}"));
+    }
 }

@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use infinicache_host::fail_point;
 use infinicache_resp::Command;
 use infinicache_wire::Version;
 
@@ -75,6 +76,7 @@ pub(super) async fn decide<S: Store, R, W>(
     since: Version,
 ) -> Repeat {
     let keys = match effect(session, spec, command) {
+        _ if fail_point("at_most_once") => return Repeat::Run,
         Effect::Nothing => return Repeat::Run,
         Effect::Keys(keys) => keys,
         Effect::Anything => return Repeat::InDoubt,

@@ -1,0 +1,174 @@
+//! A write of a front, which goes on when the proxy that opened it is lost.
+//!
+//! Its units go to the nodes directly, so it needs the proxy only for room and for other members.
+//! Without one it sends on into what room the nodes can spare. The next proxy adopts it when the
+//! command comes that refers to it.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_engine::{
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, Pool, Source, Terms, Upload, upload,
+};
+use infinicache_host::{clock, random};
+use infinicache_remote::{Proxy, SentValues, redirection};
+use infinicache_wire::{
+    MemberId, WriteId,
+    control::{Opened, Placed},
+};
+use tokio::time;
+
+use crate::leader::{BACKOFF, LeadingProxy};
+
+/// Sends the long values of one client.
+pub(crate) struct Uploader<'a> {
+    pub(crate) leader: &'a LeadingProxy,
+    /// Where the client has connected from.
+    pub(crate) peer: &'a str,
+    /// For how long a value waits for a proxy.
+    pub(crate) failover_wait: Duration,
+}
+
+/// A value that is with the nodes. Dropping it gives it up.
+pub(crate) struct UploadedValue {
+    write: FrontWrite,
+    upload: Upload<FrontWrite>,
+}
+
+impl Uploader<'_> {
+    /// Sends a value to the nodes that `proxy` names, or the next one if that is lost.
+    pub(crate) async fn send(
+        &self,
+        proxy: &Proxy,
+        key: &[u8],
+        size: u64,
+        value: impl Source,
+    ) -> Result<UploadedValue, Error> {
+        let write = self.open(proxy.clone(), key, size).await?;
+        let upload = upload(&write, key, Some(size), value).await?;
+        Ok(UploadedValue { write, upload })
+    }
+
+    async fn open(&self, mut proxy: Proxy, key: &[u8], size: u64) -> Result<FrontWrite, Error> {
+        let deadline = clock::now() + self.failover_wait;
+        let mut failures = 0;
+        loop {
+            let error = match ask(self.leader, &proxy, proxy.open(key, Some(size), false)).await {
+                Ok(opened) => {
+                    let (leader, opened) = (self.leader.clone(), Arc::new(opened));
+                    return Ok(FrontWrite {
+                        proxy,
+                        leader,
+                        opened,
+                    });
+                }
+                Err(error) if may_be_lost(&error) => error,
+                Err(error) => return Err(error),
+            };
+            let next = async {
+                time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(0))).await;
+                self.leader.clone().join(self.peer).await
+            };
+            (proxy, _) = time::timeout_at(deadline.into(), next)
+                .await
+                .unwrap_or(Err(error))?;
+            failures += 1;
+        }
+    }
+}
+
+impl UploadedValue {
+    /// What stands for it in a command.
+    pub(crate) fn reference(&self) -> String {
+        let Opened {
+            write, reference, ..
+        } = &*self.write.opened;
+        let reference = reference.clone().unwrap_or_else(|| write.to_string());
+        format!("@{} {reference}\r\n\r\n", self.upload.size())
+    }
+
+    /// Leaves it to the proxy that gets that command.
+    pub(crate) fn leave(self, sent: &mut SentValues) {
+        self.write.proxy.leave(self.upload, sent);
+    }
+}
+
+/// The answer of a proxy, unless another leads before it comes.
+async fn ask<T>(
+    leader: &LeadingProxy,
+    proxy: &Proxy,
+    asking: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        answer = asking => answer,
+        () = leader.clone().until_other(proxy) => Err(Error::Unreachable("another proxy leads".into())),
+    }
+}
+
+/// Whether a proxy fails like this that is gone, or leads no more.
+fn may_be_lost(error: &Error) -> bool {
+    let is_silent = matches!(error, Error::Connection { .. } | Error::Unreachable(_));
+    is_silent || matches!(error, Error::NoWrite) || redirection(error).is_some()
+}
+
+/// The pool, as one write sees it that is open already.
+#[derive(Clone)]
+struct FrontWrite {
+    proxy: Proxy,
+    leader: LeadingProxy,
+    opened: Arc<Opened>,
+}
+
+impl Pool for FrontWrite {
+    type Link = <Proxy as Pool>::Link;
+    type Value = <Proxy as Pool>::Value;
+
+    async fn open(&self, _: &[u8], _: Option<u64>, _: bool) -> Result<Opened, Error> {
+        Ok(Opened::clone(&self.opened))
+    }
+
+    async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        match ask(&self.leader, &self.proxy, self.proxy.reserve(write, bytes)).await {
+            // The proxy that commits it makes room for all of it.
+            Err(error) if may_be_lost(&error) => Ok(u64::MAX),
+            reserved => reserved,
+        }
+    }
+
+    async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
+        ask(&self.leader, &self.proxy, self.proxy.replace(write, index)).await
+    }
+
+    async fn commit(
+        &self,
+        write: WriteId,
+        size: u64,
+        terms: &Terms,
+    ) -> Result<CommitOutcome<Self::Value>, Error> {
+        self.proxy.commit(write, size, terms).await
+    }
+
+    fn abort(&self, write: WriteId) {
+        self.proxy.abort(write);
+    }
+
+    fn link(&self, member: MemberId) -> Option<Self::Link> {
+        self.proxy.link(member)
+    }
+
+    fn budget(&self) -> &Budget {
+        self.proxy.budget()
+    }
+
+    fn latencies(&self) -> &LatencyTracker {
+        self.proxy.latencies()
+    }
+
+    fn note(&self, incident: Incident) {
+        self.proxy.note(incident);
+    }
+
+    fn full_stripe(&self) -> usize {
+        self.proxy.full_stripe()
+    }
+}

@@ -1,0 +1,73 @@
+//! What stands in a command for a value that a front has sent to the nodes.
+//!
+//! ```text
+//! 7-2a                      the write
+//! 7-2a 2 5f0c 81d3 07aa     with the number of its data chunks, and the instance of each chunk
+//! ```
+//!
+//! The proxy that opens a write words it, and the front passes it on as it is. By the long form a
+//! later proxy finds the chunks.
+
+use std::fmt;
+
+use crate::id::{InstanceId, WriteId};
+
+/// Most chunks of a write.
+const WIDEST: usize = 255;
+
+/// A write, and where it was placed when it was opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteReference {
+    /// The write.
+    pub write: WriteId,
+    /// How many of its chunks are data; 0 in the short form.
+    pub data: u8,
+    /// The instance of each chunk; none in the short form.
+    pub holders: Vec<InstanceId>,
+}
+
+impl WriteReference {
+    /// Reads either form.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let mut words = str::from_utf8(text).ok()?.splitn(WIDEST + 2, ' ');
+        Some(Self {
+            write: words.next()?.parse().ok()?,
+            data: words.next().map_or(Ok(0), str::parse).ok()?,
+            holders: words.map(|word| word.parse().ok()).collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl fmt::Display for WriteReference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.write, self.data)?;
+        self.holders.iter().try_for_each(|it| write!(f, " {it}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_reference_reads_as_it_was_written(epoch: u64, sequence: u64, data: u8, ids: Vec<u64>) {
+            let write = WriteId { epoch, sequence };
+            let holders = ids.into_iter().map(InstanceId).collect();
+            let long = WriteReference { write, data, holders };
+            prop_assert_eq!(WriteReference::parse(long.to_string().as_bytes()), Some(long));
+            let short = WriteReference::parse(write.to_string().as_bytes());
+            prop_assert_eq!(short.map(|it| it.write), Some(write));
+        }
+    }
+
+    #[test]
+    fn other_texts_are_no_references() {
+        let too_wide = format!("1-1 1{}", " a".repeat(WIDEST + 1));
+        for text in ["", "1", "1-1 ", "1-1 256", "1-1 1 g", &too_wide] {
+            assert_eq!(WriteReference::parse(text.as_bytes()), None, "{text}");
+        }
+    }
+}
