@@ -15,8 +15,9 @@ use crate::search::Search;
 pub(crate) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
-/// How long a proxy that leads no more may take to end its sessions in order.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long a proxy that leads no more may take to end its sessions in order. One that has resigned
+/// has sent its last word by then.
+const FAREWELL: Duration = Duration::from_millis(100);
 
 /// The proxy that leads, or none while that is not known. Who knows changes it by the other end.
 #[derive(Clone, Debug)]

@@ -5,7 +5,11 @@ mod ports;
 mod settings;
 mod term;
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_daemon::{files, memory};
@@ -120,8 +124,9 @@ async fn serve(
     let admin = Admin::start(shown, &ports, term.as_ref());
 
     let (shutdown, beside_others) = (shutdown.shared(), term.is_some());
-    if let Some(term) = term {
-        tasks.spawn(follow_term(term, cache.clone()));
+    let term = term.map(Arc::new);
+    if let Some(term) = &term {
+        tasks.spawn(follow_term(term.clone(), cache.clone()));
         let ended = tokio::select! {
             biased;
             () = shutdown.clone() => Some(Ok(())),
@@ -153,8 +158,10 @@ async fn serve(
         slow_log,
         beside_others,
     };
-    clients.serve(ports.redis, access, shutdown).await?;
-    cache.nodes().resign().await;
+    let resigning = resign(&cache, tasks, term.as_deref());
+    clients
+        .serve(ports.redis, access, shutdown, resigning)
+        .await?;
     admin.stop().await;
     info!("stopped");
     Ok(())
@@ -178,13 +185,22 @@ fn recover(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) -> Cance
     open
 }
 
-/// Tells a replica what becomes of its term, for ever.
-async fn follow_term(term: Term, cache: Cache) {
+/// Tells a replica what becomes of its term, until it resigns.
+async fn follow_term(term: Arc<Term>, cache: Cache) {
     let mut changes = cache.nodes().membership().changes();
-    loop {
+    while !cache.nodes().lease().has_resigned() {
         changes.mark_unchanged();
         term.report(&cache);
         let _ = time::timeout(REPORT, changes.changed()).await;
+    }
+}
+
+/// Gives up the lead, and all work. Peers hear of it after the members, which would refuse them before.
+async fn resign(cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
+    cache.nodes().resign().await;
+    drop(tasks);
+    if let Some(term) = term {
+        term.report(cache);
     }
 }
 
@@ -334,7 +350,7 @@ struct Clients<'a> {
 }
 
 impl Clients<'_> {
-    /// Serves them until `shutdown` completes.
+    /// Serves them until `shutdown` completes, and is `resigning` once they are answered.
     ///
     /// # Errors
     ///
@@ -344,6 +360,7 @@ impl Clients<'_> {
         entrances: Vec<Entrance>,
         access: Access,
         shutdown: impl Future<Output = ()>,
+        resigning: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let (cache, config) = (self.cache.clone(), self.config);
         let limits = settings::client_limits(config, self.max_connections);
@@ -357,17 +374,30 @@ impl Clients<'_> {
             cache: cache.clone(),
             timeouts: settings::timeouts(config),
         };
-        let mut over = None;
+        let over = OnceLock::new();
         let ending = async {
             tokio::select! {
                 biased;
                 () = shutdown => {}
-                why = cache.nodes().termination().over() => over = Some(why),
+                why = cache.nodes().termination().over() => { over.get_or_init(|| why); }
             }
             cache.writes().open().hand_over();
         };
         let limits = settings::server(config, self.max_connections, self.beside_others);
-        server::serve(entrances, Arc::new(context), to_relay, limits, ending).await;
-        over.map_or(Ok(()), |why| Err(why.into()))
+        let answered = async {
+            if over.get().is_none() {
+                resigning.await;
+            }
+        };
+        server::serve(
+            entrances,
+            Arc::new(context),
+            to_relay,
+            limits,
+            ending,
+            answered,
+        )
+        .await;
+        over.into_inner().map_or(Ok(()), |why| Err(why.into()))
     }
 }

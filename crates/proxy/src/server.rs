@@ -5,7 +5,7 @@ mod draining;
 mod event_loop;
 mod habit;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use infinicache_host::task;
@@ -65,12 +65,14 @@ pub(crate) trait TakeOver: Clone + Send + 'static {
 /// Serves `entrances` until `shutdown` completes, then drains: no connection is
 /// accepted any more, and each open one is closed as soon as the commands that
 /// were received on it are answered; those of peers last, which can do nothing without this proxy.
+/// `answered` runs as soon as all are answered: connections take a second more to close.
 pub(crate) async fn serve<S: Store>(
     entrances: Vec<Entrance>,
     state: Arc<ServerContext<S>>,
     take_over: impl TakeOver,
     config: ServerConfig,
     shutdown: impl Future,
+    answered: impl Future,
 ) {
     let server = Server {
         event_loops: Arc::new(EventLoops::start()),
@@ -101,14 +103,23 @@ pub(crate) async fn serve<S: Store>(
         server.draining.end_clients().await;
         server.draining.peers.cancel();
         server.state.call_all();
-        connections.wait().await;
+        server.draining.end_all().await;
     };
     server.draining.clients.cancel();
     server.state.call_all();
-    if time::timeout(config.drain_timeout, draining).await.is_err() {
+    let ending = async {
+        draining.await;
+        answered.await;
+        connections.wait().await;
+    };
+    let mut ending = pin!(ending);
+    if time::timeout(config.drain_timeout, &mut ending)
+        .await
+        .is_err()
+    {
         warn!(open = connections.len(), "drain timed out");
         server.abandoned.cancel();
-        connections.wait().await;
+        ending.await;
     }
 }
 
@@ -254,7 +265,7 @@ async fn serve_one<S: Store>(
         Ok(flow) => {
             command::leave(&mut session, flow != Flow::Away);
             // It has left for others, whenever the client notices.
-            drop(session.presence);
+            drop((session.presence, place));
             session.connection.close().await;
         }
         Err(Error::Protocol(reason)) => {

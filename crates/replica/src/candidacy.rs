@@ -80,7 +80,10 @@ impl Candidacy<'_> {
             let is_candidate = !has_led && clock::now() < began + CANDIDACY;
             self.tell(&now, is_candidate, redis);
             proxies.send_replace(self.proxies());
-            if let Some(other) = self.successor(&now) {
+            // One that goes ends by itself, once its clients have their replies.
+            if !replica.stop.is_cancelled()
+                && let Some(other) = self.successor(&now)
+            {
                 warn!(
                     epoch = now.epoch,
                     other, "another replica leads, or is about to"

@@ -117,7 +117,7 @@ impl AnswerLease {
     }
 
     /// Whether it has given up the lead.
-    pub(super) fn has_resigned(&self) -> bool {
+    pub(crate) fn has_resigned(&self) -> bool {
         self.resigned.load(Relaxed)
     }
 

@@ -114,7 +114,13 @@ impl Records {
 
     fn wakes(&self) -> Arc<Wakes> {
         let (nodes, prepare) = (&self.nodes, &self.prepare);
-        Arc::new(Wakes::new(&self.settings, nodes, prepare, &self.metrics))
+        Arc::new(Wakes::new(
+            &self.settings,
+            nodes,
+            prepare,
+            &self.lease,
+            &self.metrics,
+        ))
     }
 
     fn pings(&self, wakes: &Arc<Wakes>) -> Arc<Pings> {

@@ -22,6 +22,7 @@ use tokio::{sync::Semaphore, time};
 use tracing::{Instrument, debug, info_span, warn};
 
 use super::{
+    lease::AnswerLease,
     lifecycle::LifecycleAction,
     node_list::{NodeEntry, NodeList},
     prepare_phase::PreparePhase,
@@ -72,6 +73,7 @@ pub(crate) struct Wakes {
     deadline: Duration,
     nodes: Arc<NodeList>,
     prepare: Arc<PreparePhase>,
+    lease: Arc<AnswerLease>,
     metrics: Arc<Metrics>,
 }
 
@@ -80,6 +82,7 @@ impl Wakes {
         settings: &Settings,
         nodes: &Arc<NodeList>,
         prepare: &Arc<PreparePhase>,
+        lease: &Arc<AnswerLease>,
         metrics: &Arc<Metrics>,
     ) -> Self {
         let deadline = settings.timing.wake_deadline;
@@ -93,6 +96,7 @@ impl Wakes {
             deadline,
             nodes: nodes.clone(),
             prepare: prepare.clone(),
+            lease: lease.clone(),
             metrics: metrics.clone(),
         }
     }
@@ -157,6 +161,10 @@ impl Wakes {
 
     /// Wakes a node, in the background.
     fn wake(self: &Arc<Self>, index: usize, purpose: WakePurpose) {
+        if self.lease.has_resigned() {
+            // The nodes are for the next run.
+            return;
+        }
         let member = match purpose {
             WakePurpose::NewSession => None,
             WakePurpose::KeepAwake | WakePurpose::Resume => {

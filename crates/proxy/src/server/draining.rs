@@ -15,7 +15,9 @@ pub(super) struct Draining {
     pub(super) clients: CancellationToken,
     /// The same of peers.
     pub(super) peers: CancellationToken,
+    /// Connections of clients that may run commands, and all that may.
     open: TaskTracker,
+    all: TaskTracker,
 }
 
 impl Draining {
@@ -24,13 +26,20 @@ impl Draining {
         ConnectionPlace {
             draining: self.clone(),
             client: Some(self.open.token()),
+            _among_all: self.all.token(),
         }
     }
 
-    /// Waits until no client is connected.
+    /// Waits until no client runs commands any more.
     pub(super) async fn end_clients(&self) {
         self.open.close();
         self.open.wait().await;
+    }
+
+    /// Waits until no connection runs commands any more.
+    pub(super) async fn end_all(&self) {
+        self.all.close();
+        self.all.wait().await;
     }
 }
 
@@ -40,6 +49,7 @@ pub(super) struct ConnectionPlace {
     draining: Draining,
     /// Counted among the clients, unless it is of a peer.
     client: Option<TaskTrackerToken>,
+    _among_all: TaskTrackerToken,
 }
 
 impl ConnectionPlace {

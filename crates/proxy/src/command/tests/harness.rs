@@ -79,7 +79,14 @@ impl Running {
         let entrances = vec![entrance(Arc::new(listener).into())];
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone().cancelled_owned();
-        let ended = tokio::spawn(server::serve(entrances, state, NoTakeOver, config, stop));
+        let ended = tokio::spawn(server::serve(
+            entrances,
+            state,
+            NoTakeOver,
+            config,
+            stop,
+            async {},
+        ));
         Self {
             store,
             observer,
