@@ -7,6 +7,9 @@
 //! of a key the one with the highest version wins: the others were not, or need
 //! not have been, acknowledged.
 
+use std::iter::Peekable;
+
+use bytes::Bytes;
 use infinicache_erasure::Geometry;
 use infinicache_host::{fail_point, hash::HashMap};
 use infinicache_wire::{
@@ -92,28 +95,22 @@ impl<M: Copy> ChunkInventories<M> {
         };
         let (mut found, mut chunks) = (Vec::new(), Vec::new());
         // Pages are given back on the way: there may be more of them than memory to spare.
-        while let Some(write) = told
-            .iter_mut()
-            .filter_map(|(_, all)| Some(all.peek()?.chunk.write))
-            .min()
-        {
-            for (member, all) in &mut told {
-                while let Some(entry) = all.next_if(|it| it.chunk.write == write) {
-                    chunks.push((*member, entry));
+        let head = |all: &mut Peekable<_>| all.peek().map(|it: &InventoryEntry| it.chunk.write);
+        let mut heads: Vec<_> = told.iter_mut().map(|(_, all)| head(all)).collect();
+        while let Some(&write) = heads.iter().flatten().min() {
+            for (next, (member, all)) in heads.iter_mut().zip(&mut told) {
+                while *next == Some(write) {
+                    chunks.extend(all.next().map(|entry| (*member, entry)));
+                    *next = head(all);
                 }
             }
             found.extend(state.join(&chunks));
             chunks.clear();
         }
-        let is_value = state.choose(&found, now_ms);
-        for (object, is_value) in found.into_iter().zip(is_value) {
-            let of_its_kind = if is_value {
-                &mut state.recovered
-            } else {
-                &mut state.obsolete
-            };
-            of_its_kind.push(object);
-        }
+        let mut is_value = state.choose(&found, now_ms).into_iter();
+        let others = found.extract_if(.., |_| is_value.next() == Some(false));
+        state.obsolete = others.collect();
+        state.recovered = found;
         state
     }
 }
@@ -123,21 +120,25 @@ impl<M: Copy> RecoveredState<M> {
     fn join(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
         let mut object: Option<RecoveredObject<M>> = None;
         let mut last = Expiry::default();
+        let mut decoded: Option<(&Bytes, _)> = None;
         for (member, entry) in chunks {
-            let label = match label::decode(entry.label.clone()) {
-                Ok(label) if is_chunk_of(&label, entry) => label,
+            // Chunks of a write have the same label, as a rule.
+            decoded.take_if(|(bytes, _)| *bytes != &entry.label);
+            let decode = || (&entry.label, label::decode(entry.label.clone()));
+            let label = match &decoded.get_or_insert_with(decode).1 {
+                Ok(label) if is_chunk_of(label, entry) => label,
                 Ok(_) | Err(LabelError::Malformed) => {
                     self.orphans.push((*member, entry.chunk));
                     continue;
                 }
                 Err(LabelError::Newer(format)) => {
-                    self.newer_labels = self.newer_labels.max(Some(format));
+                    self.newer_labels = self.newer_labels.max(Some(*format));
                     continue;
                 }
             };
             let object = object.get_or_insert_with(|| {
                 last = label.expiry;
-                RecoveredObject::empty(&label, entry.chunk.write)
+                RecoveredObject::empty(label, entry.chunk.write)
             });
             let is_its = label.key == *object.key && label.geometry == object.geometry;
             if is_its {
@@ -157,22 +158,24 @@ impl<M: Copy> RecoveredState<M> {
 
     /// Which objects are the values of their keys.
     fn choose(&mut self, found: &[RecoveredObject<M>], now_ms: u64) -> Vec<bool> {
-        let mut best: HashMap<&[u8], Option<(Version, WriteId)>> = HashMap::default();
+        let mut best: HashMap<&[u8], Option<u32>> = HashMap::default();
         best.reserve(found.len());
-        for object in found {
+        let mut is_value = vec![false; found.len()];
+        let rank = |it: &RecoveredObject<M>| (it.version, it.write);
+        for (at, object) in (0..).zip(found) {
             let best = best.entry(&object.key).or_default();
-            let this = Some((object.version, object.write));
-            let is_better = || best.is_none() || *best < this && !fail_point("highest_version");
-            if object.is_whole() && is_better() {
-                *best = this;
+            let is_better = |than: u32| {
+                rank(&found[than as usize]) < rank(object) && !fail_point("highest_version")
+            };
+            if object.is_whole() && best.is_none_or(is_better) {
+                if let Some(before) = best.replace(at) {
+                    is_value[before as usize] = false;
+                }
+                is_value[at as usize] = object.expires_at.is_none_or(|at| at > now_ms);
             }
         }
         self.lost = best.values().filter(|best| best.is_none()).count();
-        let is_value = |it: &RecoveredObject<M>| {
-            best[&*it.key].is_some_and(|(_, write)| write == it.write)
-                && it.expires_at.is_none_or(|at| at > now_ms)
-        };
-        found.iter().map(is_value).collect()
+        is_value
     }
 }
 
@@ -227,7 +230,6 @@ fn later(one: Expiry, other: Expiry) -> Expiry {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use infinicache_erasure::Code;
 
     use super::*;

@@ -1,5 +1,7 @@
 //! What a run before has left becomes this run's.
 
+use std::collections::BTreeMap;
+
 use infinicache_host::fail_point;
 use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{ChunkId, MemberId};
@@ -14,14 +16,16 @@ impl ChunkHolders {
     /// Enters objects that were found on members; how many of them lack chunks.
     pub(crate) fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
         let mut degraded = 0;
+        let members = self.members.all().into_iter();
+        let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
+        let mut holders = Vec::new();
+        self.metadata.catalog.reserve(recovered.len());
         for recovered in recovered {
             let object = Object::found(recovered, self.reclaimer.clone());
-            let holders = object.held_by().into_iter();
-            let holders: Vec<_> = holders
-                .filter_map(|(index, member)| Some((index, self.members.get(member)?)))
-                .collect();
+            holders.clear();
+            object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {
-                member.memory.take(object.footprint(usize::from(*index)));
+                member.memory.take(object.footprint(*index));
                 member.memory.count_chunk(true);
             }
             self.metadata.catalog.insert(object.clone());

@@ -19,7 +19,10 @@ pub(crate) mod shortfall;
 mod tally;
 pub(crate) mod victims;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::{
+    hash::BuildHasher,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
 
 use dashmap::Entry;
 use infinicache_host::hash::DashMap;
@@ -85,6 +88,17 @@ impl Catalog {
     /// The object of a key, expired or not; it does not count as used.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<Arc<Object>> {
         Some(self.objects.get(key)?.key().0.clone())
+    }
+
+    /// Makes room for so many more objects: a map that grows reads each key again.
+    pub(crate) fn reserve(&self, objects: usize) {
+        let (shards, hasher) = (self.objects.shards(), self.objects.hasher());
+        for shard in shards {
+            let share = objects.div_ceil(shards.len());
+            shard
+                .write()
+                .reserve(share, |(key, _)| hasher.hash_one(key));
+        }
     }
 
     /// Makes `object` the one of its key; returns the one that was.
