@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use infinicache_host::{task, watch};
 use infinicache_resp::{ClientMemory, Connection};
 use infinicache_socket::{
@@ -19,8 +19,17 @@ use crate::{
 };
 
 /// Serves clients of the proxy that leads until `shutdown` completes, and then lets those finish that
-/// are connected.
-pub async fn serve(
+/// are connected. Both are boxed, so that the front is compiled with this crate alone.
+pub fn serve(
+    entrances: Vec<Entrance>,
+    leader: LeadingProxy,
+    options: FrontOptions,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(serve_until(entrances, leader, options, shutdown))
+}
+
+async fn serve_until(
     entrances: Vec<Entrance>,
     leader: LeadingProxy,
     options: FrontOptions,

@@ -85,7 +85,7 @@ pub async fn beside_peers(
         entrances,
         LeadingProxy::from(replica.leader.subscribe()),
         front_options(&replica),
-        replica.stop.clone().cancelled_owned(),
+        replica.stop.clone().cancelled_owned().boxed(),
     ));
     let id = replica.own.borrow().id;
     info!(%id, peers = ?replica.options.peers, "a replica begins");

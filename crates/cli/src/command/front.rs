@@ -59,8 +59,13 @@ impl Front {
                 ..FrontOptions::default()
             };
             let entrances = vec![Arc::new(listener).into()];
-            infinicache_front::serve(entrances, LeadingProxy::search(first, reach), options, stop)
-                .await;
+            infinicache_front::serve(
+                entrances,
+                LeadingProxy::search(first, reach),
+                options,
+                Box::pin(stop),
+            )
+            .await;
             Ok(())
         })
     }
