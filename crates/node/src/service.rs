@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_host::fail_point;
 use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
 use tokio::sync::Notify;
 use tracing::{debug, warn};
@@ -54,7 +55,11 @@ impl Service {
     /// `epoch`, and that may come later than what the proxy sent after it. Never waits.
     pub(crate) fn answer_late(&self, now: Instant, request: Request, epoch: u64) -> Reply {
         match request {
-            Request::Put { chunk, .. } if self.closed().has(chunk, now) => Reply::Conflict,
+            Request::Put { chunk, .. }
+                if self.closed().has(chunk, now) && !fail_point("freed_stays_freed") =>
+            {
+                Reply::Conflict
+            }
             Request::Put {
                 chunk,
                 unit,

@@ -139,6 +139,12 @@ fn connected(world: &World, speaks: Speaks, to: &Run) -> Connected {
     Connected(speaks, run)
 }
 
+/// A connection of the library.
+pub(crate) async fn library(world: &World, run: &Run) -> Option<Connected> {
+    let client = Client::connect([run.redis().to_string()]).await.ok()?;
+    Some(connected(world, Speaks::Library(Box::new(client)), run))
+}
+
 /// Asks one thing and tells the history what came of it.
 pub(crate) async fn ask(
     world: &World,
@@ -205,19 +211,12 @@ async fn connect<'a>(
         } else {
             pick(&runs)
         }?;
-        let speaks = if chance(70) {
-            timeout(PATIENCE, Redis::connect(run.redis()))
-                .await
-                .ok()?
-                .ok()
-                .map(Speaks::Redis)?
+        *connection = if chance(70) {
+            let redis = timeout(PATIENCE, Redis::connect(run.redis())).await;
+            Some(connected(world, Speaks::Redis(redis.ok()?.ok()?), &run))
         } else {
-            Client::connect([run.redis().to_string()])
-                .await
-                .ok()
-                .map(|it| Speaks::Library(Box::new(it)))?
+            library(world, &run).await
         };
-        *connection = Some(connected(world, speaks, &run));
     }
     connection.as_mut()
 }

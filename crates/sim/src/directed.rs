@@ -6,11 +6,13 @@
 //! - `stage`: what the tellers have in common;
 //! - `changes`: clients change keys, and runs of the proxy follow each other;
 //! - `departures`: chunks move, as nodes go or are lost;
+//! - `direct_links`: units and what the proxy says of them come in any order;
 //! - `silence`: nodes are not heard, and come back;
 //! - `takeovers`: two runs of the proxy at once; `replicas`: proxies that know of each other.
 
 mod changes;
 mod departures;
+mod direct_links;
 mod replicas;
 mod silence;
 mod stage;
@@ -34,9 +36,10 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::WithoutMembers
         | Directed::Seesaw
         | Directed::OneTooMany => small((3, 1, 1)),
-        Directed::Substitutes | Directed::Uncommitted | Directed::UnheardLeader => {
-            Swarm::directed((5, 2, 2), Size::Large)
-        }
+        Directed::Substitutes
+        | Directed::LateUnit
+        | Directed::Uncommitted
+        | Directed::UnheardLeader => Swarm::directed((5, 2, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::ExpiryInRepair => Swarm {
             skew: 60_000,
@@ -70,6 +73,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ExpiryInRepair => departures::expiry_in_repair(world).await,
         Directed::Moved => departures::moved(world).await,
         Directed::Substitutes => departures::substitutes(world).await,
+        Directed::LateUnit => direct_links::late_unit(world).await,
         Directed::MissedDelete => silence::missed_delete(world).await,
         Directed::UnstoredRemoval => silence::unstored_removal(world).await,
         Directed::BackFromLoss => silence::back_from_loss(world).await,

@@ -76,6 +76,11 @@ pub const RULES: &[Rule] = &[
         "a new run has a view of its own committed before it frees or serves anything",
     ),
     rule(
+        "freed_stays_freed",
+        Directed::LateUnit,
+        "a node keeps no unit of a client that comes after its chunk was freed",
+    ),
+    rule(
         "given_up_is_removed",
         Directed::SecondAttempt,
         "a write that is given up after a Finish is on its way out until it is removed",

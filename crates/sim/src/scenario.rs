@@ -103,6 +103,8 @@ pub enum Directed {
     Moved,
     /// The nodes of a write fail, and others are looked for at once.
     Substitutes,
+    /// A unit of the Rust client reaches a node when the write has gone on without it.
+    LateUnit,
     /// A node is not heard when its value is deleted, but later.
     MissedDelete,
     /// A node is not heard, and the view without it is not stored when its value is deleted.
@@ -156,6 +158,7 @@ impl Directed {
         Self::ExpiryInRepair,
         Self::Moved,
         Self::Substitutes,
+        Self::LateUnit,
         Self::MissedDelete,
         Self::UnstoredRemoval,
         Self::BackFromLoss,
@@ -196,6 +199,7 @@ impl Directed {
     pub fn faults(self) -> Faults {
         match self {
             Self::ManySilent
+            | Self::LateUnit
             | Self::FrozenProxy
             | Self::UnstoredView
             | Self::UnheardView

@@ -98,16 +98,22 @@ pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Nothing gets through between two addresses from now on.
 pub fn part(one: IpAddr, other: IpAddr) {
-    let alive = NETWORK.with_borrow_mut(|network| {
-        network.parted.insert((one, other));
-        network.alive()
-    });
-    for pipe in alive {
-        let [a, b] = pipe.addresses().map(|it| it.ip());
-        if (a, b) == (one, other) || (b, a) == (one, other) {
-            pipe.sever(KEEPALIVE, KEEPALIVE);
-        }
-    }
+    NETWORK.with_borrow_mut(|network| network.parted.insert((one, other)));
+    between(one, other).for_each(|pipe| pipe.sever(KEEPALIVE, KEEPALIVE));
+}
+
+/// The connections between two addresses deliver nothing new for so long, and then all of it.
+pub fn delay(one: IpAddr, other: IpAddr, by: Duration) {
+    let until = infinicache_host::clock::now() + by;
+    between(one, other).for_each(|pipe| pipe.delay_until(until));
+}
+
+fn between(one: IpAddr, other: IpAddr) -> impl Iterator<Item = Arc<Pipe>> {
+    let alive = NETWORK.with_borrow_mut(|network| network.alive());
+    alive.into_iter().filter(move |pipe| {
+        let ends = pipe.addresses().map(|it| it.ip());
+        ends == [one, other] || ends == [other, one]
+    })
 }
 
 /// Addresses that were parted reach each other again.

@@ -125,6 +125,13 @@ impl Pipe {
         ways.iter().all(is_up)
     }
 
+    /// What is sent from now on arrives no sooner than that.
+    pub(super) fn delay_until(&self, at: Instant) {
+        for way in self.ways().iter_mut() {
+            way.last = way.last.max(Some(at));
+        }
+    }
+
     /// What is under way is lost, and each end learns of it after so long.
     pub(super) fn sever(&self, one: Duration, other: Duration) {
         let now = clock::now();
