@@ -7,7 +7,7 @@ use std::{fmt::Display, str::FromStr, time::Instant};
 
 use infinicache_daemon::units::{ByteSize, parse_duration};
 use infinicache_erasure::Code;
-use infinicache_wire::{InstanceId, Version, WriteId};
+use infinicache_wire::{InstanceId, Version, WriteId, write_reference::WriteReference};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
@@ -18,6 +18,10 @@ fuzz_target!(|text: &str| {
     reads::<Code>(text, |byte| byte.is_ascii_digit() || byte == b'+');
     // People may put spaces around a size.
     reads::<ByteSize>(text, |_| true);
+    if let Some(reference) = WriteReference::parse(text.as_bytes()) {
+        let written = reference.to_string();
+        assert_eq!(WriteReference::parse(written.as_bytes()), Some(reference));
+    }
     // Deadlines are made of it.
     if let Ok(duration) = parse_duration(text) {
         let _ = Instant::now() + duration;
