@@ -171,3 +171,26 @@ async fn databases_that_were_swapped_stay_so_for_the_next_proxy() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_lower_maxmemory_evicts_what_was_only_looked_at_before_what_was_touched() {
+    let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
+    let mut client = cluster.raw().await;
+    for key in ["touched", "seen"] {
+        client.set(key, &Value::new(1, 10_000)).await;
+    }
+    for (command, answer) in [
+        ("TOUCH touched", ":1"),
+        ("EXISTS seen", ":1"),
+        ("TTL seen", ":-1"),
+        ("TYPE seen", "+string"),
+        ("CONFIG SET maxmemory 15000", "+OK"),
+    ] {
+        assert_eq!(client.ask(command).await, answer);
+    }
+    crate::cluster::until("one is evicted", async || {
+        (client.ask("DBSIZE").await == ":1").then_some(())
+    })
+    .await;
+    assert_eq!(client.ask("EXISTS touched").await, ":1");
+}

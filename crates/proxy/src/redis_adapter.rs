@@ -113,7 +113,9 @@ impl store::Store for Keyspace {
             size: object.size(),
             expires_at: object.expiration().at_ms(),
         };
-        Ok(self.find(key).await?.map(info))
+        let (metadata, key) = (self.cache.metadata(), self.keys.stored(key));
+        metadata.settled(&key, self.cache.held()).await;
+        Ok(metadata.peek(&key).map(info))
     }
 
     async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {

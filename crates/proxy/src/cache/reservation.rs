@@ -16,6 +16,7 @@ use crate::{
         quotas::{Incoming, Quota},
     },
     pool::member::Member,
+    tenant::Prefix,
 };
 
 /// How long a write waits for room that removed values are about to give, or that is held for a
@@ -63,7 +64,7 @@ impl Reservations {
             evicted(&victim);
             self.retire(&victim);
         };
-        let eviction_class = |object: &Arc<Object>| self.eviction_class(object, key, blind);
+        let eviction_class = |object: &Arc<Object>| self.eviction_class(object, Some(key), blind);
         let catalog = &self.metadata.catalog;
         let taken = self
             .planner
@@ -110,10 +111,6 @@ impl Reservations {
     /// Evicts values until there are no more bytes than a quota allows; whether there are not.
     fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> bool {
         let catalog = &self.metadata.catalog;
-        let may_go = |object: &Arc<Object>| {
-            let class = self.eviction_class(object, &write.key, write.blind);
-            matches!(class, EvictionClass::Now | EvictionClass::Last)
-        };
         loop {
             let replaced = catalog.peek(&write.key).map_or(0, |object| object.size());
             let stored = catalog.tally(&quota.prefix).bytes;
@@ -121,13 +118,34 @@ impl Reservations {
             if stored.saturating_add(quota.incoming()) <= quota.most.unwrap_or(u64::MAX) {
                 return true;
             }
-            let Some(victim) = catalog.next_of(&quota.prefix, may_go) else {
+            if !self.evict_next(&quota.prefix, Some(&write.key)) {
                 return false;
-            };
-            if catalog.evict_one(&victim) {
-                self.retire(&victim);
             }
         }
+    }
+
+    /// Evicts one value if all together have more than `maxmemory`, which may have been lowered;
+    /// whether there was one.
+    pub(crate) fn evict_over_limit(&self) -> bool {
+        let all = Prefix::default();
+        let is_over = |limit| self.metadata.catalog.tally(&all).bytes > limit;
+        self.metadata.quotas.limit().is_some_and(is_over) && self.evict_next(&all, None)
+    }
+
+    /// Evicts the next value with a prefix, but that of the key `spared`; whether there was one.
+    fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> bool {
+        let catalog = &self.metadata.catalog;
+        let may_go = |object: &Arc<Object>| {
+            let class = self.eviction_class(object, spared, false);
+            matches!(class, EvictionClass::Now | EvictionClass::Last)
+        };
+        let Some(victim) = catalog.next_of(prefix, may_go) else {
+            return false;
+        };
+        if catalog.evict_one(&victim) {
+            self.retire(&victim);
+        }
+        true
     }
 
     /// An object that was evicted makes room, whether it is read remotely or not.
@@ -137,8 +155,13 @@ impl Reservations {
     }
 
     /// Whether `object` may be evicted for a write of `key`.
-    fn eviction_class(&self, object: &Arc<Object>, key: &[u8], blind: bool) -> EvictionClass {
-        let is_own = object.key() == key;
+    fn eviction_class(
+        &self,
+        object: &Arc<Object>,
+        key: Option<&[u8]>,
+        blind: bool,
+    ) -> EvictionClass {
+        let is_own = Some(object.key()) == key;
         if is_own && !blind {
             return EvictionClass::Never;
         }

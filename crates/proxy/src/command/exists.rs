@@ -1,8 +1,10 @@
 //! ```text
 //! EXISTS key [key ...]
+//! TOUCH key [key ...]
 //! ```
 //!
-//! How many of the keys there are; a key that is named twice counts twice.
+//! How many of the keys there are; a key that is named twice counts twice. Only `TOUCH` counts as a
+//! use, which keeps a value from being evicted.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -15,4 +17,11 @@ pub(super) async fn run(store: &impl Store, args: &[Bytes]) -> Answer {
         present += i64::from(store.stat(key).await?.is_some());
     }
     Ok(BytesFrame::Integer(present))
+}
+
+pub(super) async fn touch(store: &impl Store, args: &[Bytes]) -> Answer {
+    for key in keys(&args[1..])? {
+        store.find(key).await?;
+    }
+    run(store, args).await
 }

@@ -47,7 +47,7 @@ fn of_values(verb: ValueVerb, args: &[Bytes]) -> [&'static str; 2] {
         Expire(..) | Persist | SetRange => ["RW update"; 2],
         Del | DelEx | DelIfEq => [REMOVE; 2],
         GetDel => [TAKE; 2],
-        Exists | Object | StrLen | Type => [LOOK; 2],
+        Exists | Object | StrLen | Touch | Type => [LOOK; 2],
         _ => [READ; 2],
     }
 }

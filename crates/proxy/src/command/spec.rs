@@ -143,6 +143,7 @@ pub(crate) enum ValueVerb {
     SetRange,
     StrLen,
     SwapDb,
+    Touch,
     Ttl(TimeUnit),
     Type,
 }

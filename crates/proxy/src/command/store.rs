@@ -70,7 +70,7 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
         self.within(self.keys().of(database))
     }
 
-    /// What is known of a value without reading it.
+    /// What is known of a value without reading it. To ask is no use.
     fn stat(&self, key: &[u8]) -> impl Future<Output = Result<Option<ValueInfo>, Error>> + Send;
 
     /// For how long the value of a key has not been used. To ask is no use.

@@ -7,10 +7,14 @@
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::{arguments::key, error_reply::Answer, store::Store};
+use super::{
+    arguments::key,
+    error_reply::Answer,
+    store::{Store, StoredValue},
+};
 
 pub(super) async fn run(store: &impl Store, args: &[Bytes]) -> Answer {
-    let found = store.stat(key(&args[1])?).await?;
-    let size = found.map_or(0, |found| found.size);
+    let found = store.find(key(&args[1])?).await?;
+    let size = found.map_or(0, |found| found.size());
     Ok(BytesFrame::Integer(size as i64))
 }

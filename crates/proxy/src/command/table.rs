@@ -297,7 +297,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("unlink", -2, WRITE_FAST, ALL, KEYSPACE, "generic", "4.0.0", Values(Del),
         "key [key ...]",
         "Delete a key; its memory is freed later"),
-    row("touch", -2, READ_FAST, ALL, KEYSPACE, "generic", "3.2.1", Values(Exists),
+    row("touch", -2, READ_FAST, ALL, KEYSPACE, "generic", "3.2.1", Values(Touch),
         "key [key ...]",
         "Alter the last access time of keys"),
     row("rename", 3, WRITE, TWO, KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Always)),

@@ -77,6 +77,7 @@ async fn answer<S: Store>(
         ValueVerb::SetRange => edit::set_range(store, args).await?,
         ValueVerb::StrLen => strlen::run(store, args).await?,
         ValueVerb::SwapDb => swapdb::run(store, args).await?,
+        ValueVerb::Touch => exists::touch(store, args).await?,
         ValueVerb::Ttl(unit) => ttl::run(store, unit, args).await?,
         ValueVerb::Type => kind::run(store, args).await?,
     };

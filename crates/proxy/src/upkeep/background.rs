@@ -136,7 +136,7 @@ pub(crate) async fn expire_idle(cache: Cache) {
     let mut idle_at = clock::now();
     loop {
         ticks.tick().await;
-        while cache.expire() {
+        while cache.expire() || cache.writes().reservations.evict_over_limit() {
             tokio::task::yield_now().await;
         }
         if clock::now() - idle_at >= IDLE_TICK {
