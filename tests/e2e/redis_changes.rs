@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use redis::{AsyncCommands, aio::MultiplexedConnection, cmd};
 
-use crate::{cluster::Cluster, values::Value};
+use crate::{
+    cluster::{Cluster, until},
+    values::Value,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -148,31 +151,6 @@ async fn a_scan_meets_every_key_that_stays_while_others_come_and_go() {
 }
 
 #[tokio::test]
-async fn databases_that_were_swapped_stay_so_for_the_next_proxy() {
-    let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
-    let value = |database: u32, size| Value::new(database, size);
-    let sizes = [100, 3_000_000];
-    let mut client = cluster.raw().await;
-    for database in [0, 1] {
-        assert_eq!(client.ask(&format!("SELECT {database}")).await, "+OK");
-        for size in sizes {
-            client.set(&size.to_string(), &value(database, size)).await;
-        }
-    }
-    assert_eq!(client.ask("SWAPDB 0 1").await, "+OK");
-    cluster.restart_proxy().await;
-    let mut client = cluster.raw().await;
-    for database in [0, 1] {
-        assert_eq!(client.ask(&format!("SELECT {database}")).await, "+OK");
-        for size in sizes {
-            let length = client.begin_get(&size.to_string()).await.unwrap();
-            let found = client.end_get(length, async || {}).await;
-            assert_eq!(found, value(1 - database, size));
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_lower_maxmemory_evicts_what_was_only_looked_at_before_what_was_touched() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut client = cluster.raw().await;
@@ -188,7 +166,7 @@ async fn a_lower_maxmemory_evicts_what_was_only_looked_at_before_what_was_touche
     ] {
         assert_eq!(client.ask(command).await, answer);
     }
-    crate::cluster::until("one is evicted", async || {
+    until("one is evicted", async || {
         (client.ask("DBSIZE").await == ":1").then_some(())
     })
     .await;

@@ -100,7 +100,6 @@ mod set_options;
 mod slow_log;
 mod smart;
 mod strlen;
-mod swapdb;
 mod time;
 mod ttl;
 

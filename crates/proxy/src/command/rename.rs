@@ -27,12 +27,12 @@ use crate::database::Database;
 pub(super) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[Bytes]) -> Answer {
     let (from, to) = (key(&args[1])?, key(&args[2])?);
     let store = store.hold(&args[1..3]).await;
-    let Some(value) = Movable::find(&store, from).await? else {
+    let Some(value) = store.find(from).await? else {
         return Err(ErrorReply::text("ERR no such key"));
     };
     let is_free = overwrite == Overwrite::Always || store.find(to).await?.is_none();
     if from != to && is_free {
-        value.write(&store, to).await?;
+        write(&store, from, value, &store, to).await?;
         store.delete(from).await?;
     }
     Ok(match overwrite {
@@ -84,13 +84,13 @@ async fn copy_to<S: Store>(
     to: &Bytes,
     replaces: bool,
 ) -> Result<bool, ErrorReply> {
-    let Some(value) = Movable::find(here, from).await? else {
+    let Some(value) = here.find(from).await? else {
         return Ok(false);
     };
     if !replaces && there.find(to).await?.is_some() {
         return Ok(false);
     }
-    value.write(there, to).await?;
+    write(here, from, value, there, to).await?;
     Ok(true)
 }
 
@@ -132,35 +132,26 @@ fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorRep
     Ok(options)
 }
 
-/// A value that is to go to another key, and when it expires.
-pub(super) struct Movable<S: Store> {
+/// Makes the value of a key that of another one too.
+async fn write<S: Store>(
+    here: &S,
+    from: &Bytes,
     value: S::Value,
-    expiry: Expiry,
-}
-
-impl<S: Store> Movable<S> {
-    /// That of a key which is held.
-    pub(super) async fn find(store: &S, key: &Bytes) -> Result<Option<Self>, ErrorReply> {
-        let found = store.find(key).await?.zip(store.stat(key).await?);
-        Ok(found.map(|(value, info)| Self {
-            value,
-            expiry: info.expires_at.map_or(Expiry::Never, Expiry::At),
-        }))
+    there: &S,
+    to: &Bytes,
+) -> Result<(), ErrorReply> {
+    // One that has expired since it was found has expired there too.
+    let info = here.stat(from).await?;
+    let expires_at = info.map_or(Some(here.now()), |info| info.expires_at);
+    let terms = Terms {
+        expiry: expires_at.map_or(Expiry::Never, Expiry::At),
+        ..Terms::default()
+    };
+    if let Some(upload) = there.duplicate(&value, to).await? {
+        upload.commit(terms).await?;
+        return Ok(());
     }
-
-    /// Makes it the value of another key too.
-    pub(super) async fn write(self, store: &S, key: &Bytes) -> Result<(), ErrorReply> {
-        let Self { value, expiry } = self;
-        let terms = Terms {
-            expiry,
-            ..Terms::default()
-        };
-        if let Some(upload) = store.duplicate(&value, key).await? {
-            upload.commit(terms).await?;
-            return Ok(());
-        }
-        let parts = vec![Segment::Of(0..value.size())];
-        splice::store(store, key, Some(value), parts, terms).await?;
-        Ok(())
-    }
+    let parts = vec![Segment::Of(0..value.size())];
+    splice::store(there, to, Some(value), parts, terms).await?;
+    Ok(())
 }

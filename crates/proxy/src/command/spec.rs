@@ -142,7 +142,6 @@ pub(crate) enum ValueVerb {
     SetBit,
     SetRange,
     StrLen,
-    SwapDb,
     Touch,
     Ttl(TimeUnit),
     Type,

@@ -86,6 +86,8 @@ const NO_FUNCTION: &str = "ERR Function not found";
 const DEBUG: &str = "ERR DEBUG command not allowed.";
 const SHUTDOWN: &str =
     "ERR SHUTDOWN is not for clients: who has started the proxy stops it with SIGTERM";
+const SWAPDB: &str =
+    "ERR SWAPDB is not possible: nodes keep each value with the number of its database";
 
 #[expect(
     clippy::too_many_arguments,
@@ -399,9 +401,9 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("shutdown", -1, &["admin", "noscript", "loading", "stale", "no_multi", "allow_busy"], NONE, ADMIN, "server", "1.0.0", Refused(SHUTDOWN),
         "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
         "Shut down the server; it is refused"),
-    row("swapdb", 3, WRITE_FAST, NONE, &["keyspace", "dangerous"], "server", "4.0.0", Values(SwapDb),
+    row("swapdb", 3, WRITE_FAST, NONE, &["keyspace", "dangerous"], "server", "4.0.0", Refused(SWAPDB),
         "index1 index2",
-        "Swap two databases"),
+        "Swap two databases; it is refused"),
     row("fcall", -3, EVAL, COUNTED, SCRIPTING, "scripting", "7.0.0", Refused(NO_FUNCTION),
         "function numkeys [key ...] [arg ...]",
         "Invoke a function; there are none"),

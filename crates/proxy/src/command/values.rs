@@ -12,7 +12,7 @@ use super::{
     scan,
     spec::{Spec, ValueVerb},
     store::Store,
-    strlen, swapdb, ttl,
+    strlen, ttl,
 };
 
 /// Runs a command whose arguments are all here.
@@ -76,7 +76,6 @@ async fn answer<S: Store>(
         ValueVerb::SetBit => bits::set(store, args).await?,
         ValueVerb::SetRange => edit::set_range(store, args).await?,
         ValueVerb::StrLen => strlen::run(store, args).await?,
-        ValueVerb::SwapDb => swapdb::run(store, args).await?,
         ValueVerb::Touch => exists::touch(store, args).await?,
         ValueVerb::Ttl(unit) => ttl::run(store, unit, args).await?,
         ValueVerb::Type => kind::run(store, args).await?,

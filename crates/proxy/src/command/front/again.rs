@@ -150,7 +150,7 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
         _ => return Effect::Nothing,
     };
     let is_known = args.len() > 1 && (!is_cut || matches!(verb, ValueVerb::Set(_)));
-    if !is_known || matches!(verb, ValueVerb::Flush(_) | ValueVerb::SwapDb) {
+    if !is_known || matches!(verb, ValueVerb::Flush(_)) {
         return Effect::Anything;
     }
     let [first, others] = key_flags::of(spec, args);

@@ -134,29 +134,6 @@ MULTI
 SHUTDOWN
 EXEC
 SWAPDB 0
-SWAPDB a 99
-SWAPDB 99 a
-SWAPDB 0 16
-SWAPDB -1 0
-SWAPDB 3 3
-MSET both 0 first 0
-EXPIREAT both 4000000000
-SELECT 1
-MSET both 1 second 1
-WATCH first
-SWAPDB 0 1
-MULTI
-EXEC
-MGET both first second
-EXPIRETIME both
-SELECT 0
-MULTI
-MGET both first second
-EXPIRETIME both
-SWAPDB 1 0
-MGET both first second
-EXEC
-FLUSHALL
 INFO nosuch
 INFO keyspace
 INFO cluster
@@ -301,10 +278,12 @@ async fn what_was_counted_of_commands_is_forgotten_when_that_is_asked_for() {
 async fn what_cannot_be_done_here_is_refused_with_the_reason() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
+    let swap = "ERR SWAPDB is not possible: nodes keep each value with the number of its database";
     let stop = "ERR SHUTDOWN is not for clients: who has started the proxy stops it with SIGTERM";
     for (line, expected) in [
         ("DEBUG SLEEP 0", "ERR DEBUG command not allowed."),
         ("SHUTDOWN NOSAVE", stop),
+        ("SWAPDB 0 1", swap),
     ] {
         assert_eq!(peer.ask(line).await, error(expected), "{line}");
     }
