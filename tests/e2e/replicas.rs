@@ -190,3 +190,25 @@ async fn long_values_on_their_way_outlive_the_leader() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_waits_for_its_last_client_serves_new_ones_of_the_others() {
+    let cluster = three().await;
+    let (leader, others) = roles(&cluster).await;
+    let mut slow = Raw::connect(leader.redis).await;
+    let value = Value::new(1, 20_000_000);
+    slow.begin_set("slow", value.size).await;
+    slow.send_part(&value, 0, value.size - 1).await;
+    kill(leader.process, Signal::TERM);
+    until("it drains", async || {
+        cluster.logged().find("proxy::server: shutdown requested")
+    })
+    .await;
+    assert_eq!(
+        Raw::connect(others[0].redis).await.ask("PING").await,
+        "+PONG"
+    );
+    slow.send_part(&value, value.size - 1, value.size).await;
+    slow.send(b"\r\n").await;
+    assert_eq!(slow.line().await, "+OK");
+}

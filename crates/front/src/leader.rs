@@ -62,9 +62,9 @@ impl LeadingProxy {
                 // It will never be known.
                 return std::future::pending().await;
             };
-            let proxy = next.take().unwrap_or(known);
+            let proxy = next.take().unwrap_or_else(|| known.clone());
             let search = self.search.as_deref();
-            match proxy.speak_for(peer).await {
+            match self.ask(&known, proxy.speak_for(peer)).await {
                 Ok(spoken) => {
                     if let Some(search) = search {
                         search.found(&proxy);
@@ -88,6 +88,19 @@ impl LeadingProxy {
                 Ok(()) = self.leads.changed() => (failures, next) = (0, None),
                 () = time::sleep(wait) => {}
             }
+        }
+    }
+
+    /// The answer of a proxy, unless another leads before it comes.
+    pub(crate) async fn ask<T>(
+        &self,
+        proxy: &Proxy,
+        asking: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            answer = asking => answer,
+            () = self.clone().until_other(proxy) => Err(Error::Unreachable("another proxy leads".into())),
         }
     }
 

@@ -52,7 +52,11 @@ impl Uploader<'_> {
         let deadline = clock::now() + self.failover_wait;
         let mut failures = 0;
         loop {
-            let error = match ask(self.leader, &proxy, proxy.open(key, Some(size), false)).await {
+            let error = match self
+                .leader
+                .ask(&proxy, proxy.open(key, Some(size), false))
+                .await
+            {
                 Ok(opened) => {
                     let (leader, opened) = (self.leader.clone(), Arc::new(opened));
                     return Ok(FrontWrite {
@@ -92,19 +96,6 @@ impl UploadedValue {
     }
 }
 
-/// The answer of a proxy, unless another leads before it comes.
-async fn ask<T>(
-    leader: &LeadingProxy,
-    proxy: &Proxy,
-    asking: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    tokio::select! {
-        biased;
-        answer = asking => answer,
-        () = leader.clone().until_other(proxy) => Err(Error::Unreachable("another proxy leads".into())),
-    }
-}
-
 /// Whether a proxy fails like this that is gone, or leads no more.
 fn may_be_lost(error: &Error) -> bool {
     let is_silent = matches!(error, Error::Connection { .. } | Error::Unreachable(_));
@@ -128,7 +119,11 @@ impl Pool for FrontWrite {
     }
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        match ask(&self.leader, &self.proxy, self.proxy.reserve(write, bytes)).await {
+        match self
+            .leader
+            .ask(&self.proxy, self.proxy.reserve(write, bytes))
+            .await
+        {
             // The proxy that commits it makes room for all of it.
             Err(error) if may_be_lost(&error) => Ok(u64::MAX),
             reserved => reserved,
@@ -136,7 +131,9 @@ impl Pool for FrontWrite {
     }
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        ask(&self.leader, &self.proxy, self.proxy.replace(write, index)).await
+        self.leader
+            .ask(&self.proxy, self.proxy.replace(write, index))
+            .await
     }
 
     async fn commit(

@@ -5,7 +5,7 @@ mod draining;
 mod event_loop;
 mod habit;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use infinicache_host::task;
@@ -37,6 +37,8 @@ pub(crate) struct ServerConfig {
     pub(crate) timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
     pub(crate) drain_timeout: Duration,
+    /// Whether other proxies connect for their clients, also meanwhile.
+    pub(crate) has_peers: bool,
 }
 
 impl Default for ServerConfig {
@@ -48,6 +50,7 @@ impl Default for ServerConfig {
                 idle: None,
             },
             drain_timeout: Duration::from_secs(20),
+            has_peers: false,
         }
     }
 }
@@ -96,30 +99,26 @@ pub(crate) async fn serve<S: Store>(
         _ = join_all(accepting) => {}
     }
 
-    // Close the port first, so that clients find another replica.
-    drop(entrances);
+    // Close the ports first, so that clients find another replica. That has to reach this one.
+    let mut plain = entrances.into_iter().filter(|it| it.tls.is_none());
+    let for_peers = plain.next().filter(|_| config.has_peers);
+    drop(plain);
+    let accepting_peers = async {
+        if let Some(mut entrance) = for_peers {
+            entrance.is_for_peers = true;
+            accept(&entrance, &slots, &server, &connections).await;
+        }
+        pending().await
+    };
+    server.drain(accepting_peers).await;
+    answered.await;
     connections.close();
-    let draining = async {
-        server.draining.end_clients().await;
-        server.draining.peers.cancel();
-        server.state.call_all();
-        server.draining.end_all().await;
-    };
-    server.draining.clients.cancel();
-    server.state.call_all();
-    let ending = async {
-        draining.await;
-        answered.await;
-        connections.wait().await;
-    };
-    let mut ending = pin!(ending);
-    if time::timeout(config.drain_timeout, &mut ending)
+    if time::timeout(config.drain_timeout, connections.wait())
         .await
         .is_err()
     {
-        warn!(open = connections.len(), "drain timed out");
         server.abandoned.cancel();
-        ending.await;
+        connections.wait().await;
     }
 }
 
@@ -135,6 +134,29 @@ struct Server<S, T> {
     draining: Draining,
     /// Connections shall end now.
     abandoned: CancellationToken,
+}
+
+impl<S: Store, T> Server<S, T> {
+    /// Returns once no connection runs commands any more: clients end first, and peers, which it is
+    /// `accepting` until then, last.
+    async fn drain(&self, accepting: impl Future<Output = Infallible>) {
+        let (draining, patience) = (&self.draining, self.config.drain_timeout);
+        draining.clients.cancel();
+        self.state.call_all();
+        let clients = tokio::select! {
+            biased;
+            ended = time::timeout(patience, draining.end_clients()) => ended,
+            never = accepting => match never {},
+        };
+        draining.peers.cancel();
+        self.state.call_all();
+        let peers = time::timeout(patience, draining.end_peers()).await;
+        if clients.and(peers).is_err() {
+            warn!("drain timed out");
+            self.abandoned.cancel();
+            tokio::join!(draining.end_clients(), draining.end_peers());
+        }
+    }
 }
 
 impl<S, T: Clone> Clone for Server<S, T> {
@@ -228,11 +250,15 @@ async fn serve_one<S: Store>(
     if let Some(user) = user {
         command::log_in_by_certificate(&mut session, &user);
     }
+    let mut place = server.draining.enter();
     if is_for_peers {
         command::expect_peer(&mut session);
+        place.is_of_peer();
     }
-
-    let mut place = server.draining.enter();
+    if place.end().is_cancelled() {
+        // It was not there yet when all were called.
+        server.state.call_all();
+    }
     let ended = loop {
         let flow = commands(&mut session, &mut place).await;
         if !matches!(flow, Ok(Flow::Immediate)) {

@@ -175,6 +175,7 @@ pub(super) fn server(config: &Config, max_connections: usize, beside_others: boo
     ServerConfig {
         max_connections,
         timeouts: timeouts(config),
+        has_peers: beside_others,
         drain_timeout: if beside_others {
             HANDING_OVER
         } else {

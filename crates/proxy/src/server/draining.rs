@@ -15,9 +15,9 @@ pub(super) struct Draining {
     pub(super) clients: CancellationToken,
     /// The same of peers.
     pub(super) peers: CancellationToken,
-    /// Connections of clients that may run commands, and all that may.
+    /// Connections of clients, and of peers, that may run commands.
     open: TaskTracker,
-    all: TaskTracker,
+    of_peers: TaskTracker,
 }
 
 impl Draining {
@@ -25,8 +25,8 @@ impl Draining {
     pub(super) fn enter(&self) -> ConnectionPlace {
         ConnectionPlace {
             draining: self.clone(),
-            client: Some(self.open.token()),
-            _among_all: self.all.token(),
+            counted: self.open.token(),
+            is_of_peer: false,
         }
     }
 
@@ -36,10 +36,10 @@ impl Draining {
         self.open.wait().await;
     }
 
-    /// Waits until no connection runs commands any more.
-    pub(super) async fn end_all(&self) {
-        self.all.close();
-        self.all.wait().await;
+    /// Waits until no peer runs commands any more.
+    pub(super) async fn end_peers(&self) {
+        self.of_peers.close();
+        self.of_peers.wait().await;
     }
 }
 
@@ -47,23 +47,26 @@ impl Draining {
 #[derive(Debug)]
 pub(super) struct ConnectionPlace {
     draining: Draining,
-    /// Counted among the clients, unless it is of a peer.
-    client: Option<TaskTrackerToken>,
-    _among_all: TaskTrackerToken,
+    /// Among the clients, or the peers.
+    counted: TaskTrackerToken,
+    is_of_peer: bool,
 }
 
 impl ConnectionPlace {
     /// It has turned out to be of a peer.
     pub(super) fn is_of_peer(&mut self) {
-        self.client = None;
+        if !self.is_of_peer {
+            self.is_of_peer = true;
+            self.counted = self.draining.of_peers.token();
+        }
     }
 
     /// Cancelled when it shall end.
     pub(super) fn end(&self) -> &CancellationToken {
-        if self.client.is_some() {
-            &self.draining.clients
-        } else {
+        if self.is_of_peer {
             &self.draining.peers
+        } else {
+            &self.draining.clients
         }
     }
 }
