@@ -9,7 +9,6 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
 use infinicache_host::fail_point;
 use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
 use tokio::sync::Notify;
@@ -176,8 +175,7 @@ impl Service {
     }
 
     /// Holds units of one chunk for those of another too. Long ones are not copied: both refer to the
-    /// same bytes, though each counts for them. So a stale chunk gives its units up: there may be no room
-    /// for both.
+    /// same bytes, though each counts for them.
     fn duplicate(&self, now: Instant, of: ChunkId, chunk: ChunkId, units: Range<u32>) -> Reply {
         for number in units {
             // The request is repeated while there is no room.
@@ -191,14 +189,13 @@ impl Service {
                 return Reply::NotFound;
             };
             let checksum = checksum(chunk, number, &bytes);
-            let put = self.take(|store| store.put(now, chunk, number, bytes, checksum));
+            let put = self.take(|store| {
+                stale::yield_unit(store, now, of, number);
+                store.put(now, chunk, number, bytes, checksum)
+            });
             let reply = self.told(put, chunk, number);
             if reply != Reply::DONE {
                 return reply;
-            }
-            let mut store = self.store();
-            if store.is_stale(of) {
-                stale::put(&mut store, now, of, number, Bytes::new(), 0);
             }
         }
         Reply::DONE
@@ -539,9 +536,13 @@ mod tests {
 
     #[test]
     fn a_stale_chunk_becomes_one_of_another_write_where_there_is_no_room_for_both() {
-        let (service, now) = (service(), Instant::now());
+        let limits = Limits {
+            capacity: 550_000,
+            ..service().store().limits()
+        };
+        let (service, now) = (Service::new(limits), Instant::now());
         service.acceptor().welcomed(2, Duration::from_secs(5), now);
-        let bytes = Bytes::from(vec![7; service.capacity() as usize / 8]);
+        let bytes = Bytes::from(vec![7; 100_000]);
         for unit in 0..5 {
             let (chunk, checksum, bytes) = (CHUNK, checksum(CHUNK, unit, &bytes), bytes.clone());
             let put = Request::Put {

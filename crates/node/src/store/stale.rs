@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use infinicache_wire::{ChunkId, footprint::SHARED_PAGES_MAX};
+use infinicache_wire::{ChunkId, MAX_PAYLOAD, footprint::SHARED_PAGES_MAX};
 
 use super::{Put, Store, chunk::ChunkState};
 
@@ -66,6 +66,15 @@ pub(crate) fn release(store: &mut Store, now: Instant, id: ChunkId) {
         make_stale(store, now, id);
     } else {
         store.free(id);
+    }
+}
+
+/// A unit is about to be duplicated. If its chunk is stale and room is scarce, the unit goes first, or
+/// the whole chunk would.
+pub(crate) fn yield_unit(store: &mut Store, now: Instant, id: ChunkId, number: u32) {
+    let spare = store.limits.capacity - store.usage.used;
+    if spare < 2 * MAX_PAYLOAD as u64 && store.is_stale(id) {
+        put(store, now, id, number, Bytes::new(), 0);
     }
 }
 
