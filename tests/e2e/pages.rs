@@ -79,7 +79,9 @@ fn check(text: &str) {
 async fn metrics_are_those_that_are_documented_and_no_others() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     // Commands appear when they have been used; the rest from the start.
-    let _: Option<String> = cluster.redis().await.get("none").await.unwrap();
+    let mut redis = cluster.raw().await;
+    assert_eq!(redis.ask("GET none").await, "$-1");
+    assert_eq!(redis.ask("PING").await, "+PONG");
     assert_eq!(
         served(cluster.admin()).await,
         documented(&[PROGRAM, PROXY, NODES])
@@ -106,6 +108,8 @@ async fn a_proxy_that_leads_others_has_metrics_of_that_besides() {
     .await;
     let mut redis = Raw::connect(leader.redis).await;
     assert_eq!(redis.ask("GET none").await, "$-1");
+    // A command is counted after its reply, and before the next one.
+    assert_eq!(redis.ask("PING").await, "+PONG");
     let all = documented(&[PROGRAM, PROXY, NODES, REPLICAS]);
     assert_eq!(served(leader.admin).await, all);
 }
@@ -117,6 +121,7 @@ async fn metrics_tell_what_happened() {
     let () = redis.set("key", vec![1; 100_000]).await.unwrap();
     let _: Vec<u8> = redis.get("key").await.unwrap();
     let _: Option<Vec<u8>> = redis.get("none").await.unwrap();
+    let () = redis.ping().await.unwrap();
     let metrics = cluster.metrics().await;
     for (name, label, value, expected) in [
         ("infinicache_proxy_commands_total", "command", "set", 1.0),

@@ -213,7 +213,8 @@ async fn health_and_metrics_are_told() {
         );
     }
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
-        assert!(line.starts_with("infinicache_node_"), "{line}");
+        let prefixes = ["infinicache_node_", "infinicache_build_info", "process_"];
+        assert!(prefixes.iter().any(|it| line.starts_with(it)), "{line}");
     }
 }
 
