@@ -104,7 +104,7 @@ pub fn part(one: IpAddr, other: IpAddr) {
 
 /// The connections between two addresses deliver nothing new for so long, and then all of it.
 pub fn delay(one: IpAddr, other: IpAddr, by: Duration) {
-    let until = infinicache_host::clock::now() + by;
+    let until = clock::now() + by;
     between(one, other).for_each(|pipe| pipe.delay_until(until));
 }
 

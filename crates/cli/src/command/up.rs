@@ -72,7 +72,7 @@ pub struct Up {
     #[arg(long, env = "INFINICACHE_ADMIN_PORT", default_value_t = 6380, value_parser = port())]
     admin_port: u16,
 
-    /// How many proxies serve the cache: one leads, the others take over
+    /// How many proxies serve the cache: one leads, the others take over. Each has ports higher by 10
     #[arg(
         long,
         env = "INFINICACHE_PROXY_COUNT",
