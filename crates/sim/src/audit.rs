@@ -56,7 +56,7 @@ pub(crate) async fn unsettled(world: &World) -> Option<String> {
 }
 
 /// The proxy that knows what there is: of several the one that says that it leads.
-async fn leader(world: &World) -> Option<Run> {
+pub(crate) async fn leader(world: &World) -> Option<Run> {
     if !world.has_replicas() {
         return world.newest();
     }

@@ -26,6 +26,7 @@ use crate::{
     history::{Millis, now},
     platform::{self, MOST_RUNS, end_node, end_run, start_node, start_run},
     scenario::{Faults, TROUBLE},
+    successor,
     swarm::{NodeFault, RunFault, Strike, Theme},
     world::{Instance, Run, World, instance_address, run_address, service},
 };
@@ -157,7 +158,9 @@ fn strike_run(world: &Arc<World>) {
     task::spawn(async move {
         sleep(Duration::from_millis(successor)).await;
         let runs = later.state().runs.len();
-        if !later.is_calm() && runs < MOST_RUNS {
+        // As in `split`.
+        let is_noticed = runs == 0 || successor::finds_members(&later);
+        if !later.is_calm() && runs < MOST_RUNS && is_noticed {
             start_run(&later);
         }
     });

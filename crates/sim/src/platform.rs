@@ -18,6 +18,7 @@ use crate::{
     draw::chance,
     history::now,
     scenario::Faults,
+    successor,
     swarm::Theme,
     world::{
         ADMIN, Instance, NODES, PEERS, REDIS, Run, WAKES, World, instance_address, name_of,
@@ -253,7 +254,8 @@ pub(crate) async fn restart(world: Arc<World>, run: Run) {
     end_run(&world, &run);
     sleep(Duration::from_millis(range(500, 3_000))).await;
     // Without members there is no witness that another leads.
-    let is_alone = world.is_calm() || world.swarm.theme == Theme::IdlePool;
+    let is_idle = world.swarm.theme == Theme::IdlePool || !successor::finds_members(&world);
+    let is_alone = world.is_calm() || is_idle;
     let most = match world.replicas {
         1 if is_alone => 1,
         1 => MOST_RUNS,

@@ -199,6 +199,7 @@ impl Directed {
     pub fn faults(self) -> Faults {
         match self {
             Self::ManySilent
+            | Self::BackTooSoon
             | Self::LateUnit
             | Self::FrozenProxy
             | Self::UnstoredView

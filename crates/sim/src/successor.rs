@@ -224,12 +224,18 @@ fn is_right(
 
 /// Whether all members would have it wait for a lease of an earlier run.
 pub(crate) fn all_tell_of_leases(world: &World) -> bool {
+    of_members(world).iter().all(|it| !it.leases.is_empty())
+}
+
+/// Whether any node would tell it of an earlier run.
+pub(crate) fn finds_members(world: &World) -> bool {
+    !of_members(world).is_empty()
+}
+
+fn of_members(world: &World) -> Vec<PromiseInfo> {
     let state = world.state();
     let links = state.instances.values().filter_map(|it| it.inside.get());
-    links
-        .map(promise)
-        .filter(|it| it.view.is_some())
-        .all(|it| !it.leases.is_empty())
+    links.map(promise).filter(|it| it.view.is_some()).collect()
 }
 
 fn promise(link: &LocalLink) -> PromiseInfo {

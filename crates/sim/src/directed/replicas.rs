@@ -9,7 +9,8 @@ use super::stage::{
     GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_open, until_well,
 };
 use crate::{
-    clients::ask_of,
+    audit,
+    clients::{ask_of, reader},
     history::{Completion, Invocation},
     platform::{self, end_run, start_run},
     successor,
@@ -96,7 +97,9 @@ async fn in_use(world: &Arc<World>) -> [Run; 2] {
         until_well(world).await;
         // The follower has heard of all members by then.
         pause(1_000, 2_000).await;
-        if !world.history().is_led_by(runs[0].id) {
+        let looking = world.clone();
+        let leader = reader().spawn(async move { audit::leader(&looking).await });
+        if leader.await.ok().flatten().map(|it| it.id) != Some(runs[0].id) {
             runs.reverse();
         } else if answer == Completion::Done {
             break;
