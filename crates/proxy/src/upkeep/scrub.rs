@@ -94,6 +94,8 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
             let cost = (length as u64).max(LEAST_BYTES) * 1_000_000 / bytes_per_second;
             if let Some(incident) = incident
                 && let Some(found) = object.upgrade().map(ObjectRef)
+                // Members may have freed one that was removed meanwhile.
+ && !found.0.is_dead()
                 && found.holder(index) == Some(member.id)
             {
                 warn!(%chunk, unit, member = %member.id, ?finding, "chunk given up by scrubbing");
@@ -190,6 +192,21 @@ mod tests {
         object.retire();
         drop(object);
         assert_eq!(weak.strong_count(), 0, "its memory is freed");
+    }
+
+    #[tokio::test]
+    async fn nothing_is_a_fault_of_an_object_that_is_removed_while_it_is_scrubbed() {
+        let node = OneNode::new().await;
+        let object = node.object(1000);
+        // The corrupt chunk comes first then.
+        ObjectRef(object.clone()).give_up(0, node.member);
+        let weak = Arc::downgrade(&object);
+        let mut scrubbing = std::pin::pin!(scrub(&node.cache, &weak, 1 << 30));
+        assert!(futures_util::poll!(&mut scrubbing).is_pending());
+        object.retire();
+        scrubbing.await;
+        let text = node.cache.metrics().render(|_| {});
+        assert!(text.contains("infinicache_proxy_scrub_faults_total 0\n"));
     }
 
     #[test]
