@@ -21,7 +21,8 @@ const SPREAD: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// The pauses after tries that came to nothing.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), LONGEST_PAUSE);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A peer, as it was heard last.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +111,14 @@ impl Election {
         } else {
             Next::Wait(due.min(now + LOOK))
         }
+    }
+
+    /// Members still hear a leader. The lease of one that froze ends soon, and a partition may last: it
+    /// asks again after an eighth of the time that it has heard none.
+    pub(crate) fn denied(&mut self, now: Instant) {
+        let vacancy = now - self.vacant.unwrap_or(now);
+        self.not_before = now + (vacancy / 8).clamp(LOOK, LONGEST_PAUSE);
+        self.looked = now;
     }
 
     /// It tried, and does not lead.
@@ -265,5 +274,17 @@ mod tests {
             waits.push(replica.stands_after(&[]).unwrap().as_millis());
         }
         assert_eq!(waits, [150, 300, 600]);
+    }
+
+    #[test]
+    fn members_are_asked_again_soon_at_first_and_seldom_in_a_long_partition() {
+        let began = Instant::now();
+        let mut election = Election::new(Duration::from_secs(1), began);
+        election.vacant = Some(began);
+        for (after, pause) in [(0, 50), (800, 100), (600_000, 5_000)] {
+            let now = began + Duration::from_millis(after);
+            election.denied(now);
+            assert_eq!((election.not_before - now).as_millis(), pause);
+        }
     }
 }

@@ -1,10 +1,6 @@
 //! The life of the process: it follows, and leads when it is its turn.
 
-use std::{
-    future,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{future, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -174,8 +170,13 @@ async fn take_turns(replica: &Replica) {
             Next::Stand => {
                 replica.know(None);
                 let vacant = *vacant.get_or_insert_with(clock::now);
-                stand(replica, &mut members, vacant).await;
-                election.failed(random, clock::now());
+                let candidacy = Candidacy { replica };
+                if candidacy.may_stand(&members, vacant).await {
+                    stand(candidacy, &mut members).await;
+                    election.failed(random, clock::now());
+                } else {
+                    election.denied(clock::now());
+                }
                 continue;
             }
         };
@@ -188,12 +189,9 @@ async fn take_turns(replica: &Replica) {
     }
 }
 
-/// Tries to lead, if the `members` of the last leader hear from none, and does for as long as it can.
-async fn stand(replica: &Replica, members: &mut Vec<NodeAddress>, vacant: Instant) {
-    let candidacy = Candidacy { replica };
-    if !candidacy.may_stand(members, vacant).await {
-        return;
-    }
+/// Tries to lead, and does for as long as it can.
+async fn stand(candidacy: Candidacy<'_>, members: &mut Vec<NodeAddress>) {
+    let replica = candidacy.replica;
     replica.metrics.elections.inc();
     match candidacy.run(members).await {
         Ok(()) => info!("the term is over"),
