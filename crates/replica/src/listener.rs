@@ -53,7 +53,9 @@ async fn tell(
         own.mark_unchanged();
         let line = own.borrow().to_line(secret, &nonce, before);
         time::timeout(PATIENCE, stream.write_all(line.as_bytes())).await??;
-        let _ = time::timeout(EVERY, own.changed()).await;
+        if let Ok(Err(watch::Closed)) = time::timeout(EVERY, own.changed()).await {
+            break;
+        }
     }
     Ok(())
 }
