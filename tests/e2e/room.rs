@@ -128,3 +128,32 @@ async fn writes_that_stall_evict_nothing_that_is_read() {
     // Those that the other value needs the room of.
     assert!(evicted <= 2, "{evicted} of {VALUES} values went");
 }
+
+#[tokio::test]
+async fn unfinished_writes_evict_no_more_once_they_have_half_of_the_pool() {
+    const VALUES: u32 = 28;
+    let cluster =
+        Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB").stall_timeout("10m")).await;
+    let mut redis = cluster.redis().await;
+    for number in 0..VALUES {
+        let value = Value::new(number, MIB);
+        assert!(stored(&mut redis, &number.to_string(), &value).await);
+    }
+    // Together they send more than there is room for, and none all of its value.
+    let mut stalled = Vec::new();
+    for number in 0..16 {
+        let (mut raw, value) = (cluster.raw().await, Value::new(100 + number, 3 * MIB));
+        raw.begin_set(&format!("stalled-{number}"), value.size)
+            .await;
+        raw.send_part(&value, 0, 2 * MIB).await;
+        stalled.push(raw);
+    }
+    until("one is refused", async || {
+        let metrics = cluster.metrics().await;
+        (metrics.total("infinicache_proxy_writes_aborted_total") > 0.0).then_some(())
+    })
+    .await;
+    let evicted = removed(&cluster, "evicted").await;
+    assert!(evicted <= 20, "{evicted} of {VALUES} values went");
+    assert!(stored(&mut redis, "whole", &Value::new(200, MIB)).await);
+}

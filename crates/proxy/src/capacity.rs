@@ -53,7 +53,7 @@ impl Share {
         }
     }
 
-    fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.member.memory.free() >= self.bytes
     }
 }
@@ -110,7 +110,7 @@ impl InsufficientCapacity {
         self.outlook == Outlook::BeingFreed && self.member.id == member.id
     }
 
-    /// A write needs `bytes` of the quota of its tenant, none of whose values may go at this moment.
+    /// A write needs `bytes` beyond what its tenant, or unfinished writes, may have at this moment.
     pub(crate) fn in_quota(member: &Arc<Member>, bytes: u64) -> Self {
         let share = Share::whole(member.clone(), bytes);
         Self::on(&share, bytes, Outlook::Uncertain)

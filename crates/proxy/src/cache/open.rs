@@ -170,10 +170,19 @@ impl Writes {
                 in_all: total.max(share) - taken,
             };
             let shares: Vec<Share> = state.members.iter().map(of_member).collect();
+            if write.size != Some(ahead)
+                && let Some(full) = shares.iter().find(|it| !it.is_free())
+                && self.is_crowded(&write)
+            {
+                return Ok(Err(InsufficientCapacity::in_quota(
+                    &full.member,
+                    full.bytes,
+                )));
+            }
             if let Err(insufficient) = self.reserve_capacity(&shares, &write, &mut state) {
                 return Ok(Err(insufficient));
             }
-            state.taken = share;
+            write.has_taken(&mut state, share);
         }
         Ok(Ok(ahead))
     }
@@ -198,8 +207,14 @@ impl Writes {
         if !self.reservations.reserve_unused(&state.members, needed) {
             return Ok(0);
         }
-        state.taken = share;
+        write.has_taken(&mut state, share);
         Ok(bytes)
+    }
+
+    /// Whether other writes that are not finished have half of the pool. This one evicts nothing then
+    /// before all of it is there: clients that stall must not empty the cache.
+    fn is_crowded(&self, write: &OpenWrite) -> bool {
+        self.open.taken_beside(write.id) > self.placement.planned_bytes() / 2
     }
 
     fn stripe_bytes(&self, code: Code) -> u64 {

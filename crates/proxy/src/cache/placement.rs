@@ -92,6 +92,12 @@ impl Placement {
         proposal.iter().map(usable).collect()
     }
 
+    /// Bytes that can be placed on all members together.
+    pub(super) fn planned_bytes(&self) -> u64 {
+        let members = self.nodes.members().all();
+        members.iter().map(|it| it.memory.planned()).sum()
+    }
+
     /// Finds `width` members on nodes other than `excluded`, waking nodes if need be; what is on
     /// those that are excluded counts for the spread over hosts and zones.
     pub(crate) async fn place(

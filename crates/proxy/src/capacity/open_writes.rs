@@ -48,6 +48,8 @@ pub(crate) struct OpenWrite {
     /// Its terms will not depend on the value that the key has: that may go to make room.
     pub(crate) blind: bool,
     pub(crate) room_for: RoomFor,
+    /// Bytes that it has taken on all its members, for others to read without its lock.
+    taken_in_all: AtomicU64,
     state: Mutex<OpenWriteState>,
 }
 
@@ -111,6 +113,7 @@ impl OpenWrite {
             size,
             blind,
             room_for: RoomFor::Arrived,
+            taken_in_all: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
@@ -122,6 +125,13 @@ impl OpenWrite {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, OpenWriteState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// It has taken `share` bytes on each of its members by now.
+    pub(crate) fn has_taken(&self, state: &mut OpenWriteState, share: u64) {
+        state.taken = share;
+        self.taken_in_all
+            .store(share * state.members.len() as u64, Relaxed);
     }
 
     /// A client goes on with it.
@@ -227,7 +237,7 @@ impl OpenWrites {
         {
             let mut assigned = write.state();
             assigned.replaced = std::mem::take(&mut state.replaced);
-            assigned.taken = std::mem::take(&mut state.taken);
+            write.has_taken(&mut assigned, std::mem::take(&mut state.taken));
         }
         let write = Arc::new(write);
         self.insert(write.clone());
@@ -251,6 +261,12 @@ impl OpenWrites {
             .filter(|write| is_idle(write))
             .map(|write| write.id)
             .collect()
+    }
+
+    /// Bytes that all writes but one have taken on their members.
+    pub(crate) fn taken_beside(&self, id: WriteId) -> u64 {
+        let others = self.open.iter().filter(|write| write.id != id);
+        others.map(|write| write.taken_in_all.load(Relaxed)).sum()
     }
 
     pub(crate) fn len(&self) -> usize {
