@@ -127,6 +127,7 @@ async fn serve(
     let term = term.map(Arc::new);
     if let Some(term) = &term {
         tasks.spawn(follow_term(term.clone(), cache.clone()));
+        tasks.spawn(term::end_when_fenced(cache.nodes().clone()));
         let ended = tokio::select! {
             biased;
             () = shutdown.clone() => Some(Ok(())),

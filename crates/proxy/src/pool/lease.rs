@@ -91,7 +91,7 @@ impl AnswerLease {
     }
 
     /// Whether a node follows a later run.
-    pub(super) fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.fenced.load(Relaxed)
     }
 

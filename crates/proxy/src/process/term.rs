@@ -1,13 +1,21 @@
 //! The term of a replica: what it gives to the proxy that it runs while it leads, and hears of it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::Router;
 use infinicache_host::watch;
 use infinicache_wire::control::ProxyStatus;
 use infinicache_witness::Witness;
+use tokio::time;
 
-use crate::{cache::Cache, pool::NodeAddress};
+use crate::{
+    cache::Cache,
+    pool::{NodeAddress, Nodes, StepDown},
+};
+
+/// For how long a term goes on at least after a node has followed a later one: a replica that is cut
+/// off, and tries again and again, shall not have the leader change all the time.
+const FENCED: Duration = Duration::from_secs(10);
 
 /// What a replica gives to a run of the proxy.
 #[derive(Debug)]
@@ -49,4 +57,14 @@ impl Term {
             !is_same
         });
     }
+}
+
+/// Ends a term that a candidate has fenced without taking over. It could answer on, but never change
+/// its view again; the next one has a higher epoch than both.
+pub(super) async fn end_when_fenced(nodes: Nodes) {
+    while !nodes.lease().is_fenced() {
+        time::sleep(FENCED).await;
+    }
+    time::sleep(FENCED).await;
+    nodes.termination().end(StepDown::OtherLeader);
 }
