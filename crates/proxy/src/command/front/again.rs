@@ -14,7 +14,9 @@ use infinicache_wire::Version;
 
 use super::super::{
     error_reply::ErrorReply,
-    key_flags, read, rename,
+    key_flags,
+    outcome::{Done, Outcome},
+    read, rename,
     session::RedisSession,
     set,
     spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
@@ -89,12 +91,11 @@ pub(super) async fn decide<S: Store, R, W>(
         let (database, key) = &changed.place;
         let store = session.store.select(*database);
         let history = store.history(key, since).await;
-        if history == KeyHistory::ChangedAndDated {
-            // To set the value again would undo what another client was told is done.
-            return Repeat::InDoubt;
-        }
         if !changed.is_new(history) {
-            return compare(&store, spec, command).await;
+            if !session.is_known() || session.client.account.may(&command.args).is_err() {
+                return Repeat::InDoubt;
+            }
+            return Box::pin(compare(&store, spec, command, since)).await;
         }
     }
     if let Some(front) = &mut session.front {
@@ -179,11 +180,17 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
 }
 
 /// The key of a command has been changed since. If the value that it sets is there, to set it
-/// again changes nothing.
-async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command) -> Repeat {
+/// again changes nothing but its expiry. That is one step with the comparison, or it would undo
+/// what another client sets in between.
+async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command, since: Version) -> Repeat {
     let Verb::Values(ValueVerb::Set(form)) = spec.verb else {
         return Repeat::InDoubt;
     };
+    let store = &store.hold(&command.args[1..2]).await;
+    if store.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
+        // To set the value again would undo what another client was told is done.
+        return Repeat::InDoubt;
+    }
     let Ok(Some(found)) = store.find(&command.args[1]).await else {
         return Repeat::InDoubt;
     };
@@ -200,8 +207,13 @@ async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command) -> Repeat 
     };
     let is_there = found.size() == value.len() as u64
         && matches!(read::all(store, found).await, Ok(Some(there)) if there == value);
-    if is_there {
-        Repeat::Run
+    if is_there
+        && matches!(
+            set.run(store).await,
+            Outcome::Done(Done { answer: Ok(_), .. })
+        )
+    {
+        Repeat::Done
     } else {
         Repeat::InDoubt
     }
