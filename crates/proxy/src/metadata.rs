@@ -192,8 +192,8 @@ mod tests {
 
     #[test]
     fn logs_name_an_object_by_the_hash_of_its_key() {
-        let named = format!("{:?}", object("abc", 10, (1, 2), None));
-        assert!(named.contains("key_hash: ba7816bf8f01cfea"), "{named}");
-        assert!(!named.contains("abc"), "{named}");
+        let named = format!("{:?}", object("secret", 10, (1, 2), None));
+        assert!(named.contains("key_hash: 2bb80d537b1da3e3"), "{named}");
+        assert!(!named.contains("secret"), "{named}");
     }
 }
