@@ -119,10 +119,8 @@ impl store::Store for Keyspace {
     }
 
     async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {
-        let metadata = self.cache.metadata();
-        let object = metadata.catalog.peek(&self.keys.stored(key));
-        let live = object.filter(|object| !object.expiration().is_over(metadata.now_ms()));
-        Ok(live.map(|object| object.reference_bit().idle()))
+        let found = self.cache.metadata().peek(&self.keys.stored(key));
+        Ok(found.map(|ObjectRef(object)| object.reference_bit().idle()))
     }
 
     async fn len(&self) -> Result<u64, Error> {

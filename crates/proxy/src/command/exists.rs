@@ -20,8 +20,9 @@ pub(super) async fn run(store: &impl Store, args: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn touch(store: &impl Store, args: &[Bytes]) -> Answer {
+    let mut present = 0;
     for key in keys(&args[1..])? {
-        store.find(key).await?;
+        present += i64::from(store.find(key).await?.is_some());
     }
-    run(store, args).await
+    Ok(BytesFrame::Integer(present))
 }
