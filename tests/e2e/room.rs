@@ -25,6 +25,14 @@ async fn stored(redis: &mut MultiplexedConnection, key: &str, value: &Value) -> 
     }
 }
 
+/// Stores so many values of 1 MiB.
+async fn fill(redis: &mut MultiplexedConnection, values: u32) {
+    for number in 0..values {
+        let value = Value::new(number, MIB);
+        assert!(stored(redis, &number.to_string(), &value).await);
+    }
+}
+
 #[tokio::test]
 async fn a_value_makes_room_for_another_while_it_is_scrubbed() {
     let cluster = Cluster::start(|up| up.memory("8MiB")).await;
@@ -106,10 +114,7 @@ async fn writes_that_stall_evict_nothing_that_is_read() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
     // With parity, 42 of the 46 MiB that there is room for.
-    for number in 0..VALUES {
-        let value = Value::new(number, MIB);
-        assert!(stored(&mut redis, &number.to_string(), &value).await);
-    }
+    fill(&mut redis, VALUES).await;
     // Each announces much, and sends less than a stripe.
     let mut stalled = Vec::new();
     for number in 0..20 {
@@ -135,10 +140,7 @@ async fn unfinished_writes_evict_no_more_once_they_have_half_of_the_pool() {
     let cluster =
         Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB").stall_timeout("10m")).await;
     let mut redis = cluster.redis().await;
-    for number in 0..VALUES {
-        let value = Value::new(number, MIB);
-        assert!(stored(&mut redis, &number.to_string(), &value).await);
-    }
+    fill(&mut redis, VALUES).await;
     // Together they send more than there is room for, and none all of its value.
     let mut stalled = Vec::new();
     for number in 0..16 {
