@@ -92,10 +92,10 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
             let upkeep = cache.metrics().upkeep();
             upkeep.scrubbed(length as u64);
             let cost = (length as u64).max(LEAST_BYTES) * 1_000_000 / bytes_per_second;
+            // Members may have freed an object that is dead by now.
             if let Some(incident) = incident
                 && let Some(found) = object.upgrade().map(ObjectRef)
-                // Members may have freed one that was removed meanwhile.
- && !found.0.is_dead()
+                && !found.0.is_dead()
                 && found.holder(index) == Some(member.id)
             {
                 warn!(%chunk, unit, member = %member.id, ?finding, "chunk given up by scrubbing");

@@ -188,7 +188,7 @@ async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command, since: Ver
     };
     let store = &store.hold(&command.args[1..2]).await;
     if store.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
-        // To set the value again would undo what another client was told is done.
+        // To set the value again would undo what a proxy has acknowledged to another client.
         return Repeat::InDoubt;
     }
     let Ok(Some(found)) = store.find(&command.args[1]).await else {
