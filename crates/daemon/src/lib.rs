@@ -29,4 +29,4 @@ pub use chain::chain;
 pub use follow::follow;
 pub use process_metrics::process_metrics;
 pub use secret::{SecretSource, read_secret_file};
-pub use units::{ByteSize, parse_duration};
+pub use units::{ByteSize, ParseUnitError, parse_duration};

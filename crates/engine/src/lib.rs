@@ -37,7 +37,7 @@ mod unit;
 pub mod write;
 
 pub use adaptive_timeout::AdaptiveTimeout;
-pub use budget::Budget;
+pub use budget::{Budget, Reservation};
 pub use error::Error;
 pub use infinicache_erasure::Code;
 pub use infinicache_wire::{Condition, Expiry, Terms, Version};

@@ -97,6 +97,11 @@ impl Admin {
         let all = cache.metadata().catalog.tally(&Prefix::default());
         figures.objects.set(all.keys() as i64);
         figures.object_bytes.set(all.bytes);
+        let tiers = &cache.metrics().tiers;
+        tiers.parked.set(all.parked);
+        tiers
+            .store_failing
+            .set(tiers.requests.store_failure().is_some().into());
         figures.degraded.set(self.repair_queue.len() as i64);
         figures.open_writes.set(cache.writes().open().len() as i64);
         figures.small_values.set(cache.hot_cache().bytes());

@@ -19,7 +19,7 @@
 //! - `duplicate`: a value becomes that of another key too, by the members that hold it;
 //! - `handover`: a value that a front has sent to the nodes is committed here;
 //! - `reencode`: a value is written anew because the pool has become too small for it;
-//! - `chunk_holders`: what becomes of objects when members come and go; `restore`: when a new run
+//! - `chunk_holders`: what becomes of objects when members come and go; `recovered`: when a new run
 //!   finds them.
 
 mod chunk_holders;
@@ -36,9 +36,9 @@ mod placement;
 mod placement_group;
 mod quorum_call;
 mod reconcile;
+mod recovered;
 pub(crate) mod reencode;
 mod reservation;
-mod restore;
 mod small;
 
 use std::{
@@ -55,8 +55,9 @@ use infinicache_engine::{
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
 use infinicache_membership::Epoch;
+use infinicache_tiers::Log;
 use infinicache_wire::{
-    MemberId, Request, WriteId,
+    MemberId, Request, Version, WriteId,
     control::{Opened, Placed, ProxyStatus},
 };
 use tracing::warn;
@@ -87,6 +88,7 @@ use crate::{
         tombstones::Tombstones,
     },
     metrics::Metrics,
+    policies::Policies,
     pool::Nodes,
     tenant::Prefix,
 };
@@ -110,6 +112,9 @@ pub(crate) struct Settings {
     pub(crate) shelf_bytes: u64,
     /// The proxies of the pool, if there are several.
     pub(crate) proxies: watch::Receiver<Vec<ProxyStatus>>,
+    pub(crate) policies: Arc<Policies>,
+    /// That of the backing store.
+    pub(crate) log: Option<Arc<Log>>,
 }
 
 /// The cache. Clones are handles to the same.
@@ -150,7 +155,12 @@ impl Cache {
             settings.shelf_bytes,
             metrics.served().hot_cache_lookups(),
         ));
-        let metadata = Arc::new(Metadata::new(nodes.clock().clone(), tombstones.clone()));
+        let metadata = Arc::new(Metadata::new(
+            nodes.clock().clone(),
+            tombstones,
+            settings.policies.clone(),
+            settings.log.clone(),
+        ));
         let (members, membership) = (nodes.members().clone(), nodes.membership().clone());
         let quorum = QuorumCaller {
             members: members.clone(),
@@ -160,12 +170,11 @@ impl Cache {
         let deletes = Deletes {
             membership: membership.clone(),
             quorum: quorum.clone(),
-            tombstones,
+            metadata: metadata.clone(),
             reclaimer: reclaimer.clone(),
             hot_cache: hot_cache.clone(),
             metrics: metrics.clone(),
             parity: settings.code.parity(),
-            removals: metadata.catalog.removals().clone(),
         };
         let policy = PlacementPolicy {
             code: settings.code,
@@ -319,8 +328,10 @@ impl Cache {
             let text = "the value's chunks keep moving";
             return Err(ReadError::Unsettled(Error::Unreachable(text.into())));
         }
-        warn!(object = ?found.0, have, need, "read of a lost value");
-        self.0.metrics.served().read_lost();
+        if !found.0.residence.is_backed_up() {
+            warn!(object = ?found.0, have, need, "read of a lost value");
+            self.0.metrics.served().read_lost();
+        }
         self.0.holders.give_up_lost(&found.0);
         Ok(None)
     }
@@ -349,7 +360,13 @@ impl Cache {
     ///
     /// [`Closed`] while it does not know what there is, or whether it is still leading.
     pub(crate) fn is_open(&self) -> Result<(), Closed> {
-        if self.0.nodes.prepare_phase().is_recovering() {
+        let is_unread = self
+            .0
+            .metadata
+            .log
+            .as_ref()
+            .is_some_and(|log| !log.is_open());
+        if is_unread || self.0.nodes.prepare_phase().is_recovering() {
             return Err(Closed::Loading);
         }
         if self.0.nodes.lease().may_answer() {
@@ -366,6 +383,7 @@ impl Cache {
     /// [`Error::TimedOut`] if it is not known whether it is gone for good.
     pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        self.0.metadata.admit_change(key).await?;
         // They would be found when this one is gone.
         if !fail_point("tombstones_stay_covered") {
             self.0.deletes.until_done(key).await?;
@@ -377,7 +395,18 @@ impl Cache {
                 self.0.deletes.delete(object, "deleted", disposal).await?;
                 true
             }
-            _ => false,
+            _ => {
+                // The store may outlive all that know the time: what has expired goes there too.
+                let (catalog, deletes) = (&self.0.metadata.catalog, &self.0.deletes);
+                if let Some(expired) = catalog
+                    .peek(key)
+                    .filter(|it| catalog.remove(it, Change::Expired))
+                {
+                    deletes.delete_in_background(&expired, "expired");
+                }
+                self.0.metadata.until_logged(key).await?;
+                false
+            }
         };
         self.0.quorum.confirm_lease().await?;
         Ok(removed)
@@ -395,6 +424,7 @@ impl Cache {
             return self.delete(key).await;
         }
         let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        self.0.metadata.admit_change(key).await?;
         let Some(ObjectRef(object)) = self.0.metadata.find(key) else {
             // A later run may know of one: it took a while until it was this command's turn.
             self.0.quorum.confirm_lease().await?;
@@ -413,6 +443,7 @@ impl Cache {
         if !fail_point("expiry_acknowledged") {
             self.0.deletes.change(&object, request).await?;
         }
+        self.0.metadata.until_logged(key).await?;
         self.0.quorum.confirm_lease().await?;
         Ok(true)
     }
@@ -442,7 +473,10 @@ impl Cache {
             let mut keys = Vec::with_capacity(objects.len());
             for object in objects.into_iter().filter(is_wanted) {
                 let _turn = self.1.lock(&self.0.metadata.key_locks, object.key()).await;
+                self.0.metadata.admit_change(object.key()).await?;
                 self.0.deletes.until_done(object.key()).await?;
+                // It may have moved meanwhile.
+                let object = self.0.metadata.catalog.peek(object.key()).unwrap_or(object);
                 if self.0.metadata.catalog.remove(&object, Change::Flushed) {
                     self.0.deletes.delete_in_background(&object, "flushed");
                     keys.push(Bytes::copy_from_slice(object.key()));
@@ -452,6 +486,9 @@ impl Cache {
                 self.0.deletes.until_done(&key).await?;
             }
             from = next;
+        }
+        if let Some(log) = &self.0.metadata.log {
+            log.until_all_settled().await?;
         }
         self.0.quorum.confirm_lease().await
     }
@@ -472,13 +509,23 @@ impl Cache {
     }
 }
 
+/// The same cache without the keys that a command holds, for work that outlives the command.
+pub(crate) fn holding_nothing(cache: &Cache) -> Cache {
+    Cache(cache.0.clone(), HeldKeys::default())
+}
+
+/// A version that no value has had.
+pub(crate) fn next_version(cache: &Cache) -> Version {
+    cache.0.commits.next_version()
+}
+
 /// An object on its way out.
 pub(crate) type ObjectReader = MeteredReader<Cache>;
 
 /// Why the cache does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closed {
-    /// It asks its nodes what they hold.
+    /// It asks its nodes what they hold, or reads the log of its backing store.
     Loading,
     /// Too few of its nodes answer: there may be another run of the proxy by now.
     OutOfTouch,

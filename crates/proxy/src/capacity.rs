@@ -143,7 +143,7 @@ impl CapacityPlanner {
 
     /// Takes the bytes of each share, evicting what must go of what may.
     ///
-    /// Evicted objects are given to `retire`.
+    /// Those are given to `evict`, which takes them off the members.
     ///
     /// # Errors
     ///
@@ -154,15 +154,15 @@ impl CapacityPlanner {
         catalog: &Catalog,
         shares: &[Share],
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
-        mut retire: impl FnMut(Arc<Object>),
+        mut evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
         let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = wanted(shares);
         if !wanted.in_all.is_met() {
-            match catalog.evict(&wanted, eviction_class) {
+            match catalog.victims(&wanted, eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(|victim| {
                     debug!(size = victim.size(), "evicted");
-                    retire(victim);
+                    evict(victim);
                 }),
                 // What is needed later may not go at this moment, but nothing has to go yet.
                 Err(found) if found.soon && shares.iter().all(Share::is_free) => {}
@@ -296,7 +296,7 @@ mod tests {
                     EvictionClass::Later
                 }
             };
-            let retire = |victim: Arc<Object>| victim.retire();
+            let retire = |victim: Arc<Object>| self.remove(&victim);
             self.capacity
                 .reserve(&self.catalog, &shares, eviction_class, retire)
         }

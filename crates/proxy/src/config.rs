@@ -8,11 +8,17 @@ use infinicache_daemon::{ByteSize, SecretSource, parse_duration};
 use infinicache_erasure::Code;
 
 pub use crate::{
-    access_options::AccessOptions, session_options::SessionOptions, tls_options::TlsOptions,
+    access_options::AccessOptions, session_options::SessionOptions, tier_options::TierOptions,
+    tls_options::TlsOptions,
 };
 use infinicache_discovery::Discovery;
 
-use crate::pool::NodeAddress;
+use infinicache_tiers::TierMetrics;
+
+use crate::{policies::Policies, pool::NodeAddress};
+
+/// A backup holds a whole part of a value, and clients need memory beside it.
+const LEAST_BESIDE_STORE: ByteSize = ByteSize(64 << 20);
 
 /// The configuration of a proxy.
 #[derive(Args, Clone, Debug)]
@@ -200,6 +206,10 @@ pub struct Config {
     )]
     pub scrub_bytes_per_second: ByteSize,
 
+    /// What is behind the pool.
+    #[command(flatten)]
+    pub tiers: TierOptions,
+
     /// Where the pool's secret comes from.
     #[command(flatten)]
     pub secret: SecretSource,
@@ -230,9 +240,15 @@ impl Config {
     /// # Errors
     ///
     /// If something makes no sense, or names what cannot be read.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    pub fn check(&self) -> anyhow::Result<()> {
         self.code()?;
         self.secret.load()?;
+        let has_store = self.tiers.bucket()?.is_some();
+        anyhow::ensure!(
+            !has_store || self.buffer_bytes >= LEAST_BESIDE_STORE,
+            "a --store needs --buffer-bytes of at least {LEAST_BESIDE_STORE}"
+        );
+        Policies::load(&self.tiers, &TierMetrics::default())?;
         self.access.load().map(drop)
     }
 

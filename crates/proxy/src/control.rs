@@ -23,6 +23,7 @@ use crate::{
     command::Answer,
     connection_resources::ConnectionResources,
     metadata::catalog::ObjectRef,
+    tiers::{Tiers, check_writable},
 };
 
 /// To a smart client it is an exchange to ask for more room.
@@ -31,6 +32,7 @@ const ROOM: RoomFor = RoomFor::Ahead(16 << 20);
 /// Answers one of the commands, of a connection that owns what it opened before.
 pub(crate) async fn run(
     cache: &Cache,
+    tiers: &Tiers,
     owned: &mut ConnectionResources,
     command: ControlCommand,
 ) -> Answer {
@@ -43,6 +45,7 @@ pub(crate) async fn run(
             direct,
             blind,
         } => {
+            check_writable(cache, &key)?;
             // It is copied, or a long-lived key would keep its whole read buffer.
             let key = Bytes::copy_from_slice(&key);
             let opening = cache.writes().open_on(key, size, blind, ROOM, &proposal);
@@ -66,11 +69,16 @@ pub(crate) async fn run(
         }
         ControlCommand::Locate {
             key, peek: true, ..
-        } => match cache.metadata().peek(&key) {
-            Some(found) => document(&located(cache, &found, None, false)),
-            None => Ok(BytesFrame::Null),
-        },
-        ControlCommand::Locate { key, direct, .. } => locate(cache, owned, &key, direct),
+        } => {
+            let found = cache.metadata().peek(&key);
+            cache.metadata().until_logged(&key).await?;
+            found.map_or(Ok(BytesFrame::Null), |found| {
+                document(&located(cache, &found, None, false))
+            })
+        }
+        ControlCommand::Locate { key, direct, .. } => {
+            locate(cache, tiers, owned, &key, direct).await
+        }
         ControlCommand::Release { lease } => {
             cache.metadata().read_leases.release(lease);
             ok()
@@ -127,8 +135,20 @@ async fn commit(cache: &Cache, write: WriteId, size: u64, terms: Terms) -> Answe
     document(&CommitReply::from(committed))
 }
 
-fn locate(cache: &Cache, owned: &mut ConnectionResources, key: &[u8], direct: bool) -> Answer {
-    let found = cache.metadata().find(key);
+async fn locate(
+    cache: &Cache,
+    tiers: &Tiers,
+    owned: &mut ConnectionResources,
+    key: &[u8],
+    direct: bool,
+) -> Answer {
+    let found = match tiers
+        .resolve(cache, key, cache.metadata().find(key))
+        .await?
+    {
+        Some(found) => tiers.restores.on_nodes(cache, found).await?,
+        None => None,
+    };
     cache.metrics().served().read(found.is_some());
     let Some(found) = found else {
         return Ok(BytesFrame::Null);
@@ -184,6 +204,7 @@ fn located(cache: &Cache, found: &ObjectRef, lease: Option<u64>, direct: bool) -
             .at_ms()
             .map(|at| at.saturating_sub(cache.metadata().now_ms())),
         lease,
+        parked: object.residence.is_parked(),
         members,
         routes,
     }

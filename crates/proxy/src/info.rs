@@ -29,7 +29,7 @@ enum Occasion {
 }
 
 /// The sections, in their order.
-const SECTIONS: [Section; 15] = [
+const SECTIONS: [Section; 16] = [
     ("Server", Occasion::Default, state::server),
     ("Clients", Occasion::Default, state::clients),
     ("Memory", Occasion::Default, state::memory),
@@ -43,6 +43,7 @@ const SECTIONS: [Section; 15] = [
     ("Latencystats", Occasion::All, activity::latency_stats),
     ("Cluster", Occasion::Default, state::cluster),
     ("Nodes", Occasion::Default, state::nodes),
+    ("Tiers", Occasion::Default, state::tiers),
     ("Keyspace", Occasion::Default, state::keyspace),
     ("Tenants", Occasion::Default, state::tenants),
 ];

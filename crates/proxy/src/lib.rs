@@ -19,6 +19,8 @@
 //! What it knows outlives it on the nodes: `infinicache_membership` has the rules by which a later
 //! run finds it again, `recovery` follows them.
 //!
+//! Behind the pool, `tiers` has a backing store and origins, as the `policies` say.
+//!
 //! Beside it, `relay` and `control` serve smart clients, `upkeep::repair` restores lost chunks,
 //! `upkeep::evacuation` moves those that are about to be (both take what has the least redundancy
 //! off the `upkeep::repair_queue` first), `upkeep::scrub` looks for those that are broken,
@@ -43,6 +45,7 @@ mod info;
 mod key_space;
 mod metadata;
 mod metrics;
+mod policies;
 mod pool;
 mod pool_clock;
 mod process;
@@ -53,6 +56,8 @@ mod relay;
 mod server;
 mod session_options;
 mod tenant;
+mod tier_options;
+mod tiers;
 mod tls_options;
 mod upkeep;
 

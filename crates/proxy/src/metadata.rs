@@ -19,7 +19,9 @@ pub(crate) mod tombstones;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use infinicache_engine::Error;
 use infinicache_host::random;
+use infinicache_tiers::Log;
 
 use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
@@ -30,6 +32,7 @@ use self::{
 };
 use crate::{
     key_space::KeySpace,
+    policies::Policies,
     pool_clock::PoolClock,
     tenant::{PerTenant, Prefix},
 };
@@ -45,6 +48,9 @@ pub(crate) struct Metadata {
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
+    pub(crate) policies: Arc<Policies>,
+    /// That of the backing store.
+    pub(crate) log: Option<Arc<Log>>,
 }
 
 /// How much a tenant has, and may have.
@@ -58,7 +64,12 @@ pub(crate) struct TenantUsage {
 
 impl Metadata {
     /// No objects; they expire by `clock`.
-    pub(crate) fn new(clock: PoolClock, tombstones: Arc<Tombstones>) -> Self {
+    pub(crate) fn new(
+        clock: PoolClock,
+        tombstones: Arc<Tombstones>,
+        policies: Arc<Policies>,
+        log: Option<Arc<Log>>,
+    ) -> Self {
         Self {
             clock,
             catalog: Catalog::default(),
@@ -66,12 +77,20 @@ impl Metadata {
             tombstones,
             read_leases: ReadLeases::default(),
             quotas: Quotas::default(),
+            policies,
+            log,
         }
     }
 
     /// Milliseconds since 1970, by the pool's clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.clock.unix_ms()
+    }
+
+    /// When a value of `key` expires that is stored now without a time to live.
+    pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
+        let ttl = self.policies.of(key, |policy| policy.ttl)?;
+        Some(self.now_ms().saturating_add(ttl.as_millis() as u64))
     }
 
     /// There are these tenants from now on, with these quotas.
@@ -108,6 +127,34 @@ impl Metadata {
         if locks.quiet().is_none() && !held.contains(key) && locks.is_locked(key) {
             drop(locks.lock(key).await);
         }
+    }
+
+    /// Waits until the backing store says nothing of `key` that is not so any more. Before that a later
+    /// run could go back to it.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`] if the store does not answer.
+    pub(crate) async fn until_logged(&self, key: &[u8]) -> Result<(), Error> {
+        match &self.log {
+            Some(log) if !log.is_settled(key) => Box::pin(log.until_settled(key)).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// The same before a change, which is refused if it would be in doubt: the value stays readable then.
+    pub(crate) async fn admit_change(&self, key: &[u8]) -> Result<(), Error> {
+        let Some(log) = &self.log else { return Ok(()) };
+        let is_logged = self
+            .catalog
+            .peek(key)
+            .is_some_and(|it| it.residence.backup().is_some());
+        if is_logged && log.is_stalled() || self.until_logged(key).await.is_err() {
+            return Err(Error::Unreachable(
+                "the backing store does not answer: the key is unchanged".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// The values of keys as they are at one moment.
@@ -179,7 +226,7 @@ mod tests {
 
     #[test]
     fn what_is_looked_at_does_not_count_as_used() {
-        let metadata = Metadata::new(PoolClock::default(), Arc::default());
+        let metadata = Metadata::new(PoolClock::default(), Arc::default(), Arc::default(), None);
         let value = object("key", 10, (1, 2), None);
         metadata.catalog.insert(value.clone());
         let expired = object("expired", 10, (1, 2), Some(1));

@@ -8,6 +8,7 @@ mod labels;
 mod last_use;
 mod membership;
 mod requests;
+mod tiers;
 mod upkeep;
 
 use self::labels::{ByReason, ByResult, seconds};
@@ -53,6 +54,7 @@ pub(crate) struct Metrics {
     served: requests::RequestMetrics,
     membership: membership::MembershipMetrics,
     upkeep: upkeep::UpkeepMetrics,
+    pub(crate) tiers: tiers::TierFigures,
 }
 
 /// Gauges that are read when metrics are scraped.
@@ -95,10 +97,12 @@ impl Metrics {
             served: requests::RequestMetrics::default(),
             membership: membership::MembershipMetrics::default(),
             upkeep: upkeep::UpkeepMetrics::default(),
+            tiers: tiers::TierFigures::default(),
         };
         let it = &metrics;
         it.served.register(&mut registry);
         it.membership.register(&mut registry);
+        it.tiers.register(&mut registry);
         it.upkeep.register(&mut registry);
         let help = "What went wrong in reads and was made up for";
         registry.register("read_incidents", help, it.incidents.clone());
@@ -152,7 +156,7 @@ impl Metrics {
 
         let figures = &it.figures;
         registry.register("objects", "Objects", figures.objects.clone());
-        let help = "Bytes of their values";
+        let help = "Bytes of the values that are on nodes";
         registry.register_with_unit("objects", help, Unit::Bytes, figures.object_bytes.clone());
         registry.register(
             "objects_degraded",
@@ -203,7 +207,7 @@ impl Metrics {
             &["degraded", "hedged", "missing", "corrupt"],
         );
         let removals = [
-            "deleted", "replaced", "expired", "evicted", "flushed", "lost",
+            "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked",
         ];
         begin(&self.removals, &removals);
         for result in ["woken", "kept_awake", "resumed", "failed"] {
@@ -242,7 +246,8 @@ impl Metrics {
         self.incidents.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// An object was removed: `deleted`, `replaced`, `expired`, `evicted`, `flushed` or `lost`.
+    /// An object was removed: `deleted`, `replaced`, `expired`, `evicted`, `flushed` or `lost`; or
+    /// it was `parked`, and so removed from the nodes.
     pub(crate) fn removed(&self, reason: &'static str) {
         self.removals.get_or_create(&ByReason { reason }).inc();
         if reason == "lost" {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_daemon::{files, memory};
+use infinicache_daemon::{files, follow, memory};
 use infinicache_discovery::Watched;
 use infinicache_engine::{Budget, LatencyTracker};
 use infinicache_erasure::{Code, Kernel};
@@ -42,7 +42,7 @@ use crate::{
     rate_limiter::RateLimiter,
     recovery,
     redis_adapter::{Keyspace, RedisObserver, ToRelay},
-    server,
+    server, tiers,
     upkeep::{self, repair_queue::RepairQueue},
 };
 
@@ -119,6 +119,7 @@ async fn serve(
     discover(&mut tasks, &cache, watched);
     let open = recover(&mut tasks, &config, &cache);
     run_upkeep(&mut tasks, &config, &cache, &queue);
+    run_tiers(&mut tasks, &config, &cache);
     let shown = shown(&mut tasks, &config, &cache, queue, &secret);
     let slow_log = shown.slow_log.clone();
     let admin = Admin::start(shown, &ports, term.as_ref());
@@ -168,20 +169,30 @@ async fn serve(
     Ok(())
 }
 
-/// Finds out what there is, if that has to be done, and goes on telling the witness who leads.
-/// Cancelled once the cache is open.
+/// Finds out what there is, if that has to be done, and goes on telling the witness who leads, and the
+/// backing store what changes. Cancelled once the cache is open.
 fn recover(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) -> CancellationToken {
     let open = CancellationToken::new();
     let (cache, opened) = (cache.clone(), open.clone());
-    let first_look = settings::first_look(config);
+    let (first_look, checkpoint_every) =
+        (settings::first_look(config), config.tiers.checkpoint_every);
     tasks.spawn(async move {
         if cache.nodes().prepare_phase().is_recovering() {
             recovery::run(cache.clone(), first_look).await;
         }
-        opened.cancel();
-        if let Some(record) = cache.nodes().leader_record() {
-            record.keep().await;
-        }
+        let log = async {
+            let Some(log) = &cache.metadata().log else {
+                return opened.cancel();
+            };
+            let why = tiers::load::run(&cache, log, checkpoint_every, opened).await;
+            cache.nodes().termination().end(why);
+        };
+        let record = async {
+            if let Some(record) = cache.nodes().leader_record() {
+                record.keep().await;
+            }
+        };
+        tokio::join!(log, record);
     });
     open
 }
@@ -215,7 +226,13 @@ fn cache(
     let metrics = Arc::new(Metrics::new());
     let latencies = Arc::new(LatencyTracker::default());
     let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
-    let settings = settings::cache(config, code, pool.epoch.clone(), proxies);
+    let settings = settings::cache(
+        config,
+        code,
+        pool.epoch.clone(),
+        proxies,
+        &metrics.tiers.requests,
+    )?;
     let addresses = config.nodes.clone();
     let nodes = Nodes::new(pool, addresses, latencies.clone(), metrics.clone());
     let members = nodes.members().clone();
@@ -288,6 +305,25 @@ fn run_upkeep(
     ));
     tasks.spawn(upkeep::pool_deletion::run(cache()));
     tasks.spawn(upkeep::scrub::run(cache(), config.scrub_bytes_per_second.0));
+}
+
+/// Values move between the nodes and what is behind them, as the policies say.
+fn run_tiers(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) {
+    let options = &config.tiers;
+    if options.has_store() || options.policy_file.is_some() {
+        tasks.spawn(tiers::parking::run(
+            cache.clone(),
+            Arc::new(options.clone()),
+        ));
+    }
+    if options.policy_file.is_some() {
+        let (policies, stale) = (
+            cache.metadata().policies.clone(),
+            cache.metrics().tiers.policies_stale.clone(),
+        );
+        let told = move |is_followed: bool| _ = stale.set((!is_followed).into());
+        tasks.spawn(follow("policies", move || policies.refresh(), told));
+    }
 }
 
 /// What operators see of the cache.

@@ -26,7 +26,7 @@ use tracing::debug;
 
 use crate::{
     cache::{
-        Cache, Closed, ObjectReader,
+        Cache, Closed,
         duplicate::duplicate_value,
         handover::{last_commit, take_over_write},
     },
@@ -49,12 +49,14 @@ use crate::{
     relay,
     server::TakeOver,
     tenant::{PerTenant, Prefix},
+    tiers::{self, TieredReader, Tiers, check_writable},
 };
 
 /// The cache as a client sees it. Clones are handles to the same.
 #[derive(Clone)]
 pub(crate) struct Keyspace {
     cache: Cache,
+    tiers: Arc<Tiers>,
     keys: KeySpace,
     /// What the client's front has been lent, if it comes through one.
     lent: Option<Arc<Mutex<ConnectionResources>>>,
@@ -65,6 +67,7 @@ impl Keyspace {
     pub(crate) fn new(cache: Cache) -> Self {
         Self {
             cache,
+            tiers: Arc::default(),
             keys: KeySpace::default(),
             lent: None,
         }
@@ -73,7 +76,7 @@ impl Keyspace {
 
 impl store::Store for Keyspace {
     type Value = ObjectRef;
-    type Stream = ObjectReader;
+    type Stream = TieredReader;
     type Upload = Upload<Cache>;
     type Watch = KeyWatch;
     type Resources = ConnectionResources;
@@ -115,7 +118,9 @@ impl store::Store for Keyspace {
         };
         let (metadata, key) = (self.cache.metadata(), self.keys.stored(key));
         metadata.settled(&key, self.cache.held()).await;
-        Ok(metadata.peek(&key).map(info))
+        let found = metadata.peek(&key).map(info);
+        metadata.until_logged(&key).await?;
+        Ok(found)
     }
 
     async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {
@@ -132,13 +137,19 @@ impl store::Store for Keyspace {
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
         let key = self.keys.stored(key);
         metadata.settled(&key, held).await;
-        Ok(metadata.find(&key))
+        self.tiers
+            .resolve(&self.cache, &key, metadata.find(&key))
+            .await
     }
 
     async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<ObjectRef>>, Error> {
         let keys: Vec<Bytes> = keys.iter().map(|key| self.keys.kept(key)).collect();
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
-        Ok(metadata.find_all(&keys, held).await)
+        let mut values = metadata.find_all(&keys, held).await;
+        self.tiers
+            .resolve_all(&self.cache, &keys, &mut values)
+            .await?;
+        Ok(values)
     }
 
     async fn hold_all(&self, keys: &[(Database, Bytes)]) -> Self {
@@ -195,8 +206,8 @@ impl store::Store for Keyspace {
         &self,
         found: &ObjectRef,
         range: Range<u64>,
-    ) -> Result<Option<ObjectReader>, ReadError> {
-        self.cache.read(found, range).await
+    ) -> Result<Option<TieredReader>, ReadError> {
+        self.tiers.read(&self.cache, found, range).await
     }
 
     async fn put(
@@ -206,6 +217,7 @@ impl store::Store for Keyspace {
         terms: Terms,
     ) -> Result<store::SetOutcome<ObjectRef>, Error> {
         let key = self.keys.stored(key);
+        check_writable(&self.cache, &key)?;
         self.cache.put(&key, value, &terms).await
     }
 
@@ -217,6 +229,7 @@ impl store::Store for Keyspace {
         source: impl Source,
     ) -> Result<Upload<Cache>, Error> {
         let key = self.keys.stored(key);
+        check_writable(&self.cache, &key)?;
         match source.sent().cloned() {
             Some(sent) => {
                 let key = Bytes::copy_from_slice(&key);
@@ -231,11 +244,21 @@ impl store::Store for Keyspace {
         found: &ObjectRef,
         key: &[u8],
     ) -> Result<Option<Upload<Cache>>, Error> {
-        Ok(duplicate_value(&self.cache, found, &self.keys.stored(key)).await)
+        let key = self.keys.stored(key);
+        check_writable(&self.cache, &key)?;
+        Ok(duplicate_value(&self.cache, found, &key).await)
+    }
+
+    async fn admit(&self, key: &[u8]) -> Result<(), Error> {
+        let key = self.keys.stored(key);
+        check_writable(&self.cache, &key)?;
+        self.cache.metadata().admit_change(&key).await
     }
 
     async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        self.cache.delete(&self.keys.stored(key)).await
+        let key = self.keys.stored(key);
+        self.tiers.fills.revoke(&key);
+        self.cache.delete(&key).await
     }
 
     async fn set_expiry(&self, key: &[u8], at: Option<u64>) -> Result<bool, Error> {
@@ -247,6 +270,13 @@ impl store::Store for Keyspace {
             ClearScope::Database => Some(self.keys.database),
             ClearScope::All => None,
         };
+        let is_wanted = |key: &[u8]| {
+            self.keys
+                .of(database.unwrap_or(Database::of(key)))
+                .key(key)
+                .is_some()
+        };
+        self.tiers.fills.revoke_all(&self.cache, is_wanted).await;
         self.cache.clear(&self.keys.prefix, database).await
     }
 
@@ -292,7 +322,7 @@ impl store::Store for Keyspace {
         {
             *key = self.keys.kept(key);
         }
-        control::run(&self.cache, owned, command).await
+        control::run(&self.cache, &self.tiers, owned, command).await
     }
 }
 
@@ -352,7 +382,7 @@ impl store::StoredValue for ObjectRef {
     }
 }
 
-impl store::ValueStream for ObjectReader {
+impl store::ValueStream for TieredReader {
     fn len(&self) -> u64 {
         Self::len(self)
     }
@@ -512,7 +542,10 @@ impl Observe for RedisObserver {
             ]
             .map(|state| (state.as_str(), count(state) as u64))
             .to_vec(),
-            loading: nodes.prepare_phase().is_recovering(),
+            loading: self.cache.is_open() == Err(Closed::Loading),
+            store: tiers::report(&self.cache),
+            parked: catalog.tally(&Prefix::default()).parked,
+            policies: self.cache.metadata().policies.all(),
         }
     }
 }

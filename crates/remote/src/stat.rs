@@ -24,7 +24,7 @@ pub struct Stat {
     pub write: WriteId,
     /// When it expires by the clock of this machine, if it does.
     pub expires_at: Option<SystemTime>,
-    /// Its chunks, data before parity.
+    /// Its chunks, data before parity; none if it is parked.
     pub chunks: Vec<ChunkStat>,
 }
 
@@ -98,6 +98,12 @@ fn stat(found: &impl Holders, located: &Located, view: &PoolStatus) -> Stat {
         version: located.version,
         write: located.write,
         expires_at: None,
-        chunks: located.members.iter().enumerate().map(chunk).collect(),
+        chunks: located
+            .members
+            .iter()
+            .enumerate()
+            .filter(|_| !located.parked)
+            .map(chunk)
+            .collect(),
     }
 }

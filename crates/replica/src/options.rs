@@ -111,7 +111,7 @@ impl ReplicaOptions {
     /// If something makes no sense.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         ensure!(!self.failover_after.is_zero(), "--failover-after is 0");
-        Ok(())
+        self.proxy.check()
     }
 }
 

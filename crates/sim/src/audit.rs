@@ -215,13 +215,13 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let mut keys = world.state().other_keys.clone();
     keys.extend((0..KEYS + FILLERS).map(name));
     for key in keys {
-        match redis.ask(&[b"IC.LOCATE", key.as_bytes()]).await {
+        match redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await {
             Ok(BytesFrame::Null) => {}
             Ok(BytesFrame::BulkString(json)) => {
                 let located: Located =
                     serde_json::from_slice(&json).map_err(|it| it.to_string())?;
                 let holders: BTreeSet<_> = located.members.iter().flatten().collect();
-                if holders.len() < located.members.len() {
+                if !located.parked && holders.len() < located.members.len() {
                     let members = &located.members;
                     return Err(format!(
                         "key {key} lacks a chunk, or two are in one place: {members:?}"

@@ -15,7 +15,6 @@ use crate::{
     draw::{chance, pick},
     history::{Completion, Invocation, name, now},
     redis::Redis,
-    scenario::TROUBLE,
     successor,
     swarm::{CommandKind, Size},
     world::{Run, World, client_address},
@@ -66,7 +65,7 @@ pub(crate) fn reader() -> Process {
 /// Asks at random while things go wrong.
 async fn live(world: Arc<World>, id: u32) {
     let mut connection = None;
-    while now() < TROUBLE {
+    while now() < world.trouble() {
         sleep(Duration::from_millis(range(1, world.swarm.pace))).await;
         let key = range(0, world.swarm.keys.into()) as u8;
         let after = if chance(world.swarm.expiring) {
@@ -100,7 +99,7 @@ async fn live(world: Arc<World>, id: u32) {
 /// Writes large values under many keys.
 async fn fill(world: Arc<World>, id: u32) {
     let mut connection = None;
-    while now() < TROUBLE {
+    while now() < world.trouble() {
         sleep(Duration::from_millis(range(1, 1_000))).await;
         let key = KEYS + range(0, FILLERS.into()) as u8;
         let command = if chance(70) {
@@ -370,6 +369,7 @@ fn refusal(text: &str, otherwise: Completion) -> Completion {
         "asking its nodes what they hold",
         "to know whether this proxy leads",
         "OOM",
+        "the key is unchanged",
     ];
     if says_so.iter().any(|it| text.contains(it)) {
         Completion::Failed

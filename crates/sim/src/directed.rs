@@ -8,6 +8,7 @@
 //! - `departures`: chunks move, as nodes go or are lost;
 //! - `direct_links`: units and what the proxy says of them come in any order;
 //! - `silence`: nodes are not heard, and come back;
+//! - `store`: values go to the backing store, and come back;
 //! - `takeovers`: two runs of the proxy at once; `replicas`: proxies that know of each other.
 
 mod changes;
@@ -16,6 +17,7 @@ mod direct_links;
 mod replicas;
 mod silence;
 mod stage;
+mod store;
 mod takeovers;
 
 use std::sync::Arc;
@@ -58,6 +60,14 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             has_hot_cache: true,
             ..small((3, 1, 1))
         },
+        Directed::LateOpening => store::swarm("never"),
+        Directed::UnloggedChange
+        | Directed::UnloggedBackup
+        | Directed::ChangedInBackup
+        | Directed::ChangedInRestore
+        | Directed::FencedWriter
+        | Directed::SweptInReplay
+        | Directed::ParkedExpiry => store::swarm("0s"),
         _ => small((5, 1, 1)),
     }
 }
@@ -94,5 +104,13 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
+        Directed::UnloggedChange => store::unlogged_change(world).await,
+        Directed::UnloggedBackup => store::unlogged_backup(world).await,
+        Directed::ChangedInBackup => store::changed_in_backup(world).await,
+        Directed::ChangedInRestore => store::changed_in_restore(world).await,
+        Directed::FencedWriter => store::fenced_writer(world).await,
+        Directed::SweptInReplay => store::swept_in_replay(world).await,
+        Directed::LateOpening => store::late_opening(world).await,
+        Directed::ParkedExpiry => store::parked_expiry(world).await,
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     draw::{chance, pick},
     history::{Millis, now},
     platform::{self, MOST_RUNS, end_node, end_run, start_node, start_run},
-    scenario::{Faults, TROUBLE},
+    scenario::Faults,
     successor,
     swarm::{NodeFault, RunFault, Strike, Theme},
     world::{Instance, Run, World, instance_address, run_address, service},
@@ -53,7 +53,7 @@ pub(crate) async fn strike(world: &Arc<World>) {
     platform::start(world);
     (0..world.replicas).for_each(|_| drop(start_run(world)));
     stall_often(world.swarm.stalls);
-    while now() < TROUBLE {
+    while now() < world.trouble() {
         pause(50, world.swarm.pause).await;
         match world.swarm.strikes.pick() {
             Strike::Links => sever_links(world),
@@ -353,6 +353,9 @@ fn heal(world: &Arc<World>) {
     world.state().cuts.clear();
     network::mend();
     world.witness.mend();
+    if let Some(bucket) = &world.bucket {
+        bucket.state().faults = 0;
+    }
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     match runs.split_last() {
         Some(_) if world.has_replicas() => runs.iter().for_each(|it| it.process.thaw()),

@@ -8,6 +8,7 @@
 //!
 //! - [`world`](self): processes, and the platform that starts them;
 //! - `witness`: what says which of several proxies leads an empty pool;
+//! - `bucket`: the backing store;
 //! - `swarm`: what a seed leaves out, and what it has often;
 //! - `clients`: who asks, and what;
 //! - `faults`: what goes wrong;
@@ -19,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod audit;
+mod bucket;
 mod clients;
 mod directed;
 mod draw;
@@ -26,6 +28,7 @@ mod faults;
 mod history;
 mod log;
 mod pages;
+mod panics;
 mod platform;
 mod redis;
 mod rules;
@@ -95,11 +98,18 @@ impl Outcome {
 
 /// Runs one seed.
 pub fn run(scenario: &Scenario) -> Outcome {
+    let (mut outcome, panics) = panics::during(|| play(scenario));
+    outcome.violations.extend(panics);
+    outcome
+}
+
+fn play(scenario: &Scenario) -> Outcome {
     let ran = simulation::run(
         scenario.seed,
         scenario.left_out.iter().cloned(),
         async || {
             let swarm = match scenario.directed {
+                None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
                 None => Swarm::draw(scenario.faults),
                 Some(told) => directed::swarm(told),
             };

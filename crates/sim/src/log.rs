@@ -37,6 +37,8 @@ struct Inner {
     fenced: Mutex<BTreeSet<String>>,
     /// Runs of the proxy that lost all members in silence, and have had none since.
     memberless: Mutex<BTreeSet<u32>>,
+    /// Those that have read the log of the backing store.
+    log_readers: Mutex<BTreeSet<u32>>,
 }
 
 impl Log {
@@ -50,6 +52,7 @@ impl Log {
             lines: Mutex::default(),
             history: Mutex::default(),
             fenced: Mutex::default(),
+            log_readers: Mutex::default(),
             memberless: Mutex::default(),
         }))
     }
@@ -68,6 +71,10 @@ impl Log {
         fenced.contains(proxy.whole().name())
     }
 
+    pub(crate) fn log_readers(&self) -> MutexGuard<'_, BTreeSet<u32>> {
+        self.0.log_readers.lock().expect("plain data")
+    }
+
     fn memberless(&self) -> MutexGuard<'_, BTreeSet<u32>> {
         self.0.memberless.lock().expect("plain data")
     }
@@ -79,7 +86,7 @@ impl Log {
             "value removed" => {
                 let reason = line.field("reason");
                 // What clients ask for they are told themselves.
-                if !matches!(reason, "deleted" | "replaced")
+                if !matches!(reason, "deleted" | "replaced" | "parked")
                     && let Some(key) = key_of(line.field("key"))
                 {
                     history.may_vanish(key, None, now());
@@ -131,6 +138,13 @@ impl Log {
                 } else if !Process::current().is_some_and(|it| self.is_fenced(&it)) {
                     history.forced += 1;
                 }
+            }
+            "the backing store is open" => _ = self.log_readers().insert(run_of_process()),
+            // The store loses nothing. Beside a view that was forced, two runs may think that they lead.
+            "parked object lost" | "the log of the backing store cannot be opened"
+                if history.forced == 0 =>
+            {
+                history.violations.push(line.message.clone());
             }
             "node joined" if self.memberless().remove(&run_of_process()) => history.forced += 1,
             "a node follows a later run of the proxy" => {

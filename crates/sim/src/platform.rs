@@ -10,6 +10,7 @@ use infinicache_host::{
 use infinicache_node::Node;
 use infinicache_replica::{ReplicaOptions, beside_peers};
 use infinicache_socket::simulation::{Listener, SimulatedStream, connect, name, part, switch_off};
+use infinicache_tiers::policy::parse_delay;
 use tokio::{io::copy_bidirectional, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -211,7 +212,15 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         format!("--advertise={address}:{NODES},{LEADERS}"),
     ];
     let beside_others = beside_others.into_iter().filter(|_| world.has_replicas());
-    let options = ProxyFlags::parse_from(flags.into_iter().chain(beside_others)).options;
+    let mut options = ProxyFlags::parse_from(flags.into_iter().chain(beside_others)).options;
+    if let (Some(store), Some(bucket)) = (world.swarm.store, &world.bucket) {
+        let tiers = &mut options.proxy.tiers;
+        tiers.bucket = Some(Arc::new(bucket.clone()));
+        tiers.backup_after = Duration::ZERO;
+        tiers.park_after = parse_delay(store.park_after).expect("a delay");
+        tiers.checkpoint_every = store.checkpoint_every;
+        tiers.store_max_objects = store.objects;
+    }
     name_proxies(world);
     let (world, ended_run) = (world.clone(), run.clone());
     run.process.spawn(async move {

@@ -26,6 +26,21 @@ pub const RULES: &[Rule] = &[
         "a command is run again only if it is known that it was not run",
     ),
     rule(
+        "backup_if_current",
+        Directed::ChangedInBackup,
+        "a backup is recorded only while its value is current",
+    ),
+    rule(
+        "blobs_outlive_records",
+        Directed::UnloggedChange,
+        "a blob is deleted once its withdrawal is durable, not before",
+    ),
+    rule(
+        "conflicts_are_read",
+        Directed::FencedWriter,
+        "a writer whose number is taken reads whose batch has it",
+    ),
+    rule(
         "delete_quorum",
         Directed::Changes,
         "a delete, and an overwrite, wait until the value is gone from all who count",
@@ -61,6 +76,11 @@ pub const RULES: &[Rule] = &[
         "a change of expiry waits until too few are left that have not heard of it",
     ),
     rule(
+        "expiry_logged",
+        Directed::ParkedExpiry,
+        "a change of expiry is recorded in the log",
+    ),
+    rule(
         "expiry_sequence",
         Directed::Changes,
         "the later change of expiry counts",
@@ -69,6 +89,11 @@ pub const RULES: &[Rule] = &[
         "fenced_keeps_its_view",
         Directed::Split,
         "a run changes its view no more once a node says that it follows a later one",
+    ),
+    rule(
+        "fences_stay",
+        Directed::FencedWriter,
+        "no sweep deletes a batch that opened the log",
     ),
     rule(
         "first_view_committed",
@@ -126,6 +151,11 @@ pub const RULES: &[Rule] = &[
         "what a new run found and does not need is gone before its key is said to be empty",
     ),
     rule(
+        "log_opened_by_leader",
+        Directed::LateOpening,
+        "a proxy records nothing unless it has held a lease since it opened the log",
+    ),
+    rule(
         "loss_committed",
         Directed::UnstoredRemoval,
         "what a member held is lost once a view without it is committed",
@@ -181,6 +211,11 @@ pub const RULES: &[Rule] = &[
         "members are not silent while the proxy itself is frozen",
     ),
     rule(
+        "parked_when_durable",
+        Directed::UnloggedBackup,
+        "a value leaves the nodes once the log has it, not before",
+    ),
+    rule(
         "pre_vote",
         Directed::UnheardLeader,
         "a proxy tries to lead only if members say that they hear no leader",
@@ -189,6 +224,11 @@ pub const RULES: &[Rule] = &[
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a member that was removed is reconciled after that is committed, not before",
+    ),
+    rule(
+        "reads_wait_for_the_log",
+        Directed::UnloggedChange,
+        "no client sees a change before the log has it",
     ),
     rule(
         "rebuilt_expiry",
@@ -216,9 +256,19 @@ pub const RULES: &[Rule] = &[
         "a repair looks whether the value is still current before it completes a chunk",
     ),
     rule(
+        "replay_confirmed",
+        Directed::SweptInReplay,
+        "a replay counts only if no checkpoint was written meanwhile",
+    ),
+    rule(
         "resignation",
         Directed::Handover,
         "a leader that goes in order gives up its lease",
+    ),
+    rule(
+        "restore_if_current",
+        Directed::ChangedInRestore,
+        "a restore commits only while its value is current",
     ),
     rule(
         "silence_is_no_loss",
@@ -239,6 +289,11 @@ pub const RULES: &[Rule] = &[
         "view_quorum",
         Directed::UnstoredView,
         "a view is committed when a quorum has stored it, not the first member",
+    ),
+    rule(
+        "withdrawal_durable",
+        Directed::UnloggedChange,
+        "a delete, and an overwrite, wait until the log has withdrawn the value",
     ),
     rule(
         "writes_are_adopted",

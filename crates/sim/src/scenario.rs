@@ -1,10 +1,5 @@
 //! What is to be simulated.
 
-use crate::history::Millis;
-
-/// How long clients ask and things go wrong.
-pub(crate) const TROUBLE: Millis = 25_000;
-
 /// What is to be simulated.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -14,6 +9,8 @@ pub struct Scenario {
     pub faults: Faults,
     /// Proxies of the pool: one that is replaced, or several beside each other.
     pub replicas: usize,
+    /// Whether a world that is drawn has a backing store.
+    pub has_store: bool,
     /// What is told instead of drawn.
     pub directed: Option<Directed>,
     /// The fail points that are on.
@@ -29,6 +26,7 @@ impl Scenario {
             seed: 0,
             faults,
             replicas: 1,
+            has_store: false,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -39,6 +37,15 @@ impl Scenario {
     #[must_use]
     pub fn with_replicas(self, replicas: usize) -> Self {
         Self { replicas, ..self }
+    }
+
+    /// The same with a backing store.
+    #[must_use]
+    pub fn with_store(self) -> Self {
+        Self {
+            has_store: true,
+            ..self
+        }
     }
 
     /// One of which the history is told.
@@ -145,6 +152,22 @@ pub enum Directed {
     Unanswered,
     /// The leader is killed when a follower has sent a long value, which is not committed yet.
     Uncommitted,
+    /// A value that is backed up is changed, the log takes no batch, and everything is killed.
+    UnloggedChange,
+    /// The log takes no batch while a value is due to be parked.
+    UnloggedBackup,
+    /// A value is deleted between its upload and its record.
+    ChangedInBackup,
+    /// A parked value is changed while it comes back to the nodes.
+    ChangedInRestore,
+    /// A proxy appends to the log long after another has taken over.
+    FencedWriter,
+    /// The log is compacted between its replay and the opening batch.
+    SweptInReplay,
+    /// A proxy opens the log after its successor has.
+    LateOpening,
+    /// The expiry of a parked value changes, and everything is killed.
+    ParkedExpiry,
 }
 
 impl Directed {
@@ -179,6 +202,14 @@ impl Directed {
         Self::UnheardLeader,
         Self::Unanswered,
         Self::Uncommitted,
+        Self::UnloggedChange,
+        Self::UnloggedBackup,
+        Self::ChangedInBackup,
+        Self::ChangedInRestore,
+        Self::FencedWriter,
+        Self::SweptInReplay,
+        Self::LateOpening,
+        Self::ParkedExpiry,
     ];
 
     /// How many proxies there are beside each other.

@@ -127,12 +127,20 @@ pub(crate) fn look(world: &World, key: u8) {
     if is_excused {
         return;
     }
+    let stored = world.stored(key);
+    if let Some((id, expires_at)) = stored
+        && !may_be_found(world, key, id, expires_at)
+    {
+        return world.violation(format!(
+            "a run that heard no node would find an old value of key {key}: {stored:?}"
+        ));
+    }
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
     let name = name(key);
     let responders = instances.into_iter();
     let responders = responders.filter_map(|it| Responder::of(it, name.as_bytes()));
     let responders: Vec<Responder> = responders.collect();
-    if world.faults == Faults::Within && world.history().must_have(key) {
+    if world.faults == Faults::Within && stored.is_none() && world.history().must_have(key) {
         // Who goes may be gone by then.
         let stays = |it: &&Responder| !it.instance.term.is_cancelled();
         let heard: Vec<&Responder> = responders.iter().filter(stays).collect();
@@ -215,9 +223,11 @@ fn is_right(
     let Some(id) = (0..beginnings).find_map(read) else {
         return true;
     };
-    let expires = found
-        .expires_at
-        .map_or(u64::MAX, |at| at.saturating_sub(BEGINNING));
+    may_be_found(world, key, id, found.expires_at)
+}
+
+fn may_be_found(world: &World, key: u8, id: u64, expires_at: Option<u64>) -> bool {
+    let expires = expires_at.map_or(u64::MAX, |at| at.saturating_sub(BEGINNING));
     let expires = if expires > NEVER { u64::MAX } else { expires };
     world.history().may_be_found(key, id, expires)
 }

@@ -61,6 +61,18 @@ pub(crate) struct Swarm {
     pub(crate) pause: Millis,
     /// What happens to proxies between two steps of a protocol.
     pub(crate) stalls: Stalls,
+    pub(crate) store: Option<StoreUse>,
+}
+
+/// How proxies use a backing store, and how it answers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreUse {
+    pub(crate) park_after: &'static str,
+    pub(crate) checkpoint_every: u64,
+    /// Values that it may have.
+    pub(crate) objects: u64,
+    /// How many of a hundred requests go wrong in each way.
+    pub(crate) faults: u64,
 }
 
 /// What all of it is about.
@@ -173,6 +185,36 @@ impl Swarm {
             node_faults: Weighted::new(&[(N::Killed, 1)]),
             pause: 500,
             stalls: Stalls::default(),
+            store: None,
+        }
+    }
+
+    /// The same with a backing store.
+    pub(crate) fn with_store(self) -> Self {
+        let store = StoreUse {
+            park_after: one_of(&["0s", "0s", "1s", "never"]),
+            checkpoint_every: one_of(&[1, 3, 256]),
+            objects: one_of(&[2, 100, 100]),
+            faults: one_of(&[0, 1, 4]),
+        };
+        use CommandKind as C;
+        let commands = match self.theme {
+            Theme::IdlePool => self.commands,
+            _ => Weighted::new(&[
+                (C::Get, 12),
+                (C::Set, 3),
+                (C::SetIfAbsent, 2),
+                (C::Delete, 1),
+                (C::Expire, 2),
+            ]),
+        };
+        // Values have to get old enough.
+        Self {
+            store: Some(store),
+            commands,
+            pause: 2 * self.pause,
+            pace: one_of(&[600, 1_500, 4_000]),
+            ..self
         }
     }
 
@@ -264,6 +306,7 @@ impl Swarm {
                 ],
             }),
             pause: one_of(&[500, 2_500, 2_500, 6_000]),
+            store: None,
             stalls: Stalls {
                 freezes: one_of(&[0, 10, 10, 40]),
                 crashes: match theme {

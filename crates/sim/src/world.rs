@@ -14,6 +14,7 @@ use infinicache_node::LocalLink;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    bucket::SimulatedBucket,
     draw::chance,
     history::{History, Millis},
     log::Log,
@@ -90,6 +91,7 @@ pub(crate) struct World {
     /// Proxies that there are beside each other, and what says who leads without members.
     pub(crate) replicas: usize,
     pub(crate) witness: Arc<SimulatedWitness>,
+    pub(crate) bucket: Option<SimulatedBucket>,
     /// No more faults.
     pub(crate) is_calm: AtomicBool,
     log: Log,
@@ -106,6 +108,9 @@ impl World {
         };
         Arc::new(Self {
             faults,
+            bucket: swarm
+                .store
+                .map(|it| SimulatedBucket::new(it.faults, log.clone())),
             swarm,
             replicas: scenario.replicas,
             witness: Arc::new(SimulatedWitness::new()),
@@ -113,6 +118,15 @@ impl World {
             log,
             state: Mutex::new(state),
         })
+    }
+
+    /// How long clients ask and things go wrong. Values take seconds to go to a store, and come back.
+    pub(crate) fn trouble(&self) -> Millis {
+        if self.bucket.is_some() {
+            75_000
+        } else {
+            25_000
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, WorldState> {
@@ -126,6 +140,16 @@ impl World {
     /// Whether a run knows of a later one.
     pub(crate) fn is_fenced(&self, run: &Run) -> bool {
         self.log.is_fenced(&run.process)
+    }
+
+    /// Whether a run knows what the backing store has, if there is one.
+    pub(crate) fn has_read_log(&self, run: &Run) -> bool {
+        self.bucket.is_none() || self.log.log_readers().contains(&run.id)
+    }
+
+    /// The value that a key has in the backing store: see [`SimulatedBucket::value`].
+    pub(crate) fn stored(&self, key: u8) -> Option<(u64, Option<u64>)> {
+        self.bucket.as_ref()?.value(key)
     }
 
     pub(crate) fn is_sound(&self) -> bool {

@@ -48,7 +48,15 @@ fn a_rule_that_is_left_out_is_missed() {
 fn each_fail_point_of_the_programs_is_a_rule() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut found = BTreeSet::new();
-    for name in ["client", "engine", "membership", "node", "proxy", "replica"] {
+    for name in [
+        "client",
+        "engine",
+        "membership",
+        "node",
+        "proxy",
+        "replica",
+        "tiers",
+    ] {
         collect(&crates.join(name).join("src"), &mut found);
     }
     let rules: BTreeSet<String> = RULES.iter().map(|it| it.name.to_owned()).collect();

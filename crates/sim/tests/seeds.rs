@@ -98,11 +98,32 @@ fn nothing_is_wrong_beside_other_proxies() {
 }
 
 #[test]
+fn nothing_is_wrong_with_a_backing_store() {
+    for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
+        if chosen_faults().is_some_and(|chosen| chosen != faults) {
+            continue;
+        }
+        let count = setting("SIMULATION_COUNT").unwrap_or(REPLICA_SEEDS);
+        for replicas in [1, 2] {
+            let scenario = Scenario::random(faults)
+                .with_replicas(replicas)
+                .with_store();
+            let sum = search_or_panic(count, &scenario);
+            assert!(
+                count < 30 || sum.reached["restore_if_current"] > count / 2,
+                "{sum:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_seed_gives_the_same_run_again() {
-    for seed in 0..4 {
-        let scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
+    for seed in 0..7 {
+        let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
+        scenario.has_store = seed >= 4;
         let [one, other] = [(); 2].map(|()| run(&scenario));
-        assert!(one.log.len() > 500);
+        assert!(one.log.len() > 200);
         let parts = one
             .log
             .iter()

@@ -17,6 +17,11 @@ pub struct CacheReport {
     pub closed: Option<ClosedReason>,
     /// How many values there are.
     pub objects: u64,
+    /// How many of them are on no node.
+    pub parked_objects: u64,
+    /// The backing store, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreReport>,
     /// How many of them lack chunks.
     pub degraded_objects: u64,
     /// How many nodes may be lost at once without any value being lost.
@@ -48,6 +53,20 @@ pub struct CacheReport {
     pub throughput: Vec<ThroughputSample>,
     /// The last commands that took long, the latest first.
     pub slow_commands: Vec<SlowCommandReport>,
+}
+
+/// How a backing store is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreReport {
+    /// Values that outlive the pool.
+    pub objects: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// For how long the oldest backup that is not done has been due, in seconds.
+    pub lag_seconds: u64,
+    /// Why requests fail, if they do.
+    pub failure: Option<String>,
 }
 
 /// What a cache has moved in a second, on average over [`ThroughputSample::SPAN`].
@@ -85,9 +104,10 @@ impl CacheReport {
         Secret::new(secret.as_bytes()).is_ok_and(|secret| secret.fingerprint() == self.key)
     }
 
-    /// Whether the cache may sleep: it got no command for so long, and holds nothing.
+    /// Whether the cache may sleep: it got no command for so long, and has nothing on nodes.
     pub fn is_idle_for(&self, span: Duration) -> bool {
-        let is_empty = self.objects == 0 && self.nodes.iter().all(|node| node.member.is_none());
+        let is_empty = self.objects == self.parked_objects
+            && self.nodes.iter().all(|node| node.member.is_none());
         self.closed.is_none() && is_empty && Duration::from_secs(self.idle_seconds) >= span
     }
 }

@@ -131,6 +131,9 @@ pub struct Located {
     /// read anew if it is replaced meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
+    /// Whether it is on no node, but in the backing store or at its origin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub parked: bool,
     /// Which member holds which chunk, by index; none, if it is lost.
     pub members: Vec<Option<MemberId>>,
     /// How to reach them directly, if that was asked for.

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
+use infinicache_proxy::config::TierOptions;
 
 use super::{replicas::Replica, test_options::TestOptions};
 use crate::{
@@ -48,6 +49,8 @@ pub struct Plan {
     pub max_object_bytes: Option<ByteSize>,
     /// Buffers of the proxy.
     pub buffer_bytes: ByteSize,
+    /// What is behind the pool.
+    pub tiers: TierOptions,
     /// The secret of the pool.
     pub secret: String,
     /// What all of them log.
@@ -124,6 +127,9 @@ impl Plan {
             )
             .env("INFINICACHE_SECRET", &self.secret)
             .env("INFINICACHE_LOG", &self.log);
+        for (name, value) in self.tiers.environment() {
+            launcher = launcher.env(name, value);
+        }
         if let Some(most) = self.max_object_bytes {
             launcher = launcher.env("INFINICACHE_MAX_OBJECT_BYTES", most.0);
         }
@@ -169,11 +175,14 @@ pub fn random_secret() -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
     use infinicache_daemon::parse_duration;
 
     use super::*;
 
     fn plan() -> Plan {
+        let flags = TierOptions::augment_args(Command::new("up")).get_matches_from(["up"]);
         Plan {
             nodes: 3,
             data: 2,
@@ -186,6 +195,7 @@ mod tests {
             hibernate_after: None,
             max_object_bytes: None,
             buffer_bytes: ByteSize(1 << 30),
+            tiers: TierOptions::from_arg_matches(&flags).unwrap(),
             secret: random_secret().unwrap(),
             log: "info".into(),
             test_options: TestOptions::default(),

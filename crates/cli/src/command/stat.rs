@@ -58,6 +58,7 @@ impl Stat {
 /// How much of its chunks a value has left, in one word.
 fn health(value: &Value) -> &'static str {
     match value.chunks_held() {
+        _ if value.chunks.is_empty() => "parked",
         held if held == value.chunks.len() => "whole",
         held if held >= value.code.data() => "degraded",
         _ => "lost",
@@ -88,6 +89,16 @@ fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> Stri
         chunks,
         ..
     } = value;
+    let (human, expires) = (human::bytes(*size), human::expiry(value.expires_at, now));
+    if chunks.is_empty() {
+        return format!(
+            "key      {key}\n\
+             size     {size} bytes ({human})\n\
+             version  {version}\n\
+             expires  {expires}\n\
+             health   parked: on no node until it is read\n"
+        );
+    }
     let (held, width, data) = (value.chunks_held(), chunks.len(), code.data());
     let state = |chunk: &ChunkStat| match (chunk.member, chunk.state) {
         (None, _) => "lost".into(),
@@ -122,8 +133,6 @@ fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> Stri
          health   {health}: {held} of {width} chunks held, {data} needed\n\
          \n\
          {table}",
-        human = human::bytes(*size),
-        expires = human::expiry(value.expires_at, now),
         health = health(value),
         table = table(columns, &rows),
     )

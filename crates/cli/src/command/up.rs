@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, builder::TypedValueParser};
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
+use infinicache_proxy::config::TierOptions;
 use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
@@ -81,7 +82,7 @@ pub struct Up {
     )]
     proxies: usize,
 
-    /// Ends the proxies of a cache that holds nothing and got no command for so long; the first
+    /// Ends the proxies of a cache that has nothing on nodes and got no command for so long; the first
     /// command starts them again
     #[arg(
         long,
@@ -116,6 +117,9 @@ pub struct Up {
     /// The secret that the proxy and the nodes share; random if not given
     #[arg(long, env = "INFINICACHE_SECRET", hide_env_values = true)]
     secret: Option<String>,
+
+    #[command(flatten)]
+    tiers: TierOptions,
 
     #[command(flatten)]
     test_options: TestOptions,
@@ -193,6 +197,7 @@ impl Up {
             hibernate_after: self.hibernate_after,
             max_object_bytes: self.max_object_bytes,
             buffer_bytes: self.buffer_bytes,
+            tiers: self.tiers,
             secret,
             log,
             test_options: self.test_options,

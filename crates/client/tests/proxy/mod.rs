@@ -321,6 +321,7 @@ impl Drop for Opened {
 fn located(found: &FakeFound) -> Located {
     let code = found.geometry.code();
     Located {
+        parked: false,
         write: found.write,
         version: Version {
             epoch: 1,

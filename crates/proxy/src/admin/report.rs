@@ -7,6 +7,7 @@ use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use crate::{
     cache::{Cache, Closed},
     tenant::Prefix,
+    tiers,
     upkeep::repair_queue::RepairQueue,
 };
 
@@ -17,9 +18,12 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
     let margin = queue.least_margin().map_or(parity, |it| it.min(parity));
     let nodes = cache.nodes().availability().status();
     let awake = || nodes.iter().filter(|node| node.member.is_some());
+    let all = cache.metadata().catalog.tally(&Prefix::default());
     CacheReport {
         closed: closed(cache),
-        objects: cache.metadata().catalog.tally(&Prefix::default()).keys(),
+        objects: all.keys(),
+        parked_objects: all.parked,
+        store: tiers::report(cache),
         degraded_objects: queue.len() as u64,
         losses_survivable: margin as u32,
         hits,

@@ -121,11 +121,16 @@ impl ChunkHolders {
         object.code().parity() < self.deletes.parity
     }
 
-    /// An object of which too few chunks were found to be sound is no key's value any more.
+    /// An object of which too few chunks were found to be sound is no key's value any more,
+    /// unless it is backed up.
     pub(super) fn give_up_lost(&self, object: &Arc<Object>) {
-        if object.chunks_left() < object.code().data()
-            && self.metadata.catalog.remove(object, Change::Evicted)
-        {
+        if object.chunks_left() >= object.code().data() {
+            return;
+        }
+        if object.residence.is_backed_up() {
+            // If its key is locked, the next round of parking does this.
+            self.deletes.park(object);
+        } else if self.metadata.catalog.remove(object, Change::Evicted) {
             let members = object.members();
             warn!(?object, ?members, "object lost");
             self.deletes.delete_in_background(object, "lost");

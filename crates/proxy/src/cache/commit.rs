@@ -30,7 +30,7 @@ use crate::{
     gc_queue::GcQueue,
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef, expiration::Expiration},
+        catalog::{ChunkReclaimer, Object, ObjectRef},
         key_locks::HeldKeys,
     },
     pool::{Members, Membership, member::Member},
@@ -46,18 +46,24 @@ pub(super) fn span(write: WriteId, size: u64) -> Span {
 pub(super) struct CommitRecord {
     pub(super) geometry: Geometry,
     pub(super) version: Version,
-    /// Milliseconds since 1970.
-    expires_at: Option<u64>,
+    expiry: inventory::Expiry,
+    /// The parked object that it is to take the place of, as the same value.
+    restored: Option<Arc<Object>>,
 }
 
 impl CommitRecord {
+    fn restoring(parked: Arc<Object>, code: Code) -> Self {
+        Self {
+            geometry: Geometry::new(parked.size(), code),
+            version: parked.version(),
+            expiry: parked.expiration().entry(),
+            restored: Some(parked),
+        }
+    }
+
     /// What its members are to keep with its chunks.
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
-        let expiry = inventory::Expiry {
-            sequence: 0,
-            at_ms: self.expires_at.unwrap_or(0),
-        };
-        label::encode(key, &self.geometry, self.version, expiry)
+        label::encode(key, &self.geometry, self.version, self.expiry)
     }
 }
 
@@ -112,6 +118,10 @@ impl Commits {
         }
 
         let _turn = held.lock(&self.metadata.key_locks, &write.key).await;
+        let restores = write.state().restores;
+        if !restores {
+            self.metadata.admit_change(&write.key).await?;
+        }
         let current = self.metadata.find(&write.key);
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let takes_its_place = terms.replaces.is_none() || terms.replaces == version;
@@ -123,8 +133,10 @@ impl Commits {
             self.quorum.confirm_lease().await?;
             return Ok(CommitOutcome::ConditionFailed { current });
         }
-        let commit_record = self.commit_record(size, write.code, terms, current.as_ref());
-        drop(current);
+        let commit_record = match current {
+            Some(ObjectRef(parked)) if restores => CommitRecord::restoring(parked, write.code),
+            current => self.commit_record(&write.key, size, write.code, terms, current.as_ref()),
+        };
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Whose chunks do not count cannot be relied on.
@@ -177,23 +189,33 @@ impl Commits {
     /// What a write is to become, by its terms and the value that is there now.
     pub(super) fn commit_record(
         &self,
+        key: &[u8],
         size: u64,
         code: Code,
         terms: &Terms,
         current: Option<&ObjectRef>,
     ) -> CommitRecord {
+        let at_ms = match (terms.expiry, current) {
+            (Expiry::At(at), _) => Some(at),
+            (Expiry::After(ttl_ms), _) => Some(self.metadata.now_ms().saturating_add(ttl_ms)),
+            (Expiry::Keep, Some(found)) => found.0.expiration().at_ms(),
+            (Expiry::Never | Expiry::Keep, _) => self.metadata.default_expiry(key),
+        };
         CommitRecord {
             geometry: Geometry::new(size, code),
-            version: Version {
-                epoch: self.epoch.get(),
-                counter: self.next_counter(),
+            version: self.next_version(),
+            expiry: inventory::Expiry {
+                sequence: 0,
+                at_ms: at_ms.unwrap_or(0),
             },
-            expires_at: match terms.expiry {
-                Expiry::Never => None,
-                Expiry::At(at) => Some(at),
-                Expiry::After(ttl_ms) => Some(self.metadata.now_ms().saturating_add(ttl_ms)),
-                Expiry::Keep => current.and_then(|found| found.0.expiration().at_ms()),
-            },
+            restored: None,
+        }
+    }
+
+    pub(super) fn next_version(&self) -> Version {
+        Version {
+            epoch: self.epoch.get(),
+            counter: self.next_counter(),
         }
     }
 
@@ -224,11 +246,15 @@ impl Commits {
             commit_record.version,
             commit_record.geometry,
             members.iter().map(|member| member.id).collect(),
-            Expiration::new(commit_record.expires_at, 0),
+            commit_record.expiry.into(),
             self.reclaimer.clone(),
         );
         self.writes.return_unused(&write, &object);
-        let replaced = self.metadata.catalog.insert(object.clone());
+        let replaced = match &commit_record.restored {
+            None => self.metadata.catalog.insert(object.clone()),
+            Some(parked) if self.restore(parked, &object) => None,
+            Some(_) => return Err(Error::NoWrite),
+        };
         let (key, code) = (object.key().escape_ascii(), object.code());
         trace!(%key, write = %object.write(), %code, members = ?object.members(), "value stored");
         if self.holders.lacks_parity(&object) {
@@ -243,6 +269,20 @@ impl Commits {
             }
         }
         Ok(replaced)
+    }
+
+    /// Puts `object` in the place of `parked`, unless that has just expired.
+    fn restore(&self, parked: &Arc<Object>, object: &Arc<Object>) -> bool {
+        if let Some(copy) = parked.residence.copy()
+            && parked.residence.backup().is_some()
+        {
+            object.residence.set_copy(copy.clone());
+        }
+        let is_restored = self.metadata.catalog.swap(parked, object);
+        if !is_restored {
+            self.deletes.delete_in_background(object, "expired");
+        }
+        is_restored
     }
 
     /// Returns once no earlier value of a key can be found any more: what was replaced, of which

@@ -16,11 +16,7 @@ use super::quorum_call::{Quorum, QuorumCaller, UNKNOWN_OUTCOME};
 use crate::{
     gc_queue::{GcQueue, GcTask},
     hot_cache::HotCache,
-    metadata::catalog::Object,
-    metadata::{
-        removals::Removals,
-        tombstones::{KeyTombstones, Tombstones},
-    },
+    metadata::{Metadata, catalog::Object, tombstones::KeyTombstones},
     metrics::Metrics,
     pool::Membership,
 };
@@ -57,14 +53,12 @@ impl ChunkDisposal {
 pub(crate) struct Deletes {
     pub(super) membership: Arc<Membership>,
     pub(super) quorum: QuorumCaller,
-    pub(super) tombstones: Arc<Tombstones>,
+    pub(super) metadata: Arc<Metadata>,
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) hot_cache: Arc<HotCache>,
     pub(super) metrics: Arc<Metrics>,
     /// How many members the widest code can do without.
     pub(super) parity: usize,
-    /// What members are told with what they let go of.
-    pub(super) removals: Arc<Removals>,
 }
 
 impl Deletes {
@@ -81,7 +75,7 @@ impl Deletes {
         disposal: ChunkDisposal,
     ) -> Result<(), Error> {
         self.mark_deleted(object, reason);
-        let removed = self.removals.own();
+        let removed = self.metadata.catalog.removals().own();
         let request = |index| disposal.request(object.chunk(usize::from(index)), removed);
         let was_freed = |index, member| {
             if disposal == ChunkDisposal::Freed {
@@ -133,7 +127,7 @@ impl Deletes {
         };
         self.quorum.call_at_once(request, &mut call).await;
         unacknowledged.disarm();
-        call.outstanding().is_empty() && !self.tombstones.has_orphans(object.write())
+        call.outstanding().is_empty() && !self.metadata.tombstones.has_orphans(object.write())
     }
 
     /// The same, without waiting for the members.
@@ -144,6 +138,47 @@ impl Deletes {
         if Arc::strong_count(object) > 1 {
             self.delete_outstanding(object, &quorum);
         }
+    }
+
+    /// Takes an object that is backed up off its members; whether it did. Not while its key is changed.
+    pub(crate) fn park(&self, object: &Arc<Object>) -> bool {
+        let (key, residence) = (object.key(), &object.residence);
+        let copy = residence
+            .copy()
+            .filter(|_| residence.is_backed_up() && !residence.is_parked());
+        let (Some(copy), Some(_turn)) = (copy, self.metadata.key_locks.try_lock(key)) else {
+            return false;
+        };
+        let expiration = object.expiration().entry().into();
+        let parked = Object::parked(
+            key,
+            object.write(),
+            object.version(),
+            copy.clone(),
+            expiration,
+            self.reclaimer.clone(),
+        );
+        parked.reference_bit().inherit(object.reference_bit());
+        let is_parked = self.metadata.catalog.swap(object, &parked);
+        if is_parked {
+            self.delete_in_background(object, "parked");
+        }
+        is_parked
+    }
+
+    /// Removes an object that no command has asked to, if it is the one of its key and may go now;
+    /// whether it did.
+    pub(crate) fn discard(&self, object: &Arc<Object>, reason: &'static str) -> bool {
+        let (key, metadata) = (object.key(), &self.metadata);
+        let turn = metadata
+            .key_locks
+            .try_lock(key)
+            .filter(|_| !metadata.tombstones.has(key));
+        let is_removed = turn.is_some() && metadata.catalog.evict_one(object);
+        if is_removed {
+            self.delete_in_background(object, reason);
+        }
+        is_removed
     }
 
     fn delete_outstanding(&self, object: &Object, quorum: &DeleteQuorum<MemberId>) {
@@ -175,8 +210,11 @@ impl Deletes {
         holders: impl IntoIterator<Item = (u8, MemberId)>,
     ) -> DeleteQuorum<MemberId> {
         let now = clock::now();
-        let quorum = self.tombstones.begin(key, write, data, holders, now);
-        if let Some(key_tombstones) = self.tombstones.of(key) {
+        let quorum = self
+            .metadata
+            .tombstones
+            .begin(key, write, data, holders, now);
+        if let Some(key_tombstones) = self.metadata.tombstones.of(key) {
             self.collect(&key_tombstones);
         }
         quorum
@@ -224,8 +262,11 @@ impl Deletes {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if it is not known whether that is so.
-    pub(super) async fn until_done(&self, key: &[u8]) -> Result<(), Error> {
-        let Some(key_tombstones) = self.tombstones.of(key) else {
+    pub(crate) async fn until_done(&self, key: &[u8]) -> Result<(), Error> {
+        if !fail_point("withdrawal_durable") {
+            self.metadata.until_logged(key).await?;
+        }
+        let Some(key_tombstones) = self.metadata.tombstones.of(key) else {
             return Ok(());
         };
         let mut changes = self.membership.changes();
@@ -265,7 +306,7 @@ impl Deletes {
     /// member that was not linked when it was asked may answer by now, and hold nothing that a
     /// later run would find on it.
     pub(crate) fn give_up_overdue(&self, now: Instant) {
-        for key_tombstones in self.tombstones.overdue(now, CALL_TIMEOUT) {
+        for key_tombstones in self.metadata.tombstones.overdue(now, CALL_TIMEOUT) {
             for (chunk, member) in key_tombstones.chunks_left() {
                 self.reclaimer.push(GcTask::Delete(chunk, member));
             }
@@ -277,12 +318,16 @@ impl Deletes {
     /// A member let go of a chunk.
     pub(crate) fn chunk_freed(&self, chunk: ChunkId, member: MemberId) {
         let may_be_member = |member| self.membership.may_be_member(member);
-        self.tombstones.acknowledged(chunk, member, may_be_member);
+        self.metadata
+            .tombstones
+            .acknowledged(chunk, member, may_be_member);
     }
 
     fn collect(&self, key_tombstones: &KeyTombstones) -> bool {
         let may_be_member = |member| self.membership.may_be_member(member);
-        self.tombstones.collect(key_tombstones, may_be_member)
+        self.metadata
+            .tombstones
+            .collect(key_tombstones, may_be_member)
     }
 }
 

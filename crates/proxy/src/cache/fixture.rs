@@ -38,6 +38,8 @@ impl OneNode {
             small_value: 16 << 10,
             shelf_bytes: 1 << 20,
             proxies: watch::channel(Vec::new()).1,
+            policies: Arc::default(),
+            log: None,
         };
         let cache = Cache::new(
             settings,

@@ -368,7 +368,7 @@ impl Writes {
             };
             // It may have been completed without a word, by a member that was back before it moved.
             if state.finishing && self.deletes.membership.may_be_member(member.id) {
-                self.deletes.tombstones.orphan(chunk, member.id);
+                self.deletes.metadata.tombstones.orphan(chunk, member.id);
             }
             self.reclaimer.push(GcTask::Free(chunk, member.id));
         }

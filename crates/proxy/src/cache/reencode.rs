@@ -19,6 +19,15 @@ use crate::metadata::catalog::{Object, ObjectRef};
 ///
 /// If it cannot be read or written. Nothing has changed then.
 pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<bool, Error> {
+    // A new version would have no backup for a while. The next read gives this one its new code.
+    if object.residence.is_backed_up() {
+        let busy = || Error::Unreachable("its key is being changed".into());
+        return cache
+            .deletes()
+            .park(object)
+            .then_some(false)
+            .ok_or_else(busy);
+    }
     let (found, size) = (ObjectRef(object.clone()), object.size());
     let source = RereadSource {
         reader: Reader::new(cache.clone(), found, 0..size),
@@ -30,7 +39,12 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<bool
         expiry: Expiry::Keep,
         ..Terms::default()
     };
-    let outcome = upload.commit(&terms).await?;
+    // Between two attempts a later run could find the first: no delete may come then.
+    let held = cache.hold(&[Bytes::copy_from_slice(object.key())]).await;
+    if object.residence.backup().is_some() {
+        return Err(Error::Unreachable("it is being backed up".into()));
+    }
+    let outcome = upload.through(held).commit(&terms).await?;
     Ok(matches!(outcome, CommitOutcome::Stored { .. }))
 }
 

@@ -60,15 +60,13 @@ impl Reservations {
         blind: bool,
         mut evicted: impl FnMut(&Object),
     ) -> Result<(), InsufficientCapacity> {
-        let retire = |victim: Arc<Object>| {
+        let evict = |victim: Arc<Object>| {
             evicted(&victim);
-            self.retire(&victim);
+            self.evict(&victim);
         };
         let eviction_class = |object: &Arc<Object>| self.eviction_class(object, Some(key), blind);
         let catalog = &self.metadata.catalog;
-        let taken = self
-            .planner
-            .reserve(catalog, shares, eviction_class, retire);
+        let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
         taken.map_err(|mut insufficient| {
             if let Some(own) = catalog.peek(key).filter(|_| !blind) {
                 insufficient.kept = own.bytes_on(insufficient.member.id);
@@ -112,7 +110,10 @@ impl Reservations {
     fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> bool {
         let catalog = &self.metadata.catalog;
         loop {
-            let replaced = catalog.peek(&write.key).map_or(0, |object| object.size());
+            let replaced = catalog
+                .peek(&write.key)
+                .filter(|it| !it.residence.is_parked());
+            let replaced = replaced.map_or(0, |object| object.size());
             let stored = catalog.tally(&quota.prefix).bytes;
             let stored = stored.saturating_sub(replaced);
             if stored.saturating_add(quota.incoming()) <= quota.most.unwrap_or(u64::MAX) {
@@ -142,16 +143,21 @@ impl Reservations {
         let Some(victim) = catalog.next_of(prefix, may_go) else {
             return false;
         };
-        if catalog.evict_one(&victim) {
-            self.retire(&victim);
-        }
+        self.evict(&victim);
         true
     }
 
-    /// An object that was evicted makes room, whether it is read remotely or not.
-    fn retire(&self, victim: &Arc<Object>) {
-        self.metadata.read_leases.revoke(victim.write());
-        self.deletes.delete_in_background(victim, "evicted");
+    /// An object makes room, whether it is read remotely or not. One that is backed up keeps its key;
+    /// one that has been replaced meanwhile frees its memory by that.
+    fn evict(&self, victim: &Arc<Object>) {
+        let leases = &self.metadata.read_leases;
+        if victim.residence.is_backed_up() {
+            leases.revoke(victim.write());
+            self.deletes.park(victim);
+        } else if self.metadata.catalog.evict_one(victim) {
+            leases.revoke(victim.write());
+            self.deletes.delete_in_background(victim, "evicted");
+        }
     }
 
     /// Whether `object` may be evicted for a write of `key`.
@@ -162,7 +168,7 @@ impl Reservations {
         blind: bool,
     ) -> EvictionClass {
         let is_own = Some(object.key()) == key;
-        if is_own && !blind {
+        if is_own && !blind || object.residence.is_parked() {
             return EvictionClass::Never;
         }
         // A value covers earlier ones of its key, which would be found in its place, until they

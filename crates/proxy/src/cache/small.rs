@@ -50,6 +50,7 @@ impl Cache {
         if terms.condition.is_some() {
             let current = self.0.metadata.find(key);
             if !terms.hold(current.is_some()) {
+                self.0.metadata.until_logged(key).await?;
                 return Ok(CommitOutcome::ConditionFailed { current });
             }
         }
@@ -73,6 +74,7 @@ impl Cache {
         let size = value.len() as u64;
         let _memory = reserve(&self.0.budget, value.len()).await?;
         let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        self.0.metadata.admit_change(key).await?;
         let current = self.0.metadata.find(key);
         if !terms.hold(current.is_some()) {
             // A later run may know another value.
@@ -87,7 +89,7 @@ impl Cache {
         let commit_record = self
             .0
             .commits
-            .commit_record(size, code, terms, current.as_ref());
+            .commit_record(key, size, code, terms, current.as_ref());
         drop(current);
         let Some(whole) = LabelledUnit::new(&commit_record.label(key), value) else {
             return Ok(None);

@@ -67,6 +67,8 @@ pub(crate) struct OpenWriteState {
     pub(crate) evicted_own: bool,
     /// Whether members were asked to complete their chunks: from then on it could be found.
     pub(crate) finishing: bool,
+    /// Whether it brings a parked value back to the nodes, and is no new one.
+    pub(crate) restores: bool,
     touched: Instant,
 }
 
@@ -104,6 +106,7 @@ impl OpenWrite {
             incoming: Vec::new(),
             evicted_own: false,
             finishing: false,
+            restores: false,
             touched: clock::now(),
         };
         Self {

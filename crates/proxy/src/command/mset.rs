@@ -112,12 +112,15 @@ pub(super) async fn run<S: Store>(store: &S, name: &str, form: MSetForm, args: &
     Ok(form.answer(true))
 }
 
-/// The terms without their condition, if that holds of all keys.
+/// The terms without their condition, if that holds of all keys, and each may be changed.
 async fn met<S: Store>(
     store: &S,
     keys: &[Bytes],
     terms: Terms,
 ) -> Result<Option<Terms>, ErrorReply> {
+    for key in keys {
+        store.admit(key).await?;
+    }
     if terms.condition.is_some() {
         let found = store.find_all(keys).await?;
         if !found.iter().all(|value| terms.hold(value.is_some())) {

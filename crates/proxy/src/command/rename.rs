@@ -32,6 +32,7 @@ pub(super) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[By
     };
     let is_free = overwrite == Overwrite::Always || store.find(to).await?.is_none();
     if from != to && is_free {
+        store.admit(from).await?;
         write(&store, from, value, &store, to).await?;
         store.delete(from).await?;
     }
@@ -53,6 +54,7 @@ pub(super) async fn copy<S: Store>(store: &S, args: &[Bytes]) -> Answer {
 pub(super) async fn move_to<S: Store>(store: &S, args: &[Bytes]) -> Answer {
     let (key, database) = (key(&args[1])?, select::database(&args[2])?);
     let here = hold_both(store, key, database, key).await?;
+    here.admit(key).await?;
     let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
     if is_copied {
         here.delete(key).await?;

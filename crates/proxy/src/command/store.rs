@@ -168,6 +168,11 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
         key: &[u8],
     ) -> impl Future<Output = Result<Option<Self::Upload>, Error>> + Send;
 
+    /// Finds out whether a change of a key would be refused, before a command changes several.
+    fn admit(&self, _key: &[u8]) -> impl Future<Output = Result<(), Error>> + Send {
+        async { Ok(()) }
+    }
+
     /// Removes a key; `false` if there was none.
     fn delete(&self, key: &[u8]) -> impl Future<Output = Result<bool, Error>> + Send;
 

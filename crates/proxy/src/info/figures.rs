@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use infinicache_tiers::policy::KeyPolicy;
+use infinicache_wire::cache_report::StoreReport;
+
 use crate::{
     database::Database,
     metadata::{TenantUsage, catalog::KeyCount},
@@ -42,6 +45,10 @@ pub(crate) struct Figures {
     pub(crate) nodes: Vec<(&'static str, u64)>,
     /// Whether the proxy is still finding out what the nodes hold.
     pub(crate) loading: bool,
+    pub(crate) store: Option<StoreReport>,
+    /// Objects that are on no node.
+    pub(crate) parked: u64,
+    pub(crate) policies: Vec<KeyPolicy>,
 }
 
 impl Figures {
@@ -86,6 +93,7 @@ impl Figures {
         if !prefix.is_empty() {
             self.tenants.retain(|tenant| tenant.prefix == *prefix);
             let own = self.tenants.first().map(|tenant| tenant.tally.databases);
+            self.policies.clear();
             self.databases = own.unwrap_or_default();
         }
         self

@@ -180,3 +180,26 @@ pub(super) fn tenants(told: &Told<'_>, lines: &mut Lines) {
         lines.put(format_args!("tenant{number}"), figures);
     }
 }
+
+pub(super) fn tiers(told: &Told<'_>, lines: &mut Lines) {
+    let figures = &told.reading.figures;
+    lines.put("store_enabled", u8::from(figures.store.is_some()));
+    if let Some(store) = &figures.store {
+        lines.put(
+            "store_status",
+            if store.failure.is_none() { "ok" } else { "err" },
+        );
+        lines.put("backed_up_keys", store.objects);
+        lines.bytes("backed_up_bytes", store.bytes);
+        lines.put("backup_lag_seconds", store.lag_seconds);
+    }
+    lines.put("parked_keys", figures.parked);
+    for (number, policy) in figures.policies.iter().enumerate() {
+        // As clients parse it: `name=value,name=value`.
+        let fields = policy.to_string().replace(',', "%2C").replace(' ', ",");
+        lines.put(
+            format_args!("policy{number}"),
+            format_args!("keys={fields}"),
+        );
+    }
+}

@@ -3,9 +3,10 @@
 //! The [`Catalog`] answers three questions: what is the value of a key, which
 //! objects are to be evicted, and which have expired. It moves no bytes and
 //! waits for nothing; the caller that takes an object out of it deletes its chunks.
+//! The log of the backing store hears of a change before any reader can see it.
 //!
 //! - [`object`]: one object, and how it outlives its key while it is read; [`expiration`]: when it
-//!   expires; `reference_bit`: whether it was used;
+//!   expires; `reference_bit`: whether it was used; `residence`: whether it is outside the pool;
 //! - `ring`: all objects in CLOCK order, by expiry and by tenant; `tally`: how much there is;
 //! - [`victims`]: which of them are to be evicted, and [`shortfall`]: for how many bytes.
 
@@ -14,8 +15,10 @@ pub(crate) mod expiration;
 pub(crate) mod fixture;
 pub(crate) mod object;
 mod reference_bit;
+mod residence;
 mod ring;
 pub(crate) mod shortfall;
+mod slot_set;
 mod tally;
 pub(crate) mod victims;
 
@@ -25,7 +28,7 @@ use std::{
 };
 
 use dashmap::Entry;
-use infinicache_host::hash::DashMap;
+use infinicache_host::{fail_point, hash::DashMap};
 
 use self::{
     object::ByKey,
@@ -109,6 +112,7 @@ impl Catalog {
         let previous = match self.objects.entry(ByKey(object.clone())) {
             Entry::Occupied(entry) => {
                 self.removals.replace(entry.key().0.version());
+                withdraw(&entry.key().0);
                 Some(entry.replace_entry(()).0.0)
             }
             Entry::Vacant(entry) => {
@@ -127,13 +131,45 @@ impl Catalog {
         previous
     }
 
+    /// Puts `moved`, which is the same value in another place, where `object` is; whether that still
+    /// was the one of its key. The caller holds the key's lock. No client can tell.
+    pub(crate) fn swap(&self, object: &Arc<Object>, moved: &Arc<Object>) -> bool {
+        match self.objects.entry(ByKey(moved.clone())) {
+            Entry::Occupied(entry) if Arc::ptr_eq(&entry.key().0, object) => {
+                let mut ring = self.ring();
+                ring.insert(moved);
+                ring.take_place(moved, object);
+                entry.replace_entry(());
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Does something if `object` is the one of its key, which it stays meanwhile; whether it is.
+    pub(crate) fn while_current(&self, object: &Arc<Object>, act: impl FnOnce()) -> bool {
+        let current = self.objects.get(object.key());
+        let is_it = current
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(&it.key().0, object));
+        (is_it || fail_point("backup_if_current"))
+            .then(act)
+            .is_some()
+    }
+
     /// Takes `object` out, if it still is the one of its key.
     pub(crate) fn remove(&self, object: &Arc<Object>, why: Change) -> bool {
         if why != Change::Evicted {
             // Who finds no value knows by then that there was one.
             self.removals.remove(object.version());
         }
-        let is_it = |candidate: &ByKey, (): &()| Arc::ptr_eq(&candidate.0, object);
+        let is_it = |candidate: &ByKey, (): &()| {
+            let is_it = Arc::ptr_eq(&candidate.0, object);
+            if is_it {
+                withdraw(object);
+            }
+            is_it
+        };
         let removed = self.objects.remove_if(object.key(), is_it).is_some();
         if removed {
             self.ring().remove(object);
@@ -144,26 +180,32 @@ impl Catalog {
 
     /// Sets when `object` expires: never, if `None`.
     pub(crate) fn set_expiry(&self, object: &Arc<Object>, at_ms: Option<u64>) {
+        if let Some(backup) = object.residence.backup()
+            && !fail_point("expiry_logged")
+        {
+            backup.record(
+                object.key(),
+                object.version(),
+                object.expiration().next(at_ms),
+            );
+        }
         self.ring().set_expiry(object, at_ms);
         let expires = at_ms.is_some();
         self.key_changes
             .changed(object.key(), Change::Dated { expires });
     }
 
-    /// Takes out the objects that have to go to make room; none if none have to.
+    /// The objects that have to go to make room; none if none have to.
     ///
     /// # Errors
     ///
-    /// [`NotEnough`]; nothing has gone then.
-    pub(crate) fn evict(
+    /// [`NotEnough`].
+    pub(crate) fn victims(
         &self,
         wanted: &Wanted,
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
     ) -> Result<Vec<Arc<Object>>, NotEnough> {
-        let victims = self.ring().victims(wanted, eviction_class)?;
-        // One that has been replaced meanwhile frees its memory by that.
-        let removed = victims.into_iter().filter(|victim| self.evict_one(victim));
-        Ok(removed.collect())
+        self.ring().victims(wanted, eviction_class)
     }
 
     /// Takes `victim` out to make room, if it still is the object of its key.
@@ -263,15 +305,15 @@ impl Catalog {
         }
     }
 
-    /// How many nodes the object of the widest code needs.
-    pub(crate) fn widest(&self) -> usize {
-        let mut widest = 0;
-        self.for_each(|object| widest = widest.max(object.code().width()));
-        widest
-    }
-
     fn ring(&self) -> MutexGuard<'_, Ring> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Records that `object` is not the value of its key any more, if the log says that it is.
+fn withdraw(object: &Object) {
+    if let Some(backup) = object.residence.backup() {
+        backup.withdraw(object.key(), object.version());
     }
 }
 
@@ -321,8 +363,11 @@ mod tests {
             in_all: lacking.clone(),
             at_best: lacking,
         };
-        let evicted = catalog.evict(&wanted, |_| EvictionClass::Now);
-        assert_eq!(evicted.map(|objects| objects.len()), Ok(1));
+        let evicted = catalog.victims(&wanted, |_| EvictionClass::Now);
+        assert_eq!(
+            evicted.map(|objects| catalog.evict_one(&objects[0])),
+            Ok(true)
+        );
         assert!(surveyed[0].upgrade().is_none());
     }
 }

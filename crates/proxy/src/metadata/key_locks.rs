@@ -10,6 +10,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use infinicache_host::{fail_point, hash::DashMap};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -76,6 +77,11 @@ impl KeyLocks {
             turn.guard = Some(mutex.lock_owned().await);
         }
         turn
+    }
+
+    /// The lock of `key`, if no command has it or waits for it.
+    pub(crate) fn try_lock(&self, key: &[u8]) -> Option<KeyGuard> {
+        tokio::task::unconstrained(self.lock(key)).now_or_never()
     }
 
     /// Waits for the locks of all `keys` besides those that are `held`, in one order for all who do.

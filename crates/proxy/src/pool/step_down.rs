@@ -30,6 +30,12 @@ pub(crate) enum StepDown {
          version, or give up what they hold with --predecessor=none"
     )]
     NewerLabels(u8),
+    /// It can withdraw nothing any more.
+    #[error("another proxy has opened the log of the backing store: a store serves one cache")]
+    StoreFenced,
+    /// It cannot know what there is.
+    #[error("the backing store cannot be used")]
+    StoreUnusable,
 }
 
 /// Whether this run has to end. The first reason stays.

@@ -6,6 +6,7 @@ use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_resp::Timeouts;
+use infinicache_tiers::{Log, TierMetrics};
 use infinicache_wire::{RunId, Secret, control::ProxyStatus};
 use infinicache_witness::Witness;
 
@@ -15,6 +16,7 @@ use crate::{
     cache,
     config::{Config, Predecessor},
     info::ClientLimits,
+    policies::Policies,
     pool::{self, lifecycle::LifecycleTimings},
     pool_clock::PoolClock,
     server::ServerConfig,
@@ -106,8 +108,14 @@ pub(super) fn cache(
     code: Code,
     epoch: Epoch,
     proxies: watch::Receiver<Vec<ProxyStatus>>,
-) -> cache::Settings {
-    cache::Settings {
+    metrics: &TierMetrics,
+) -> anyhow::Result<cache::Settings> {
+    Ok(cache::Settings {
+        policies: Policies::load(&config.tiers, metrics)?,
+        log: config
+            .tiers
+            .bucket()?
+            .map(|bucket| Log::new(bucket, metrics)),
         proxies,
         code,
         max_object_bytes: config.max_object_bytes.0,
@@ -116,7 +124,7 @@ pub(super) fn cache(
         place_deadline: config.wake_deadline + PLACING,
         small_value: config.small_value_max.0,
         shelf_bytes: config.small_values_bytes.0,
-    }
+    })
 }
 
 /// How long a run before this one is to be reckoned with; `None` if there was none.

@@ -1,4 +1,5 @@
-//! A pool that was deleted: all its names are gone, and what it holds is let go.
+//! A pool that was deleted: all its names are gone, and what it holds is let go. What is backed up
+//! stays in the store.
 //!
 //! Members whose names are gone are evacuated, but there is no node to move
 //! anything to, and each would wait for that for all of its grace, and its host
@@ -9,7 +10,7 @@
 use std::time::Duration;
 
 use tokio::time;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{cache::Cache, tenant::Prefix};
 
@@ -25,15 +26,20 @@ pub(crate) async fn run(cache: Cache) {
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let objects = cache.metadata().catalog.len();
+        let all = cache.metadata().catalog.tally(&Prefix::default());
+        let objects = all.keys() - all.parked;
         let is_deleted = cache.nodes().platform().empty_for() >= GRACE;
         // A proxy that does not lead lets go of nothing that another run may need.
         if !is_deleted || objects == 0 || cache.is_open().is_err() {
             continue;
         }
         info!(objects, "all nodes were deleted: what they hold is let go");
-        if let Err(error) = cache.clear(&Prefix::default(), None).await {
-            warn!(%error, "nodes that were deleted may still hold something");
-        }
+        cache.metadata().catalog.for_each(|object| {
+            if object.residence.is_backed_up() {
+                cache.deletes().park(&object);
+            } else {
+                cache.deletes().discard(&object, "flushed");
+            }
+        });
     }
 }

@@ -48,9 +48,7 @@ pub(crate) async fn run(cache: Cache, policy: Policy) {
             None => {
                 // Every object is looked at: not on a thread that serves clients.
                 let all = cache.clone();
-                let Ok(widest) =
-                    task::spawn_blocking(move || all.metadata().catalog.widest()).await
-                else {
+                let Ok(widest) = task::spawn_blocking(move || widest(&all)).await else {
                     return;
                 };
                 floor.insert((now, widest)).1
@@ -69,6 +67,17 @@ pub(crate) async fn run(cache: Cache, policy: Policy) {
             }
         }
     }
+}
+
+/// How many nodes the object of the widest code needs.
+fn widest(cache: &Cache) -> usize {
+    let mut widest = 0;
+    cache.metadata().catalog.for_each(|object| {
+        if !object.residence.is_parked() {
+            widest = widest.max(object.code().width());
+        }
+    });
+    widest
 }
 
 fn awake(cache: &Cache) -> Vec<Awake> {

@@ -57,6 +57,8 @@ pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
                 scrub(&cache, &object, bytes_per_second).await;
             }
             from = next;
+            // Parked objects take no time.
+            tokio::task::coop::consume_budget().await;
         }
     }
 }

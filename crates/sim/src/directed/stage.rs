@@ -73,7 +73,7 @@ pub(super) async fn until_well(world: &Arc<World>) {
 
 /// Waits until a proxy answers.
 pub(super) async fn until_open(world: &World, run: &Run) {
-    until(|| world.history().is_open(run.id)).await;
+    until(|| world.history().is_open(run.id) && world.has_read_log(run)).await;
 }
 
 /// Another run takes the place of one that is killed.

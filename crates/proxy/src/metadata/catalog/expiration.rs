@@ -39,11 +39,24 @@ impl Expiration {
         self.at_ms().is_some_and(|at| at <= now_ms)
     }
 
+    /// The change that would come next. A key has one at a time.
+    pub(super) fn next(&self, at_ms: Option<u64>) -> Expiry {
+        Expiry {
+            sequence: self.sequence.load(Relaxed) + 1,
+            at_ms: at_ms.unwrap_or(0),
+        }
+    }
+
     /// Changes it: by the ring alone, which keeps objects by it.
     pub(super) fn set(&self, at_ms: Option<u64>) {
-        self.at_ms.store(at_ms.unwrap_or(0), Relaxed);
-        // One change of a key at a time.
-        let sequence = self.sequence.load(Relaxed);
-        self.sequence.store(sequence + 1, Relaxed);
+        let next = self.next(at_ms);
+        self.at_ms.store(next.at_ms, Relaxed);
+        self.sequence.store(next.sequence, Relaxed);
+    }
+}
+
+impl From<Expiry> for Expiration {
+    fn from(expiry: Expiry) -> Self {
+        Self::new(Some(expiry.at_ms), expiry.sequence)
     }
 }

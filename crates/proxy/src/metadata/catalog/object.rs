@@ -17,10 +17,11 @@ use std::{
 use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
+use infinicache_tiers::ExternalCopy;
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 use sha2::{Digest, Sha256};
 
-use super::{expiration::Expiration, reference_bit::ReferenceBit};
+use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
 use crate::database::Database;
 
 /// Stands for no member in a list of holders, which is kept small.
@@ -57,6 +58,7 @@ pub(crate) struct Object {
     holders: Mutex<Box<[MemberId]>>,
     expiration: Expiration,
     reference_bit: ReferenceBit,
+    pub(crate) residence: Residence,
     dead: AtomicBool,
     /// Where it is in the ring.
     pub(super) slot: AtomicU32,
@@ -81,6 +83,7 @@ impl Object {
             holders: Mutex::new(holders),
             expiration,
             reference_bit: ReferenceBit::new(),
+            residence: Residence::default(),
             dead: AtomicBool::new(false),
             slot: AtomicU32::new(u32::MAX),
             reclaimer,
@@ -102,6 +105,29 @@ impl Object {
             Expiration::new(survivor.expires_at, survivor.expiry_sequence),
             reclaimer,
         )
+    }
+
+    /// An object whose bytes are outside the pool.
+    pub(crate) fn parked(
+        key: &[u8],
+        write: WriteId,
+        version: Version,
+        copy: Arc<ExternalCopy>,
+        expiration: Expiration,
+        reclaimer: Arc<dyn ChunkReclaimer>,
+    ) -> Arc<Self> {
+        let geometry = Geometry::new(copy.size(), Code::new(1, 0).expect("one chunk is a code"));
+        let mut object = Self::new(
+            key.into(),
+            write,
+            version,
+            geometry,
+            [NOBODY].into(),
+            expiration,
+            reclaimer,
+        );
+        Arc::get_mut(&mut object).expect("it is new").residence = Residence::parked(copy);
+        object
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -256,8 +282,8 @@ impl Object {
     pub(crate) fn was_freed(&self, index: usize, member: MemberId) {
         {
             let mut holders = self.holders();
-            // It may have moved since: that is another chunk, and not freed.
-            if holders[index] != member {
+            // It may have moved since: that is another chunk, and not freed. Or the object is parked.
+            if holders.get(index) != Some(&member) {
                 return;
             }
             holders[index] = NOBODY;

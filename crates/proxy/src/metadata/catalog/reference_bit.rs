@@ -26,6 +26,11 @@ impl ReferenceBit {
         self.0.store(second() | BIT, Relaxed);
     }
 
+    /// The object was used when `other` was.
+    pub(crate) fn inherit(&self, other: &Self) {
+        self.0.store(other.0.load(Relaxed), Relaxed);
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.0.load(Relaxed) & BIT != 0
     }

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use super::{object::Object, tally::Tally};
+use super::{object::Object, slot_set::SlotSet, tally::Tally};
 use crate::{
     database::Database,
     key_space::KeySpace,
@@ -21,6 +21,8 @@ use crate::{
 pub(super) struct Ring {
     slots: Vec<Option<Arc<Object>>>,
     free: Vec<u32>,
+    /// The slots whose objects are not parked.
+    on_nodes: SlotSet,
     hand: usize,
     /// By time, then by slot.
     expiring: BTreeSet<(u64, u32)>,
@@ -85,6 +87,7 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
         }
+        self.on_nodes.set(slot, !object.residence.is_parked());
         self.tally.add(object);
         if let Some(tenant) = self.tenant_of(object) {
             tenant.slots.insert(slot);
@@ -97,6 +100,7 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.remove(&(at, slot));
         }
+        self.on_nodes.set(slot, false);
         self.tally.subtract(object);
         if let Some(tenant) = self.tenant_of(object) {
             tenant.slots.remove(&slot);
@@ -158,11 +162,9 @@ impl Ring {
     }
 
     fn next(&mut self, may_go: impl Fn(&Arc<Object>) -> bool) -> Option<Arc<Object>> {
-        for _ in 0..2 * self.slots.len() {
-            self.hand = (self.hand + 1) % self.slots.len();
-            let Some(object) = &self.slots[self.hand] else {
-                continue;
-            };
+        for _ in 0..2 * (self.tally.keys() - self.tally.parked) {
+            self.hand = self.on_nodes.after(self.hand).next()?;
+            let object = self.at(self.hand)?;
             if may_go(object) && !object.reference_bit().clear() {
                 return Some(object.clone());
             }
@@ -177,11 +179,11 @@ impl Ring {
         }
     }
 
-    /// The slots that are taken, in the order in which the hand comes to them.
+    /// The objects on nodes, in the order in which the hand comes to them.
     pub(super) fn ahead(&self) -> impl Iterator<Item = (usize, &Arc<Object>)> {
-        let (before, behind) = self.slots.split_at((self.hand + 1).min(self.slots.len()));
-        let ahead = (before.len()..).zip(behind).chain((0..).zip(before));
-        ahead.filter_map(|(slot, object)| Some((slot, object.as_ref()?)))
+        self.on_nodes
+            .after(self.hand)
+            .filter_map(|slot| Some((slot, self.at(slot)?)))
     }
 
     /// What is in a slot that is taken.

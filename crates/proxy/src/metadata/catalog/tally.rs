@@ -8,8 +8,10 @@ use crate::database::Database;
 pub(crate) struct Tally {
     /// By the number of the database.
     pub(crate) databases: [KeyCount; Database::COUNT],
-    /// Bytes of their values.
+    /// Bytes of the values that are on nodes.
     pub(crate) bytes: u64,
+    /// Objects that are not.
+    pub(crate) parked: u64,
     /// Objects of a tenant that were evicted.
     pub(crate) evicted: u64,
 }
@@ -29,14 +31,22 @@ impl Tally {
     }
 
     pub(super) fn add(&mut self, object: &Object) {
-        self.bytes += object.size();
+        if object.residence.is_parked() {
+            self.parked += 1;
+        } else {
+            self.bytes += object.size();
+        }
         let database = self.database_of(object);
         database.keys += 1;
         database.expiring += u64::from(object.expiration().at_ms().is_some());
     }
 
     pub(super) fn subtract(&mut self, object: &Object) {
-        self.bytes -= object.size();
+        if object.residence.is_parked() {
+            self.parked -= 1;
+        } else {
+            self.bytes -= object.size();
+        }
         let database = self.database_of(object);
         database.keys -= 1;
         database.expiring -= u64::from(object.expiration().at_ms().is_some());

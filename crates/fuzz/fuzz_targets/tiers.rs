@@ -1,0 +1,23 @@
+//! Batches of the backing store's log, and files of policies: what is read is written as what reads
+//! the same.
+#![no_main]
+
+use bytes::Bytes;
+use infinicache_tiers::{batch, policy};
+use libfuzzer_sys::fuzz_target;
+
+fn read(bytes: Bytes) -> Option<(u64, Vec<batch::LogRecord>)> {
+    let mut records = Vec::new();
+    Some((batch::decode(bytes, |it| records.push(it))?, records))
+}
+
+fuzz_target!(|bytes: &[u8]| {
+    if let Some((time, records)) = read(Bytes::copy_from_slice(bytes)) {
+        let written = batch::encode(0, time, records.clone());
+        assert_eq!(read(written), Some((time, records)));
+    }
+    if let Ok(table) = policy::parse(&String::from_utf8_lossy(bytes)) {
+        let lines: Vec<String> = table.iter().map(ToString::to_string).collect();
+        assert_eq!(policy::parse(&lines.join("\n")).ok(), Some(table));
+    }
+});

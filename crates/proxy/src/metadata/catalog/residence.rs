@@ -1,0 +1,55 @@
+//! Where the bytes of an object are, besides or instead of the nodes.
+
+use std::sync::{Arc, OnceLock};
+
+use infinicache_tiers::{Backup, ExternalCopy};
+
+/// By default, on the nodes alone.
+///
+/// ```text
+/// on nodes ── back up ──▶ on nodes, and in the store ── park ──▶ in the store
+///                                     ▲─────────────── restore ──────┘
+/// ```
+///
+/// Parking and restoring give the key another object, of the same version.
+#[derive(Debug, Default)]
+pub(crate) struct Residence {
+    copy: OnceLock<Arc<ExternalCopy>>,
+    is_parked: bool,
+}
+
+impl Residence {
+    /// Not on the nodes.
+    pub(super) fn parked(copy: Arc<ExternalCopy>) -> Self {
+        Self {
+            copy: copy.into(),
+            is_parked: true,
+        }
+    }
+
+    /// Whether the object has no chunks, and needs none.
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked
+    }
+
+    pub(crate) fn copy(&self) -> Option<&Arc<ExternalCopy>> {
+        self.copy.get()
+    }
+
+    pub(crate) fn set_copy(&self, copy: Arc<ExternalCopy>) {
+        self.copy.get_or_init(|| copy);
+    }
+
+    /// What the log names, or is about to.
+    pub(crate) fn backup(&self) -> Option<&Backup> {
+        match &**self.copy()? {
+            ExternalCopy::Backup(backup) => Some(backup),
+            ExternalCopy::Origin(_) => None,
+        }
+    }
+
+    /// Whether the value outlives its chunks.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.backup().is_some_and(Backup::is_durable)
+    }
+}

@@ -1,0 +1,118 @@
+//! Tiers: values that are behind the pool, in a backing store or at their origin.
+//!
+//! - [`load`]: a new run reads the log of the store;
+//! - [`parking`]: which values go to the store, leave the nodes, and leave the store; `backup`: one
+//!   goes there;
+//! - `read`: a value comes from wherever it is; `restore`: and back to the nodes;
+//! - `fill`: a miss is fetched from its origin.
+
+mod backup;
+mod fill;
+pub(crate) mod load;
+pub(crate) mod parking;
+mod read;
+mod restore;
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use infinicache_engine::{Error, ReadError};
+use infinicache_host::fail_point;
+use infinicache_wire::cache_report::StoreReport;
+
+pub(crate) use self::read::TieredReader;
+use self::{fill::Fills, read::ExternalReader, restore::Restores};
+use crate::{cache::Cache, metadata::catalog::ObjectRef};
+
+const AT_ONCE: usize = 16;
+
+/// What commands need of the tiers.
+#[derive(Default)]
+pub(crate) struct Tiers {
+    pub(crate) restores: Arc<Restores>,
+    pub(crate) fills: Arc<Fills>,
+}
+
+impl Tiers {
+    /// What a client may hear of a key of which the catalog says `found`.
+    ///
+    /// # Errors
+    ///
+    /// If the store, or the key's origin, does not answer.
+    pub(crate) async fn resolve(
+        &self,
+        cache: &Cache,
+        key: &[u8],
+        found: Option<ObjectRef>,
+    ) -> Result<Option<ObjectRef>, Error> {
+        if !fail_point("reads_wait_for_the_log") {
+            cache.metadata().until_logged(key).await?;
+        }
+        if found.is_none() && cache.metadata().policies.origin(key).is_some() {
+            return Box::pin(self.fills.read_through(cache, key)).await;
+        }
+        Ok(found)
+    }
+
+    /// The same of several keys, of which origins are asked some at a time.
+    pub(crate) async fn resolve_all(
+        &self,
+        cache: &Cache,
+        keys: &[Bytes],
+        values: &mut [Option<ObjectRef>],
+    ) -> Result<(), Error> {
+        for (keys, values) in keys.chunks(AT_ONCE).zip(values.chunks_mut(AT_ONCE)) {
+            let mut resolving = Vec::with_capacity(keys.len());
+            for (key, value) in keys.iter().zip(values) {
+                resolving.push(async {
+                    self.resolve(cache, key, value.take())
+                        .await
+                        .map(|it| *value = it)
+                });
+            }
+            try_join_all(resolving).await?;
+        }
+        Ok(())
+    }
+
+    /// Begins to read a range of a value: from the nodes, or else from its copy. As [`Cache::read`].
+    pub(crate) async fn read(
+        &self,
+        cache: &Cache,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Result<Option<TieredReader>, ReadError> {
+        let ObjectRef(object) = found;
+        if !object.residence.is_parked() {
+            let read = cache.read(found, range.clone()).await;
+            if matches!(read, Ok(Some(_))) || !object.residence.is_backed_up() {
+                return Ok(read?.map(TieredReader::Nodes));
+            }
+        } else if object.residence.backup().is_some() || range == (0..object.size()) {
+            self.restores.begin(cache, object);
+        }
+        Box::pin(ExternalReader::new(cache, &self.restores.blocks, object, range).begin()).await
+    }
+}
+
+/// Whether a client may set `key`: an evicted value would be followed by the origin's older one.
+pub(crate) fn check_writable(cache: &Cache, key: &[u8]) -> Result<(), Error> {
+    match cache.metadata().policies.origin(key) {
+        Some(_) => Err(Error::Refused(
+            "the key belongs to an origin: change it there, then DEL it".into(),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// How the backing store is, if there is one.
+pub(crate) fn report(cache: &Cache) -> Option<StoreReport> {
+    let figures = &cache.metrics().tiers;
+    cache.metadata().log.as_ref().map(|_| StoreReport {
+        objects: figures.backed_up.get(),
+        bytes: figures.backed_up_bytes.get(),
+        lag_seconds: figures.backup_lag.get(),
+        failure: figures.requests.store_failure(),
+    })
+}

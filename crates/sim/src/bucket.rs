@@ -1,0 +1,186 @@
+//! The backing store: requests are late, fail, lose their answers, and take effect after their
+//! sender has given up, or ended.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use infinicache_host::simulation::{Process, range};
+use infinicache_tiers::{
+    BlobParts, Bucket, TierError,
+    batch::{self, IndexEntry, LogRecord},
+};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use crate::{
+    draw::chance,
+    history::{Millis, name},
+    log::Log,
+};
+
+/// How long a proxy waits for an answer.
+const DEADLINE: Duration = Duration::from_secs(2);
+
+/// Objects in the memory of no proxy. Clones are handles to the same.
+#[derive(Clone, Debug)]
+pub(crate) struct SimulatedBucket {
+    process: Process,
+    log: Log,
+    state: Arc<Mutex<BucketState>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BucketState {
+    objects: BTreeMap<String, Bytes>,
+    /// How many of a hundred requests go wrong in each way.
+    pub(crate) faults: u64,
+}
+
+impl BucketState {
+    /// What a proxy would find that opened the log now.
+    fn index(&self) -> BTreeMap<Bytes, IndexEntry> {
+        let checkpoint = self
+            .objects
+            .iter()
+            .rfind(|(name, _)| name.starts_with("checkpoints/"));
+        let number = checkpoint.map_or(0, |(name, _)| {
+            name[name.len() - 20..].parse().expect("a number")
+        });
+        let batches = (number + 1u64..).map_while(|it| self.objects.get(&format!("log/{it:020}")));
+        let mut index = BTreeMap::new();
+        for bytes in checkpoint
+            .map(|(_, bytes)| bytes)
+            .into_iter()
+            .chain(batches)
+        {
+            let apply = |record| match record {
+                LogRecord::Put(key, entry) => _ = index.insert(key, entry),
+                LogRecord::Withdraw(key, _) => _ = index.remove(&key),
+            };
+            batch::decode(bytes.clone(), apply).expect("a batch");
+        }
+        index
+    }
+
+    fn blob(&self, IndexEntry { blob, .. }: &IndexEntry) -> Option<&Bytes> {
+        self.objects
+            .get(&format!("blobs/{}-{}", blob.term, blob.sequence))
+    }
+}
+
+impl SimulatedBucket {
+    pub(crate) fn new(faults: u64, log: Log) -> Self {
+        let state = BucketState {
+            faults,
+            ..BucketState::default()
+        };
+        Self {
+            process: Process::new("store".into(), [10, 0, 8, 1].into(), 0),
+            log,
+            state: Arc::new(state.into()),
+        }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, BucketState> {
+        self.state.lock().expect("plain data")
+    }
+
+    /// The id of the value that a key has here, and when it expires, in milliseconds since 1970.
+    pub(crate) fn value(&self, key: u8) -> Option<(u64, Option<u64>)> {
+        let state = self.state();
+        let entry = *state.index().get(name(key).as_bytes())?;
+        let id = u64::from_le_bytes(*state.blob(&entry)?.first_chunk()?);
+        Some((id, Some(entry.expiry.at_ms).filter(|at| *at > 0)))
+    }
+
+    async fn ask<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T + Send + 'static,
+    ) -> Result<T, TierError> {
+        let store = self.clone();
+        let answering = self.process.spawn(async move {
+            store.travel().await?;
+            let answer = act(&mut store.state().objects);
+            store.travel().await.map(|()| answer)
+        });
+        match timeout(DEADLINE, answering).await {
+            Ok(Ok(Some(answer))) => Ok(answer),
+            _ => Err(TierError::Unavailable("no answer".into())),
+        }
+    }
+
+    /// A request, or an answer, is under way; it may not arrive.
+    async fn travel(&self) -> Option<()> {
+        let faults = self.state().faults;
+        let longest: Millis = if chance(faults) { 6_000 } else { 20 };
+        sleep(Duration::from_millis(range(1, longest))).await;
+        (!chance(faults)).then_some(())
+    }
+}
+
+#[async_trait]
+impl Bucket for SimulatedBucket {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+        let name = name.to_owned();
+        let bytes = self
+            .ask(move |objects| objects.get(&name).cloned())
+            .await?
+            .ok_or(TierError::Gone)?;
+        Ok(range.map_or(bytes.clone(), |it| {
+            bytes.slice(it.start as usize..it.end as usize)
+        }))
+    }
+
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+        // S3 answers so while another request is about to create the name, and may fail to.
+        let (name, is_contended) = (name.to_owned(), chance(self.state().faults));
+        self.ask(move |objects| {
+            let is_created = !is_contended && !objects.contains_key(&name);
+            debug!(name, is_created, "create");
+            objects.extend(is_created.then(|| (name, pieces.concat().into())));
+            is_created
+        })
+        .await
+    }
+
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+        let (name, bytes) = (name.to_owned(), parts.try_concat().await?.concat());
+        self.ask(move |objects| _ = objects.insert(name, bytes.into()))
+            .await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+        let folder = format!("{folder}/");
+        let listed = move |(name, bytes): (&String, &Bytes)| {
+            Some((name.strip_prefix(&folder)?.to_owned(), bytes.len() as u64))
+        };
+        self.ask(|objects| objects.iter().filter_map(listed).collect())
+            .await
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+        debug!(?names, "delete");
+        let deleted = self
+            .ask(move |objects| objects.retain(|name, _| !names.contains(name)))
+            .await;
+        let state = self.state();
+        for (key, _) in state
+            .index()
+            .iter()
+            .filter(|(_, entry)| state.blob(entry).is_none())
+        {
+            self.log
+                .history()
+                .violations
+                .push(format!("the log names a blob for {key:?} that was deleted"));
+        }
+        deleted
+    }
+}

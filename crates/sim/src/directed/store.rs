@@ -1,0 +1,161 @@
+//! Values go to the backing store, and come back.
+
+use std::sync::Arc;
+
+use infinicache_host::simulation::Barrier;
+
+use super::stage::{
+    DELETE, GET, ask, begin, holders, instances, part, pause, reached, set, start_after, succeed,
+    until, until_open,
+};
+use crate::{
+    clients::ask_of,
+    draw::one_of,
+    history::{Completion, Invocation},
+    platform::{end_node, start_run},
+    swarm::{Size, StoreUse, Swarm},
+    world::{Run, World},
+};
+
+const EXPIRE: Invocation = Invocation::Expire {
+    key: 0,
+    after: 900_000,
+};
+
+pub(super) fn swarm(park_after: &'static str) -> Swarm {
+    let store = Some(StoreUse {
+        park_after,
+        checkpoint_every: 1,
+        objects: 100,
+        faults: 0,
+    });
+    Swarm {
+        store,
+        ..Swarm::directed((3, 2, 1), one_of(&[Size::Small, Size::Medium]))
+    }
+}
+
+/// A proxy that has parked the value of a key.
+async fn begin_parked(world: &Arc<World>) -> Run {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    until(|| holders(world, 0).is_empty()).await;
+    run
+}
+
+/// All nodes are killed with the proxy; another one finds what the store has.
+async fn lose_everything(world: &Arc<World>, run: &Run) {
+    instances(world).iter().for_each(|it| end_node(world, it));
+    let next = succeed(world, run).await;
+    let stored = world.stored(0);
+    if ask(world, &next, GET).await == Completion::Absent && stored.is_some() {
+        world.violation("a value that is backed up is not found".into());
+    }
+}
+
+/// A proxy reaches the store alone, and another is started.
+fn depose(world: &Arc<World>, run: &Run) -> Run {
+    instances(world).iter().for_each(|it| part(run, it));
+    start_run(world)
+}
+
+/// Holds up the batch that withdraws a value.
+async fn withdrawing(world: &Arc<World>, run: &Run, change: Invocation) -> Barrier {
+    let before_append = Barrier::new(&run.process, "append");
+    ask_of(world, run, change);
+    reached(&before_append).await;
+    before_append
+}
+
+/// A value that is backed up is changed, the log takes no batch, and everything is killed.
+pub(super) async fn unlogged_change(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    let _before_append = withdrawing(world, &run, one_of(&[DELETE, set(0)])).await;
+    ask(world, &run, GET).await;
+    pause(7_000, 8_000).await;
+    lose_everything(world, &run).await;
+}
+
+/// The log takes no batch while a value is due to be parked.
+pub(super) async fn unlogged_backup(world: &Arc<World>) {
+    let run = begin(world).await;
+    let _before_append = Barrier::new(&run.process, "append");
+    let is_set = ask(world, &run, set(0)).await == Completion::Done;
+    pause(4_000, 8_000).await;
+    if is_set && holders(world, 0).is_empty() {
+        world.violation("a value is neither on nodes nor in the log".into());
+    }
+}
+
+/// A value is deleted between its upload and its record.
+pub(super) async fn changed_in_backup(world: &Arc<World>) {
+    let run = begin(world).await;
+    let before_record = Barrier::new(&run.process, "record_backup");
+    ask(world, &run, set(0)).await;
+    reached(&before_record).await;
+    ask(world, &run, DELETE).await;
+    drop(before_record);
+    pause(500, 1_000).await;
+    lose_everything(world, &run).await;
+}
+
+/// A parked value is changed while it comes back to the nodes.
+pub(super) async fn changed_in_restore(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    let before_commit = Barrier::new(&run.process, "commit_restored");
+    ask(world, &run, GET).await;
+    reached(&before_commit).await;
+    ask(world, &run, DELETE).await;
+    drop(before_commit);
+    pause(500, 1_000).await;
+    ask(world, &run, GET).await;
+}
+
+/// A proxy appends to the log long after another has taken over.
+pub(super) async fn fenced_writer(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    let before_append = withdrawing(world, &run, DELETE).await;
+    let next = depose(world, &run);
+    until_open(world, &next).await;
+    pause(1_000, 2_000).await;
+    drop(before_append);
+    pause(4_000, 5_000).await;
+    ask(world, &next, GET).await;
+}
+
+/// The log is compacted between its replay and the opening batch.
+pub(super) async fn swept_in_replay(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    let before_append = withdrawing(world, &run, DELETE).await;
+    let next = depose(world, &run);
+    let before_opening = Barrier::new(&next.process, "open_log");
+    reached(&before_opening).await;
+    drop(before_append);
+    pause(4_000, 5_000).await;
+    drop(before_opening);
+    until_open(world, &next).await;
+    ask(world, &next, GET).await;
+}
+
+/// A proxy opens the log after its successor has.
+pub(super) async fn late_opening(world: &Arc<World>) {
+    let first = begin(world).await;
+    ask(world, &first, set(0)).await;
+    until(|| world.stored(0).is_some()).await;
+    let late = start_after(world, &first);
+    let before_replay = Barrier::new(&late.process, "read_log");
+    reached(&before_replay).await;
+    let next = depose(world, &late);
+    until_open(world, &next).await;
+    ask(world, &next, EXPIRE).await;
+    drop(before_replay);
+    pause(1_000, 2_000).await;
+    ask(world, &next, GET).await;
+}
+
+/// The expiry of a parked value changes, and everything is killed.
+pub(super) async fn parked_expiry(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    ask(world, &run, EXPIRE).await;
+    lose_everything(world, &run).await;
+}

@@ -1,0 +1,168 @@
+//! Reads of what is not on the nodes, a block at a time.
+//!
+//! The cache has the requests for the last blocks that were asked for, answered or not. So the clients
+//! that read a value, and the task that brings it to the nodes, share one request a block, and none
+//! waits for another. A reader that falls far behind asks again.
+
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use infinicache_engine::{Budget, Reservation, read::reserve};
+use infinicache_host::task;
+use tokio::time;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    backup::Backup,
+    blob::{BLOCK, block_range},
+    error::{FailureStreak, TierError},
+    origin::OriginObject,
+};
+
+/// Blocks that the cache has.
+const CAPACITY: usize = 64;
+
+/// Blocks that a reader asks for at once, while memory is plentiful.
+const READ_AHEAD: usize = 8;
+
+/// How often a block is asked for again, and how long that may take in all.
+const RETRIES: u32 = 3;
+const DEADLINE: Duration = Duration::from_secs(15);
+
+type BlockRequest = Shared<BoxFuture<'static, Result<Bytes, TierError>>>;
+
+/// The bytes of a value outside the pool.
+#[derive(Debug)]
+pub enum ExternalCopy {
+    /// In the backing store.
+    Backup(Backup),
+    /// At its origin.
+    Origin(Box<OriginObject>),
+}
+
+impl ExternalCopy {
+    /// Bytes of the value.
+    pub fn size(&self) -> u64 {
+        match self {
+            Self::Backup(backup) => backup.size(),
+            Self::Origin(object) => object.size,
+        }
+    }
+
+    async fn read(self: Arc<Self>, block: u64) -> Result<Bytes, TierError> {
+        let mut failures = FailureStreak::default();
+        loop {
+            let result = match &*self {
+                Self::Backup(backup) => backup.read(block).await,
+                Self::Origin(object) => object.read(block_range(block, object.size)).await,
+            };
+            match result {
+                Err(error) if error != TierError::Gone && failures.0 < RETRIES => {
+                    failures.back_off("read a block", &error).await;
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+/// The last requests for blocks, the oldest first.
+#[derive(Debug, Default)]
+pub struct BlockCache(Mutex<VecDeque<(Weak<ExternalCopy>, u64, BlockRequest)>>);
+
+impl BlockCache {
+    /// Reads a range of a value. What the reader holds counts for `budget`.
+    pub fn read(
+        self: &Arc<Self>,
+        copy: Arc<ExternalCopy>,
+        range: Range<u64>,
+        budget: Budget,
+    ) -> BlockReader {
+        BlockReader {
+            cache: self.clone(),
+            copy,
+            range,
+            budget,
+            asked: VecDeque::new(),
+        }
+    }
+
+    fn request(&self, copy: &Arc<ExternalCopy>, block: u64) -> BlockRequest {
+        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.retain(|(_, _, request)| !matches!(request.clone().now_or_never(), Some(Err(_))));
+        let id = Arc::downgrade(copy);
+        if let Some((_, _, request)) = requests.iter().find(|it| it.0.ptr_eq(&id) && it.1 == block)
+        {
+            return request.clone();
+        }
+        let reading = task::spawn(time::timeout(DEADLINE, copy.clone().read(block)));
+        let reading = AbortOnDropHandle::new(reading);
+        let request = async {
+            reading
+                .await
+                .map_err(TierError::unavailable)?
+                .map_err(TierError::unavailable)?
+        };
+        let request = request.boxed().shared();
+        if requests.len() == CAPACITY {
+            requests.pop_front();
+        }
+        requests.push_back((id, block, request.clone()));
+        request
+    }
+}
+
+/// A range of a value on its way from outside the pool.
+#[derive(Debug)]
+pub struct BlockReader {
+    cache: Arc<BlockCache>,
+    copy: Arc<ExternalCopy>,
+    /// What is left of it.
+    range: Range<u64>,
+    budget: Budget,
+    asked: VecDeque<(BlockRequest, Reservation)>,
+}
+
+impl BlockReader {
+    /// The next bytes; `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// If a block cannot be had, or no memory for it.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, TierError> {
+        if self.range.is_empty() {
+            return Ok(None);
+        }
+        let first = self.range.start / BLOCK;
+        let wanted = (first..self.range.end.div_ceil(BLOCK)).take(READ_AHEAD);
+        let bytes = self.copy.size().min(BLOCK) as usize;
+        for block in wanted.skip(self.asked.len()) {
+            let memory = match self.budget.reserve_spare(bytes) {
+                Some(memory) => memory,
+                None if block > first => break,
+                None => reserve(&self.budget, bytes)
+                    .await
+                    .map_err(TierError::unavailable)?,
+            };
+            self.asked
+                .push_back((self.cache.request(&self.copy, block), memory));
+        }
+        let block = self.asked[0].0.clone().await?;
+        let (_, memory) = self.asked.pop_front().expect("it was just answered");
+        let (start, end) = (
+            self.range.start % BLOCK,
+            BLOCK.min(self.range.end - first * BLOCK),
+        );
+        self.range.start += end - start;
+        Ok(Some(memory.hold(block.slice(start as usize..end as usize))))
+    }
+}

@@ -1,0 +1,108 @@
+//! Compaction: checkpoints take the place of batches, and blobs go that no record names.
+
+use std::time::Duration;
+
+use infinicache_host::{fail_point, stall_point, task, watch};
+use tokio::time;
+use tracing::debug;
+
+use crate::{
+    batch::OPENING,
+    blob::{BLOBS, Blob},
+    bucket::Bucket,
+    error::{FailureStreak, TierError},
+    log::Log,
+    replay::{CHECKPOINTS, LOG, LogReplay, name, numbers},
+};
+
+/// How often garbage is deleted.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A checkpoint has a record for each value: one more batch for so many of them pays for it.
+const OBJECTS_PER_BATCH: u64 = 256;
+
+/// Writes a checkpoint whenever the `last` batch is at least `every` beyond the `latest` one.
+pub(crate) async fn compact(
+    log: &Log,
+    mut latest: u64,
+    every: u64,
+    mut last: watch::Receiver<u64>,
+) {
+    let mut failures = FailureStreak::default();
+    loop {
+        let due = latest + every.max(log.usage().objects / OBJECTS_PER_BATCH);
+        let Ok(number) = last.wait_for(|last| *last >= due).await else {
+            return;
+        };
+        match checkpoint(&*log.bucket, number).await {
+            Ok(()) => (latest, failures) = (number, FailureStreak::default()),
+            Err(error) => failures.back_off("write a checkpoint", &error).await,
+        }
+    }
+}
+
+/// It is made of what the store has, so that of a writer that is fenced is as true as any.
+async fn checkpoint(bucket: &dyn Bucket, number: u64) -> Result<(), TierError> {
+    let replay = LogReplay::read(bucket, number).await?;
+    replay.confirm(bucket).await?;
+    if replay.last < number {
+        return Err(TierError::Corrupt(name(LOG, replay.last + 1)));
+    }
+    if replay.checkpoint < number {
+        let bytes = task::spawn_blocking(|| replay.index.into_checkpoint()).await;
+        stall_point("checkpoint").await;
+        let name = name(CHECKPOINTS, number);
+        bucket
+            .create(&name, vec![bytes.map_err(TierError::unavailable)?])
+            .await?;
+        debug!(number, "checkpoint written");
+    }
+    sweep(bucket).await
+}
+
+/// Deletes what the latest checkpoint covers, but the batches that fence.
+async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
+    let mut checkpoints = numbers(bucket, CHECKPOINTS).await?;
+    checkpoints.sort_unstable();
+    let (latest, _) = checkpoints.pop().ok_or(TierError::Gone)?;
+    let mut batches = numbers(bucket, LOG).await?;
+    batches.retain(|&(number, length)| {
+        number <= latest && (length != OPENING || fail_point("fences_stay"))
+    });
+    stall_point("sweep").await;
+    let checkpoints = checkpoints
+        .into_iter()
+        .map(|(number, _)| name(CHECKPOINTS, number));
+    let batches = batches.into_iter().map(|(number, _)| name(LOG, number));
+    bucket.delete(checkpoints.chain(batches).collect()).await
+}
+
+/// Deletes the blobs of the terms before `term` that are not `named`; then those that `log` lets go of.
+pub(crate) async fn collect_garbage(log: &Log, term: u64, mut named: Vec<(u64, u64)>) {
+    let mut failures = FailureStreak::default();
+    let listed = loop {
+        match log.bucket.list(BLOBS).await {
+            Ok(listed) => break listed,
+            Err(error) => failures.back_off("list blobs", &error).await,
+        }
+    };
+    let orphans = task::spawn_blocking(move || {
+        named.sort_unstable();
+        let is_orphan = |id: (u64, u64)| id.0 < term && named.binary_search(&id).is_err();
+        let orphans = listed
+            .iter()
+            .filter(|(name, _)| Blob::parse(name).is_some_and(is_orphan));
+        orphans.map(|(name, _)| format!("{BLOBS}/{name}")).collect()
+    });
+    let mut garbage: Vec<String> = orphans.await.unwrap_or_default();
+    loop {
+        for some in garbage.chunks(1_000) {
+            let mut failures = FailureStreak::default();
+            while let Err(error) = log.bucket.delete(some.to_vec()).await {
+                failures.back_off("delete blobs", &error).await;
+            }
+        }
+        time::sleep(TICK).await;
+        garbage = log.take_garbage().into_iter().map(Blob::name).collect();
+    }
+}

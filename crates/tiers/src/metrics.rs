@@ -1,0 +1,166 @@
+//! What is counted of the backing store, and of origins.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use infinicache_host::clock;
+use prometheus_client::{
+    metrics::{counter::Counter, family::Family},
+    registry::{Registry, Unit},
+};
+
+use crate::{
+    bucket::{BlobParts, Bucket},
+    error::TierError,
+};
+
+/// A failure that nothing has followed says nothing of the store after so long.
+const FAILURE_HOLDS: Duration = Duration::from_secs(30);
+
+type CounterFamily<const N: usize> = Family<[(&'static str, &'static str); N], Counter>;
+
+/// For each operation whose last request failed: when, and why.
+type LastFailures = BTreeMap<&'static str, (Instant, String)>;
+
+/// Requests and bytes. Clones are handles to the same.
+#[derive(Clone, Debug, Default)]
+pub struct TierMetrics {
+    requests: CounterFamily<2>,
+    read: Counter,
+    written: Counter,
+    origin_requests: CounterFamily<1>,
+    pub(crate) origin_bytes: Counter,
+    failures: Arc<Mutex<LastFailures>>,
+}
+
+impl TierMetrics {
+    /// Shows them in `registry`.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "store_requests",
+            "Requests to the backing store",
+            self.requests.clone(),
+        );
+        registry.register_with_unit(
+            "store_read",
+            "Bytes read from it",
+            Unit::Bytes,
+            self.read.clone(),
+        );
+        registry.register_with_unit(
+            "store_written",
+            "Bytes sent to it",
+            Unit::Bytes,
+            self.written.clone(),
+        );
+        registry.register(
+            "origin_requests",
+            "Requests to origins",
+            self.origin_requests.clone(),
+        );
+        registry.register_with_unit(
+            "origin_read",
+            "Bytes read from them",
+            Unit::Bytes,
+            self.origin_bytes.clone(),
+        );
+        for result in ["ok", "absent", "error"] {
+            drop(self.origin_requests.get_or_create(&[("result", result)]));
+            for operation in ["get", "put", "list", "delete"] {
+                drop(
+                    self.requests
+                        .get_or_create(&[("operation", operation), ("result", result)]),
+                );
+            }
+        }
+    }
+
+    /// What is wrong with the backing store, if the last request of some kind has failed.
+    pub fn store_failure(&self) -> Option<String> {
+        let failures = self.failures();
+        let (at, why) = failures.values().max()?;
+        (clock::now() < *at + FAILURE_HOLDS).then(|| why.clone())
+    }
+
+    pub(crate) fn metered(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
+        Arc::new(MeteredBucket(bucket, self.clone()))
+    }
+
+    pub(crate) fn of_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
+        self.origin_requests
+            .get_or_create(&[("result", label(&result))])
+            .inc();
+        result
+    }
+
+    fn of_store<T>(
+        &self,
+        operation: &'static str,
+        result: Result<T, TierError>,
+    ) -> Result<T, TierError> {
+        self.requests
+            .get_or_create(&[("operation", operation), ("result", label(&result))])
+            .inc();
+        match &result {
+            Ok(_) | Err(TierError::Gone) => self.failures().remove(operation),
+            Err(error) => self
+                .failures()
+                .insert(operation, (clock::now(), error.to_string())),
+        };
+        result
+    }
+
+    fn sent(&self, pieces: &[Bytes]) {
+        self.written
+            .inc_by(pieces.iter().map(|it| it.len() as u64).sum());
+    }
+
+    fn failures(&self) -> MutexGuard<'_, LastFailures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn label<T>(result: &Result<T, TierError>) -> &'static str {
+    match result {
+        Ok(_) => "ok",
+        Err(TierError::Gone) => "absent",
+        Err(_) => "error",
+    }
+}
+
+#[derive(Debug)]
+struct MeteredBucket(Arc<dyn Bucket>, TierMetrics);
+
+#[async_trait]
+impl Bucket for MeteredBucket {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+        let bytes = self.1.of_store("get", self.0.get(name, range).await)?;
+        self.1.read.inc_by(bytes.len() as u64);
+        Ok(bytes)
+    }
+
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+        self.1.sent(&pieces);
+        self.1.of_store("put", self.0.create(name, pieces).await)
+    }
+
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+        let parts = parts.inspect_ok(|part| self.1.sent(part)).boxed();
+        self.1.of_store("put", self.0.put_parts(name, parts).await)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+        self.1.of_store("list", self.0.list(folder).await)
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+        self.1.of_store("delete", self.0.delete(names).await)
+    }
+}

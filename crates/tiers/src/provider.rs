@@ -1,0 +1,187 @@
+//! The object stores that there are: those of the crate `object_store`.
+
+use std::{fmt, fs, ops::Range};
+
+use anyhow::{Context, bail, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::{
+    GetOptions, GetResult, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
+    gcp::GoogleCloudStorageBuilder, local::LocalFileSystem, memory::InMemory, path::Path,
+};
+use url::Url;
+
+use crate::{
+    bucket::{BlobParts, Bucket},
+    error::{TierError, in_time},
+    http::Http,
+};
+
+/// A folder of an object store, or a directory.
+pub struct Provider {
+    store: Box<dyn ObjectStore>,
+    root: Path,
+}
+
+impl Provider {
+    /// `s3://bucket/folder`, `gs://bucket/folder`, `az://container/folder`, or the path of a
+    /// directory, which is made if need be. Credentials come from the environment, as with the
+    /// provider's own tools. No request is made yet.
+    ///
+    /// # Errors
+    ///
+    /// If `location` is none of these, or the environment makes no sense.
+    pub fn new(location: &str) -> anyhow::Result<Self> {
+        let location = location.strip_prefix("file://").unwrap_or(location);
+        if !location.contains("://") {
+            fs::create_dir_all(location).with_context(|| format!("cannot make {location}"))?;
+            let directory = LocalFileSystem::new_with_prefix(location)?.with_fsync(true);
+            return Ok(Self {
+                store: Box::new(directory),
+                root: Path::default(),
+            });
+        }
+        let url = Url::parse(location)?;
+        ensure!(
+            url.password().is_none(),
+            "credentials come from the environment, not from a URL"
+        );
+        // Callers try again themselves, for as long as it is worth to them.
+        let retry = RetryConfig {
+            max_retries: 2,
+            ..RetryConfig::default()
+        };
+        macro_rules! build {
+            ($builder:ty) => {{
+                let builder = <$builder>::from_env().with_url(location).with_retry(retry);
+                Box::new(builder.with_http_connector(Http::new()).build()?)
+            }};
+        }
+        let store: Box<dyn ObjectStore> = match url.scheme() {
+            "s3" => build!(AmazonS3Builder),
+            "gs" => build!(GoogleCloudStorageBuilder),
+            "az" => build!(MicrosoftAzureBuilder),
+            other => bail!("{other}:// is none of s3://, gs://, az:// and file://"),
+        };
+        Ok(Self {
+            store,
+            root: Path::from_url_path(url.path())?,
+        })
+    }
+
+    /// An empty one in the memory of this process.
+    pub fn in_memory() -> Self {
+        Self {
+            store: Box::new(InMemory::new()),
+            root: Path::default(),
+        }
+    }
+
+    /// Begins to get an object.
+    pub(crate) async fn open(
+        &self,
+        name: &str,
+        options: GetOptions,
+    ) -> Result<GetResult, TierError> {
+        in_time(0, self.store.get_opts(&self.path(name)?, options)).await
+    }
+
+    /// A range of an object, if it still has this entity tag.
+    pub(crate) async fn get_if(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+        if_match: Option<String>,
+    ) -> Result<Bytes, TierError> {
+        let options = GetOptions {
+            range: range.map(Into::into),
+            if_match,
+            ..GetOptions::default()
+        };
+        let found = self.open(name, options).await?;
+        in_time(found.range.end - found.range.start, found.bytes()).await
+    }
+
+    fn path(&self, name: &str) -> Result<Path, TierError> {
+        Path::parse(format!("{}/{name}", self.root)).map_err(|_| TierError::Gone)
+    }
+}
+
+/// Without its credentials.
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.store, self.root)
+    }
+}
+
+#[async_trait]
+impl Bucket for Provider {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+        self.get_if(name, range, None).await
+    }
+
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+        let (path, payload) = (self.path(name)?, PutPayload::from_iter(pieces));
+        in_time(payload.content_length() as u64, async {
+            match self
+                .store
+                .put_opts(&path, payload, PutMode::Create.into())
+                .await
+            {
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                result => result.map(|_| true),
+            }
+        })
+        .await
+    }
+
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+        let mut upload = in_time(0, self.store.put_multipart(&self.path(name)?)).await?;
+        let sent = send(&mut *upload, parts).await;
+        if sent.is_err() {
+            // The bucket's lifecycle rule removes what this does not.
+            let _ = in_time(0, upload.abort()).await;
+        }
+        sent
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+        let (mut listing, mut found) = (self.store.list(Some(&self.path(folder)?)), Vec::new());
+        while let Some(object) = in_time(0, listing.try_next()).await? {
+            found.extend(
+                object
+                    .location
+                    .filename()
+                    .map(|name| (name.to_owned(), object.size)),
+            );
+        }
+        Ok(found)
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+        let paths: Result<Vec<_>, _> = names.iter().map(|name| self.path(name)).collect();
+        let mut deleted = self
+            .store
+            .delete_stream(stream::iter(paths?).map(Ok).boxed());
+        loop {
+            match in_time(0, deleted.try_next()).await {
+                Ok(Some(_)) | Err(TierError::Gone) => {}
+                end => return end.map(drop),
+            }
+        }
+    }
+}
+
+async fn send(upload: &mut dyn MultipartUpload, mut parts: BlobParts<'_>) -> Result<(), TierError> {
+    let mut sent = 0;
+    while let Some(part) = parts.try_next().await? {
+        let part = PutPayload::from_iter(part);
+        let bytes = part.content_length() as u64;
+        in_time(bytes, upload.put_part(part)).await?;
+        sent += bytes;
+    }
+    // A directory writes all of it to its disk now.
+    in_time(sent / 16, upload.complete()).await.map(drop)
+}

@@ -1,0 +1,152 @@
+//! The one writer of a log.
+//!
+//! A batch is created only if its number is absent. So the empty batch with which a writer opens the
+//! log fences the writer before it: that one's next number is taken, and stays so for ever.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use infinicache_host::{fail_point, random, stall_point, watch};
+use tokio::time;
+
+use crate::{
+    batch,
+    bucket::Bucket,
+    compaction,
+    error::{FailureStreak, NO_FENCE, TierError},
+    log::Log,
+    replay::{Index, LOG, LogReplay, latest, name},
+};
+
+/// How often a writer that has nothing to append looks whether the store is there, and is still its own.
+const PROBE: Duration = Duration::from_secs(5);
+
+/// Appends what is recorded in a [`Log`].
+#[derive(Debug)]
+pub struct LogWriter {
+    log: Arc<Log>,
+    id: u64,
+    /// The numbers of its opening batch, and of the checkpoint before it.
+    term: u64,
+    checkpoint: u64,
+    /// The term and the sequence of each blob that the log named then.
+    named: Vec<(u64, u64)>,
+}
+
+impl LogWriter {
+    /// Reads the log and fences its earlier writers. It tries until the store answers.
+    ///
+    /// # Errors
+    ///
+    /// If the log is damaged, or the store cannot fence.
+    pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
+        let mut failures = FailureStreak::default();
+        loop {
+            match Self::try_open(log).await {
+                Err(error @ (TierError::Unavailable(_) | TierError::Gone)) => {
+                    failures.back_off("open the log", &error).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
+        let (bucket, id) = (&*log.bucket, random::u64().map_err(TierError::unavailable)?);
+        let listed = latest(bucket, LOG).await?;
+        let replay = LogReplay::read(bucket, u64::MAX).await?;
+        let (term, opening) = (replay.last + 1, batch::encode(id, 0, []));
+        if replay.last < listed {
+            // No sweep leaves a gap, and the batch in it may have withdrawn anything.
+            replay.confirm(bucket).await?;
+            return Err(TierError::Corrupt(name(LOG, term)));
+        }
+        stall_point("open_log").await;
+        if !append(bucket, term, &opening).await? {
+            return Err(TierError::Unavailable(
+                "another proxy appends to the log".into(),
+            ));
+        }
+        replay.confirm(bucket).await?;
+        if bucket.create(&name(LOG, term), vec![opening]).await? {
+            return Err(NO_FENCE);
+        }
+        let LogReplay {
+            index, checkpoint, ..
+        } = replay;
+        let named = index
+            .entries
+            .values()
+            .map(|it| (it.blob.term, it.blob.sequence))
+            .collect();
+        Ok((
+            Self {
+                log: log.clone(),
+                id,
+                term,
+                checkpoint,
+                named,
+            },
+            index,
+        ))
+    }
+
+    /// The log is open from now on. The future appends, compacts after every `checkpoint_every`
+    /// batches and deletes garbage, until another writer has opened the log.
+    pub fn run(
+        mut self,
+        checkpoint_every: u64,
+        now_ms: impl Fn() -> u64,
+    ) -> impl Future<Output = ()> {
+        self.log.term.get_or_init(|| self.term);
+        async move {
+            let (last, appended) = watch::channel(self.term);
+            let (named, log) = (mem::take(&mut self.named), &self.log);
+            tokio::select! {
+                biased;
+                () = self.append_all(last, now_ms) => {}
+                () = compaction::compact(log, self.checkpoint, checkpoint_every, appended) => {}
+                () = compaction::collect_garbage(log, self.term, named) => {}
+            }
+        }
+    }
+
+    async fn append_all(&self, last: watch::Sender<u64>, now_ms: impl Fn() -> u64) {
+        for number in self.term + 1.. {
+            let records = tokio::select! {
+                biased;
+                records = self.log.next_batch() => records,
+                () = self.until_taken(number) => return,
+            };
+            let (count, batch) = (records.len(), batch::encode(self.id, now_ms(), records));
+            stall_point("append").await;
+            let mut failures = FailureStreak::default();
+            loop {
+                match append(&*self.log.bucket, number, &batch).await {
+                    Ok(true) => break,
+                    Ok(false) => return,
+                    Err(error) => failures.back_off("append to the log", &error).await,
+                }
+            }
+            stall_point("acknowledge_batch").await;
+            self.log.appended(count);
+            last.send_replace(number);
+        }
+    }
+
+    async fn until_taken(&self, number: u64) {
+        loop {
+            time::sleep(PROBE).await;
+            if self.log.bucket.get(&name(LOG, number), None).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+/// Whether `batch` is the one of its number now; if not, another writer's is.
+async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool, TierError> {
+    let name = name(LOG, number);
+    let is_created = bucket.create(&name, vec![batch.clone()]).await?;
+    Ok(is_created || fail_point("conflicts_are_read") || bucket.get(&name, None).await? == batch)
+}
