@@ -18,6 +18,7 @@
 //! - [`resp`]: a Redis client that can stop half way;
 //! - [`exposition`]: metrics, read strictly;
 //! - [`wire`]: a bad network between nodes and proxy;
+//! - [`minio`]: an S3 that others wrote;
 //! - [`random`]: numbers that are the same each time.
 //!
 //! And the tests:
@@ -30,6 +31,7 @@
 //! - `survival`, `frozen`, `half_written`: nodes and clients that fail;
 //! - `evacuation`: nodes that are told to go;
 //! - `restart`: the proxy fails;
+//! - `backing_store`, `origin`: what is behind the pool;
 //! - `shrunken`: nodes that are gone for good;
 //! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
 //! - `hibernation`: proxies that end while the cache is idle;
@@ -46,17 +48,21 @@
 mod cluster;
 mod exposition;
 mod history;
+mod minio;
 #[path = "../deploy/outside.rs"]
 mod outside;
 #[path = "../../crates/cli/tests/processes/mod.rs"]
 mod processes;
 mod random;
 mod resp;
+#[path = "../deploy/scratch.rs"]
+mod scratch;
 mod stored;
 mod traffic;
 mod values;
 mod wire;
 
+mod backing_store;
 mod bounded;
 mod clients;
 mod connections;
@@ -74,6 +80,7 @@ mod mixing;
 mod model;
 mod monitoring;
 mod object_store;
+mod origin;
 mod other_clients;
 mod pages;
 mod redis_changes;

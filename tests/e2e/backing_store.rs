@@ -1,0 +1,278 @@
+//! Values outlive the pool in a backing store.
+
+use std::fs;
+
+use futures_util::future::join_all;
+use redis::AsyncCommands;
+use rustix::process::Signal;
+
+use crate::{
+    cluster::{Cluster, Node, Options, until},
+    minio::Minio,
+    processes::kill,
+    resp::Raw,
+    scratch::Scratch,
+    stored::{SIZES, Stored},
+    values::Value,
+};
+
+fn backing_up(up: Options, store: impl ToString) -> Options {
+    let up = up
+        .nodes(4)
+        .code(2, 1)
+        .env("INFINICACHE_CHECKPOINT_EVERY", 3);
+    up.env("INFINICACHE_STORE", store)
+        .env("INFINICACHE_BACKUP_AFTER", "0s")
+}
+
+fn parking(up: Options, store: impl ToString) -> Options {
+    backing_up(up, store).env("INFINICACHE_PARK_AFTER", "1s")
+}
+
+async fn figure(cluster: &Cluster, name: &str) -> usize {
+    cluster
+        .metrics()
+        .await
+        .total(&format!("infinicache_proxy_{name}")) as usize
+}
+
+async fn until_figure(cluster: &Cluster, name: &str, expected: usize) {
+    until(name, async || {
+        (figure(cluster, name).await == expected).then_some(())
+    })
+    .await;
+}
+
+/// Asks until the answer is this one.
+async fn until_answer(raw: &mut Raw, command: &str, expected: &str) {
+    until(command, async || {
+        (raw.ask(command).await == expected).then_some(())
+    })
+    .await;
+}
+
+async fn value_of(cluster: &Cluster, key: &str) -> Option<Value> {
+    let bytes: Option<Vec<u8>> = cluster.redis().await.get(key).await.unwrap();
+    bytes.map(|it| Value::of(&it))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cache_that_has_parked_everything_runs_nothing_and_gives_each_value_back() {
+    let store = Scratch::new("parked");
+    let cluster = Cluster::start(|up| {
+        parking(up, store.0.display())
+            .idle_window("1s")
+            .hibernate_after("3s")
+    })
+    .await;
+    let mut stored = Stored::new(&cluster, 2).await;
+    let () = cluster.redis().await.set("empty", "").await.unwrap();
+    until("nodes and proxy end", async || {
+        (cluster.awake().await.is_empty() && cluster.replicas().await.is_empty()).then_some(())
+    })
+    .await;
+    assert_eq!(
+        cluster.redis().await.get("empty").await,
+        Ok(Some(String::new()))
+    );
+    stored.reconnect(&cluster).await;
+    stored.assert_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_backed_up_outlives_all_nodes() {
+    let store = Scratch::new("outlives");
+    let cluster = Cluster::start(|up| backing_up(up, store.0.display())).await;
+    let mut stored = Stored::new(&cluster, 1).await;
+    until_figure(&cluster, "objects_backed_up", SIZES.len()).await;
+    let nodes = cluster.awake().await;
+    nodes.iter().for_each(Node::freeze);
+    nodes.iter().for_each(Node::kill);
+    until_figure(&cluster, "objects_parked", SIZES.len()).await;
+    until("the cache is ready", async || cluster.is_ready().await).await;
+    stored.assert_all().await;
+    assert_eq!(figure(&cluster, "objects_lost_total").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_cache_finds_in_s3_what_was_parked_and_nothing_that_was_changed() {
+    let Some(s3) = Minio::start().await else {
+        return;
+    };
+    let start = || Cluster::start(|up| parking(s3.admit(up), "s3://bucket/cache"));
+    let (cluster, long) = (start().await, Value::new(1, (17 << 20) + 5));
+    let mut raw = cluster.raw().await;
+    raw.set("long", &long).await;
+    raw.ask("MSET deleted 1 overwritten 1 dated 1 moved 1")
+        .await;
+    until_figure(&cluster, "objects_parked", 5).await;
+    for change in [
+        "DEL deleted",
+        "SETBIT overwritten 2 0",
+        "EXPIREAT dated 9000000000",
+        "MOVE moved 3",
+    ] {
+        assert_eq!(raw.ask(change).await, ":1", "{change}");
+    }
+    drop((raw, cluster));
+
+    let cluster = start().await;
+    let mut raw = cluster.raw().await;
+    assert_eq!(raw.ask("EXISTS deleted moved").await, ":0");
+    assert_eq!(raw.ask("GETBIT overwritten 2").await, ":0");
+    assert_eq!(raw.ask("EXPIRETIME dated").await, ":9000000000");
+    let part: Vec<u8> = cluster
+        .redis()
+        .await
+        .getrange("long", 1_048_570, 1_048_589)
+        .await
+        .unwrap();
+    assert_eq!(part, long.part(1_048_570, 1_048_590));
+    assert_eq!(value_of(&cluster, "long").await, Some(long));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_the_store_is_frozen_only_changes_of_what_it_has_fail() {
+    let Some(s3) = Minio::start().await else {
+        return;
+    };
+    let cluster = Cluster::start(|up| backing_up(s3.admit(up), "s3://bucket")).await;
+    let mut raw = cluster.raw().await;
+    raw.ask("MSET first 1 second 1").await;
+    until_figure(&cluster, "objects_backed_up", 2).await;
+    s3.signal(Signal::STOP);
+    for (command, answer) in [
+        ("DEL first", "is unknown"),
+        ("GET first", "is unknown"),
+        ("SET second 22", "the key is unchanged"),
+        ("RENAME second third", "the key is unchanged"),
+        ("BITCOUNT second", ":3"),
+        ("INCR third", ":1"),
+        ("INCR third", ":2"),
+    ] {
+        let told = raw.ask(command).await;
+        assert!(told.ends_with(answer), "{command}: {told}");
+    }
+    until_figure(&cluster, "store_failing", 1).await;
+    s3.signal(Signal::CONT);
+    until_answer(&mut raw, "GET first", "$-1").await;
+    assert_eq!(raw.ask("SET second 22").await, "+OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readers_and_the_restore_share_one_fetch_which_no_watch_notices() {
+    let store = Scratch::new("shared");
+    let cluster =
+        Cluster::start(|up| parking(up, store.0.display()).env("INFINICACHE_CHECKPOINT_EVERY", 99))
+            .await;
+    let (mut raw, value) = (cluster.raw().await, Value::new(1, 10 << 20));
+    raw.set("key", &value).await;
+    raw.ask("WATCH key").await;
+    until_figure(&cluster, "objects_parked", 1).await;
+    assert_eq!(
+        join_all([(); 8].map(|()| value_of(&cluster, "key"))).await,
+        [Some(value); 8]
+    );
+    until_figure(&cluster, "restored_objects_total", 1).await;
+    assert_eq!(figure(&cluster, "store_read_bytes_total").await >> 20, 10);
+    raw.ask("MULTI").await;
+    assert_eq!(raw.ask("EXEC").await, "*0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_pool_parks_and_a_full_store_evicts() {
+    let store = Scratch::new("full");
+    let small = |up| backing_up(up, store.0.display()).nodes(3).memory("4MiB");
+    let cluster = Cluster::start(|up| small(up).env("INFINICACHE_STORE_MAX_OBJECTS", 5)).await;
+    let (mut raw, value) = (cluster.raw().await, Value::new(1, 3 << 20));
+    for count in 1..=5 {
+        raw.set(&count.to_string(), &value).await;
+        until_figure(&cluster, "objects_backed_up", count).await;
+    }
+    assert_eq!(raw.ask("DBSIZE").await, ":5");
+    assert_eq!(figure(&cluster, "objects_parked").await, 3);
+    raw.set("6", &value).await;
+    until_answer(&mut raw, "DBSIZE", ":5").await;
+    let left = join_all(["1", "2", "3", "4", "5"].map(|key| value_of(&cluster, key))).await;
+    assert_eq!(Vec::from_iter(left.into_iter().flatten()), [value; 4]);
+
+    assert_eq!(raw.ask("FLUSHALL").await, "+OK");
+    let blobs = || fs::read_dir(store.0.join("blobs")).unwrap().count();
+    until("all blobs are deleted", async || {
+        (blobs() == 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_blob_is_a_counted_miss_and_a_store_that_is_away_an_error() {
+    let store = Scratch::new("damaged");
+    let cluster = Cluster::start(|up| parking(up, store.0.display())).await;
+    cluster.raw().await.set("key", &Value::new(1, 1_000)).await;
+    until_figure(&cluster, "objects_parked", 1).await;
+    let away = store.0.with_extension("away");
+    fs::rename(&store.0, &away).unwrap();
+    assert!(
+        cluster
+            .raw()
+            .await
+            .ask("GET key")
+            .await
+            .starts_with("-TRYAGAIN")
+    );
+    fs::rename(&away, &store.0).unwrap();
+    assert_eq!(cluster.raw().await.ask("EXISTS key").await, ":1");
+    fs::write(store.0.join("blobs/1-0"), [0; 1_008]).unwrap();
+    until_answer(&mut cluster.raw().await, "GET key", "$-1").await;
+    until_figure(&cluster, "objects_lost_total", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_gives_parked_values_before_and_after_it_takes_over() {
+    let store = Scratch::new("followers");
+    let cluster = Cluster::start(|up| parking(up, store.0.display()).proxies(2)).await;
+    let mut replicas = cluster.replicas().await;
+    if !replicas[0].leads().await {
+        replicas.reverse();
+    }
+    let (mut raw, value) = (
+        Raw::connect(replicas[1].redis).await,
+        Value::new(1, 3 << 20),
+    );
+    let proxies = cluster.proxies().await;
+    for key in ["before", "after"] {
+        raw.set(key, &value).await;
+        until("it is parked", async || {
+            proxies
+                .stat(key)
+                .await
+                .ok()
+                .filter(|it| it.chunks.is_empty())
+        })
+        .await;
+        if key == "after" {
+            kill(replicas[0].process, Signal::KILL);
+        }
+        let length = raw.begin_get(key).await.unwrap();
+        assert_eq!(raw.end_get(length, async || ()).await, value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_leaves_the_store_for_a_value_that_would_not_fit_then() {
+    let store = Scratch::new("unfit");
+    let policies = store.0.join("policies");
+    fs::write(&policies, "cold* park-after=0s").unwrap();
+    let small = |up| backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_BYTES", 10);
+    let cluster =
+        Cluster::start(|up| small(up).env("INFINICACHE_POLICY_FILE", policies.display())).await;
+    let mut raw = cluster.raw().await;
+    raw.ask("MSET cold 1 warm 123456789").await;
+    until_figure(&cluster, "objects_backed_up", 2).await;
+    raw.ask("SET new 12").await;
+    until("its backup is late", async || {
+        (figure(&cluster, "backup_lag_seconds").await >= 3).then_some(())
+    })
+    .await;
+    assert_eq!(raw.ask("DBSIZE").await, ":3");
+}

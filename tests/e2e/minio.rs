@@ -1,0 +1,74 @@
+//! MinIO: an S3 that others wrote, with one bucket.
+
+use std::{fs, process::Stdio};
+
+use infinicache::http;
+use rustix::process::Signal;
+use tokio::process::{Child, Command};
+
+use crate::{
+    cluster::{Options, PATIENCE, until},
+    outside,
+    processes::{kill, ports},
+    scratch::Scratch,
+};
+
+const USER: &str = "tests";
+const PASSWORD: &str = "only-for-tests";
+
+/// A server, until this is dropped.
+pub(crate) struct Minio {
+    process: Child,
+    port: u16,
+    _files: Scratch,
+}
+
+impl Minio {
+    /// Starts one that has `s3://bucket`; none, if the program is missing.
+    pub(crate) async fn start() -> Option<Self> {
+        let [port] = outside::is_there("minio").then(ports)?;
+        let files = Scratch::new(&format!("minio-{port}"));
+        fs::create_dir_all(files.0.join("data/bucket")).unwrap();
+        let process = Command::new("minio")
+            .args([
+                "server",
+                "data",
+                "--certs-dir=certs",
+                &format!("--address=127.0.0.1:{port}"),
+            ])
+            .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
+            .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
+            .current_dir(&files.0)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        until("MinIO is ready", async || {
+            let answer = http::get(
+                ([127, 0, 0, 1], port).into(),
+                "/minio/health/cluster",
+                PATIENCE,
+            )
+            .await;
+            answer.ok().filter(|(status, _)| status.is_success())
+        })
+        .await;
+        Some(Self {
+            process,
+            port,
+            _files: files,
+        })
+    }
+
+    /// The same options, for a cache that may use it.
+    pub(crate) fn admit(&self, up: Options) -> Options {
+        up.env("AWS_ENDPOINT", format!("http://127.0.0.1:{}", self.port))
+            .env("AWS_ACCESS_KEY_ID", USER)
+            .env("AWS_SECRET_ACCESS_KEY", PASSWORD)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(self.process.id().unwrap().into(), signal);
+    }
+}

@@ -1,0 +1,325 @@
+//! Keys that miss are fetched from their origin.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Path, State},
+    http::{HeaderMap, Response},
+    routing::get,
+};
+use futures_util::{future::join_all, stream};
+use redis::{AsyncCommands, RedisResult};
+use tokio::{net::TcpListener, sync::RwLock};
+
+use crate::{
+    cluster::{Cluster, until},
+    minio::Minio,
+    scratch::Scratch,
+    values::Value,
+};
+
+const SHORT: u64 = 100_000;
+const LONG: u64 = 10 << 20;
+
+/// A web server. Its values are those of one writer, and there are none of writer 0.
+#[derive(Default)]
+struct Site {
+    writer: AtomicU32,
+    requests: AtomicU32,
+    /// Answers wait while a test holds this.
+    gate: RwLock<()>,
+}
+
+async fn answer(
+    State(site): State<Arc<Site>>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let writer = site.writer.load(SeqCst);
+    site.requests.fetch_add(1, SeqCst);
+    let _open = site.gate.read().await;
+    let (short, long) = (Value::new(writer, SHORT).bytes(), Value::new(writer, LONG));
+    let plain = Response::builder();
+    let tagged = Response::builder()
+        .header("etag", format!("\"{writer}\""))
+        .header("accept-ranges", "bytes");
+    let range = headers
+        .get("range")
+        .and_then(|it| it.to_str().ok()?.strip_prefix("bytes=")?.split_once('-'));
+    let response = match (&*name, range) {
+        _ if writer == 0 => plain.status(404).body(Body::empty()),
+        ("short" | "a b?#%", _) => plain.body(short.into()),
+        _ if name.starts_with("tiny") => plain.body("1".into()),
+        ("chunked", _) => plain.body(Body::from_stream(stream::iter([Ok::<_, &str>(short)]))),
+        ("cut", _) => plain.body(Body::from_stream(stream::iter([Ok(short), Err("cut")]))),
+        ("moved", _) => plain
+            .status(302)
+            .header("location", "/short")
+            .body(Body::empty()),
+        ("away", _) => plain
+            .status(302)
+            .header("location", "http://127.0.0.2/")
+            .body(Body::empty()),
+        ("long", None) => tagged.body(long.bytes().into()),
+        ("long", Some((first, last))) => {
+            let part = long.part(first.parse().unwrap(), last.parse::<u64>().unwrap() + 1);
+            tagged
+                .status(206)
+                .header("content-range", format!("bytes {first}-{last}/{LONG}"))
+                .body(part.into())
+        }
+        _ => plain.status(500).body(Body::empty()),
+    };
+    response.unwrap()
+}
+
+/// A cache whose keys `web/*` are those of a site, and the folder with its `policies`.
+async fn before_site() -> (Cluster, Arc<Site>, Scratch) {
+    let site = Arc::new(Site {
+        writer: 1.into(),
+        ..Site::default()
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let routes = Router::new()
+        .route("/{name}", get(answer))
+        .with_state(site.clone());
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    let files = Scratch::new(&format!("site-{}", address.port()));
+    let policies = files.0.join("policies");
+    fs::write(
+        &policies,
+        format!("web/* origin=http://{address}/{{key}} ttl=1h"),
+    )
+    .unwrap();
+    let cluster = Cluster::start(|up| {
+        up.nodes(3)
+            .code(2, 1)
+            .env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
+    (cluster, site, files)
+}
+
+/// Who wrote the value of a key.
+async fn writer_of(cluster: &Cluster, key: &str) -> RedisResult<Option<u32>> {
+    let bytes: Option<Vec<u8>> = cluster.redis().await.get(key).await?;
+    Ok(bytes.map(|it| Value::of(&it).writer))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_readers_share_one_fetch() {
+    let (cluster, site, _files) = before_site().await;
+    for (key, requests) in [
+        ("web/short", 1),
+        ("web/a b?#%", 1),
+        ("web/chunked", 1),
+        ("web/moved", 2),
+        ("web/long", 11),
+    ] {
+        for writer in join_all([(); 8].map(|()| writer_of(&cluster, key))).await {
+            assert_eq!(writer, Ok(Some(1)), "{key}");
+        }
+        cluster.client().await.get(key).await.unwrap();
+        assert_eq!(site.requests.swap(0, SeqCst), requests, "{key}");
+        let ttl: i64 = cluster.redis().await.ttl(key).await.unwrap();
+        assert!((1..=3_600).contains(&ttl), "{key}: {ttl}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_was_fetched_before_a_delete_is_not_kept_after_it() {
+    let (cluster, site, _files) = before_site().await;
+    let mut raw = cluster.raw().await;
+    for (writer, delete) in [(2, "DEL web/short"), (3, "FLUSHDB")] {
+        raw.ask(delete).await;
+        site.requests.store(0, SeqCst);
+        let closed = site.gate.write().await;
+        let changing = async {
+            until("the origin is asked", async || {
+                (site.requests.load(SeqCst) > 0).then_some(())
+            })
+            .await;
+            site.writer.store(writer, SeqCst);
+            raw.ask(delete).await;
+            drop(closed);
+        };
+        tokio::join!(writer_of(&cluster, "web/short"), changing)
+            .0
+            .unwrap();
+        assert_eq!(
+            writer_of(&cluster, "web/short").await,
+            Ok(Some(writer)),
+            "{delete}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_range_is_passed_through_and_is_of_the_version_that_the_origin_has() {
+    let (cluster, site, _files) = before_site().await;
+    for (writer, start) in [(1, 3_000_000), (2, 7_000_000)] {
+        site.writer.store(writer, SeqCst);
+        let part: Vec<u8> = cluster
+            .redis()
+            .await
+            .getrange("web/long", start as isize, start as isize + 99)
+            .await
+            .unwrap();
+        assert_eq!(part, Value::new(writer, LONG).part(start, start + 100));
+    }
+    let read = cluster
+        .metrics()
+        .await
+        .total("infinicache_proxy_origin_read_bytes_total");
+    assert_eq!(read, f64::from(2 << 20));
+    assert_eq!(writer_of(&cluster, "web/long").await, Ok(Some(2)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_is_no_miss_and_a_set_is_refused() {
+    let (cluster, site, _files) = before_site().await;
+    let mut raw = cluster.raw().await;
+    for (command, answer) in [
+        ("GET web/broken", "-TRYAGAIN"),
+        ("GET web/cut", "-TRYAGAIN"),
+        ("GET web/away", "-ERR the origin redirects to another host"),
+        ("GET web/../short", "$-1"),
+        (
+            "MSET a 1 b 1 c 1 web/short 1",
+            "-ERR the key belongs to an origin",
+        ),
+        ("DBSIZE", ":0"),
+        ("SET web/short 1", "-ERR the key belongs to an origin"),
+        ("APPEND web/short 1", "-ERR the key belongs to an origin"),
+        ("COPY web/long mine", ":1"),
+        ("RENAME mine web/long", "-ERR the key belongs to an origin"),
+    ] {
+        let told = raw.ask(command).await;
+        assert!(told.starts_with(answer), "{command}: {told}");
+    }
+    for (writer, found) in [(0, None), (2, Some(2))] {
+        site.writer.store(writer, SeqCst);
+        raw.ask("DEL web/short").await;
+        assert_eq!(writer_of(&cluster, "web/short").await, Ok(found));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policies_follow_their_file_unless_it_makes_no_sense() {
+    let (cluster, _, files) = before_site().await;
+    fs::write(files.0.join("long"), Value::new(7, LONG).bytes()).unwrap();
+    fs::write(
+        files.0.join("policies"),
+        format!("disk/* origin=file://{}/{{key}}", files.0.display()),
+    )
+    .unwrap();
+    assert_eq!(
+        until("the policy counts", async || writer_of(
+            &cluster,
+            "disk/long"
+        )
+        .await
+        .unwrap())
+        .await,
+        7
+    );
+    fs::write(files.0.join("policies"), "* park-after=1s").unwrap();
+    until("the file is refused", async || {
+        (cluster
+            .metrics()
+            .await
+            .total("infinicache_proxy_policies_stale")
+            == 1.0)
+            .then_some(())
+    })
+    .await;
+    let info: String = redis::cmd("INFO")
+        .arg("tiers")
+        .query_async(&mut cluster.redis().await)
+        .await
+        .unwrap();
+    assert!(
+        info.contains("policy0:keys=disk/*,origin=file://"),
+        "{info}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
+    let Some(s3) = Minio::start().await else {
+        return;
+    };
+    let files = Scratch::new("s3-origin");
+    let policies = files.0.join("policies");
+    fs::write(
+        &policies,
+        "s3/* origin=s3://bucket/blobs/{key} backup-after=never\nwrong/* origin=s3://pail/{key}",
+    )
+    .unwrap();
+    // The cache's own backup is the object: its first block is that of the value.
+    let cluster = Cluster::start(|up| {
+        let up = s3
+            .admit(up)
+            .nodes(3)
+            .code(2, 1)
+            .env("INFINICACHE_POLICY_FILE", policies.display());
+        up.env("INFINICACHE_STORE", "s3://bucket")
+            .env("INFINICACHE_BACKUP_AFTER", "0s")
+    })
+    .await;
+    let (mut redis, value) = (cluster.redis().await, Value::new(1, LONG));
+    cluster.raw().await.set("key", &value).await;
+    let blob = until("S3 has it", async || {
+        redis.get::<_, Option<Vec<u8>>>("s3/1-0").await.unwrap()
+    })
+    .await;
+    assert_eq!(blob.len() as u64, LONG + 80);
+    value.assert_part(0, &blob[..1 << 20]);
+    assert_eq!(writer_of(&cluster, "s3/none").await, Ok(None));
+    assert!(writer_of(&cluster, "wrong/hidden").await.is_err());
+    let logged = cluster.logged();
+    assert!(
+        logged.contains("404 Not Found") && !logged.contains("hidden"),
+        "{logged}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_gets_keys_whose_fills_wait_for_its_locks() {
+    let (cluster, site, _files) = before_site().await;
+    let keys: Vec<String> = (0..100).map(|it| format!("web/tiny{it}")).collect();
+    let closed = site.gate.write().await;
+    let readers = join_all(
+        keys.iter()
+            .map(async |key| cluster.raw().await.begin_get(key).await),
+    );
+    let transaction = async {
+        until("fills begin", async || {
+            (site.requests.load(SeqCst) >= 64).then_some(())
+        })
+        .await;
+        let (mut redis, mut pipe) = (cluster.redis().await, redis::pipe());
+        let running = pipe
+            .atomic()
+            .mget(&keys)
+            .query_async::<(Vec<u32>,)>(&mut redis);
+        let opening = async {
+            cluster.raw().await.ask("PING").await;
+            drop(closed);
+        };
+        tokio::join!(running, opening).0.unwrap().0
+    };
+    assert_eq!(
+        tokio::join!(readers, transaction),
+        (vec![Some(1); 100], vec![1; 100])
+    );
+}
