@@ -81,6 +81,30 @@ spec:
           annotations:
             summary: "The file of the users cannot be used: they are as they were before"
             runbook: docs/alerts.md#infinicacheusersstale
+        - alert: InfinicacheStoreFails
+          expr: >-
+            max by (namespace, infinicache_io_cache) (infinicache_proxy_store_failing) == 1
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: "Requests to the backing store fail"
+            runbook: docs/alerts.md#infinicachestorefails
+        - alert: InfinicacheBackupsLag
+          expr: >-
+            max by (namespace, infinicache_io_cache) (infinicache_proxy_backup_lag_seconds) > 600
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "Values wait for their backup, and would be lost with their nodes"
+            runbook: docs/alerts.md#infinicachebackupslag
+        - alert: InfinicachePoliciesStale
+          expr: >-
+            max by (namespace, infinicache_io_cache) (infinicache_proxy_policies_stale) == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "The file of the policies cannot be used: they are as they were before"
+            runbook: docs/alerts.md#infinicachepoliciesstale
         - alert: InfinicacheCacheNotReady
           expr: >-
             infinicache_operator_cache_condition{type="Ready",status!="True"} == 1
