@@ -281,7 +281,7 @@ spec:
                 properties:
                   hibernateAfter:
                     description: |-
-                      Ends the proxies of a cache that holds nothing and got no command for so long: the first
+                      Ends the proxies of a cache that has nothing on nodes and got no command for so long: the first
                       command starts them again. Never, if not given
                     maxLength: 20
                     type: string
@@ -394,6 +394,41 @@ spec:
                 x-kubernetes-validations:
                 - message: "nodes.min: at most nodes.max"
                   rule: self.min <= self.max
+              policies:
+                description: Settings by key prefix
+                items:
+                  description: What becomes of the values of some keys.
+                  properties:
+                    backupAfter:
+                      description: In the place of store.backupAfter
+                      pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                      type: string
+                    origin:
+                      description: "Where a key that misses is fetched, such as s3://BUCKET/{key}: {key} is what follows the prefix"
+                      maxLength: 1024
+                      pattern: ^(s3|gs|az|https?)://[^\s/@{]+/[^\s?#]*\{key\}[^\s?#]*$
+                      type: string
+                    parkAfter:
+                      description: In the place of store.parkAfter
+                      pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                      type: string
+                    prefix:
+                      description: What the keys begin with; the longest prefix counts
+                      maxLength: 256
+                      pattern: ^([!$-~][!-~]*)?$
+                      type: string
+                    ttl:
+                      description: The time to live of a value that is stored without one
+                      pattern: ^[1-9][0-9]{0,4}(s|m|h)$
+                      type: string
+                  required:
+                  - prefix
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-map-keys:
+                - prefix
+                x-kubernetes-list-type: map
               proxies:
                 default:
                   cpu: 500m
@@ -459,6 +494,40 @@ spec:
                     - LoadBalancer
                     type: string
                 type: object
+              store:
+                description: Where values outlive the nodes
+                properties:
+                  backupAfter:
+                    description: A value of this age is copied to the store; 60s, if not given
+                    pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                    type: string
+                  capacity:
+                    description: Most bytes of values in the store, such as 500Gi; 1Ti, if not given
+                    pattern: ^[0-9]{1,6}(Mi|Gi|Ti)$
+                    type: string
+                  parkAfter:
+                    description: A value that was not read for so long leaves the nodes; never, if not given
+                    pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                    type: string
+                  secretRef:
+                    description: A Secret whose keys become variables of the proxies, such as AWS_ACCESS_KEY_ID
+                    properties:
+                      name:
+                        description: The name of the Secret
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  url:
+                    description: "A folder that no other cache uses: s3://BUCKET/FOLDER, gs:// or az://"
+                    maxLength: 1024
+                    pattern: ^(s3|gs|az)://[^\s@]+$
+                    type: string
+                required:
+                - url
+                type: object
               version:
                 description: >-
                   Which version of infinicache runs; that of the operator at the cache's
@@ -472,6 +541,10 @@ spec:
               rule: self.nodes.max >= self.code.data + self.code.parity
             - message: "idle.hibernateAfter: takes a password, and no access.tls: the doorman lets in all pods of the cluster, and speaks no TLS"
               rule: "!has(self.idle.hibernateAfter) || (!has(self.access.tls) && self.access.authentication == 'Password')"
+            - message: "policies: backupAfter and parkAfter take a store"
+              rule: >-
+                has(self.store) || !has(self.policies) || self.policies.all(it,
+                !has(it.backupAfter) && !has(it.parkAfter))
           status:
             description: How a cache is.
             properties:

@@ -19,6 +19,7 @@ pub mod part;
 pub mod proxy;
 mod rights;
 pub mod secrets;
+mod tiers;
 
 use std::time::Duration;
 

@@ -7,7 +7,11 @@ use kube::{
 };
 use tracing::warn;
 
-use crate::{names::MANAGER, resource::Cache, status::ready::WAKING};
+use crate::{
+    names::MANAGER,
+    resource::Cache,
+    status::{health::STORE_REACHABLE, ready::WAKING},
+};
 
 /// The longest note that an event may have.
 const LONGEST: usize = 1000;
@@ -36,7 +40,7 @@ impl Happening {
         let is_news = |it: &&Condition| {
             let before = before.iter().find(|before| before.type_ == it.type_);
             let was_so = before.is_some_and(|it| it.type_ == "Ready" || it.status == "True");
-            it.status == "True" || was_so
+            it.status == "True" || was_so || it.type_ == STORE_REACHABLE && is_warning(it)
         };
         let happened = after.iter().filter(is_new).filter(is_news);
         happened
@@ -53,6 +57,7 @@ fn is_warning(condition: &Condition) -> bool {
     match &*condition.type_ {
         "Ready" => condition.status != "True" && condition.reason != WAKING,
         "Stalled" | "Degraded" | "Full" => condition.status == "True",
+        STORE_REACHABLE => condition.status == "False",
         _ => false,
     }
 }

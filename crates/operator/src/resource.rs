@@ -1,6 +1,6 @@
 //! The `Cache` resource: what its user writes, and what the operator answers.
 //!
-//! - [`nodes`], [`proxies`], [`access`], [`idle`]: parts of the spec;
+//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: parts of the spec;
 //! - [`status`]: what the operator tells of a cache;
 //! - [`schema`]: what an API server checks before anybody else sees a document;
 //! - [`crd`]: the definition that a cluster is given.
@@ -19,6 +19,7 @@ pub mod nodes;
 pub mod proxies;
 pub mod schema;
 pub mod status;
+pub mod tiers;
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -31,6 +32,7 @@ use self::{
     proxies::{Images, Proxies},
     schema::rules,
     status::CacheStatus,
+    tiers::{BackingStore, PrefixPolicy},
 };
 
 /// A cache for large objects, held in the memory of nodes that exist while they hold something.
@@ -103,6 +105,10 @@ use self::{
         "!has(self.idle.hibernateAfter) || (!has(self.access.tls) && self.access.authentication == 'Password')",
         "idle.hibernateAfter: takes a password, and no access.tls: the doorman lets in all pods of the cluster, and speaks no TLS",
     ),
+    (
+        "has(self.store) || !has(self.policies) || self.policies.all(it, !has(it.backupAfter) && !has(it.parkAfter))",
+        "policies: backupAfter and parkAfter take a store",
+    ),
 ])))]
 pub struct CacheSpec {
     /// Which version of infinicache runs; that of the operator at the cache's creation, if not given
@@ -127,6 +133,15 @@ pub struct CacheSpec {
 
     /// The Service that clients connect to
     pub service: ClientService,
+
+    /// Where values outlive the nodes
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<BackingStore>,
+
+    /// Settings by key prefix
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
+    pub policies: Option<Vec<PrefixPolicy>>,
 
     /// What becomes of it while it is idle
     pub idle: Idle,

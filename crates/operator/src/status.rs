@@ -34,7 +34,7 @@ impl View<'_> {
         let told: Vec<Verdict> = [Some(ready), reconciling, stalled::stalled(self)]
             .into_iter()
             .chain(health::health(self))
-            .chain([self.update()])
+            .chain([health::store(self), self.update()])
             .flatten()
             .collect();
         let before = self.cache.status.clone().unwrap_or_default();

@@ -101,6 +101,8 @@ impl Desired<'_> {
             names.push(tls.secret_ref.name.clone());
             names.extend(tls.client_ca_secret_ref.as_ref().map(|it| it.name.clone()));
         }
+        let store = self.cache.spec.store.as_ref();
+        names.extend(store.and_then(|it| Some(it.secret_ref.as_ref()?.name.clone())));
         names.sort();
         names.dedup();
         names

@@ -8,7 +8,7 @@ use infinicache_manifests::{
 use infinicache_node::config::capacity_within;
 use serde_json::json;
 
-use super::{CachePart, Desired, IDLE_WINDOW, merge::merge_fields};
+use super::{CachePart, Desired, IDLE_WINDOW, merge::merge_fields, tiers};
 use crate::{kinds::Kind, resource::access::ServiceKind};
 
 /// The label that tells with which version a proxy was made.
@@ -32,6 +32,7 @@ impl Desired<'_> {
         };
         let mut variables = settings.variables();
         variables.extend(access.variables);
+        variables.extend(tiers::variables(spec));
         let collector = spec.proxies.otlp_endpoint.clone();
         variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
         let image = spec.images.proxy.clone();
@@ -62,6 +63,7 @@ impl Desired<'_> {
         fields.remove("replicas");
         spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
             json!(self.client_port());
+        tiers::equip(&self.cache.spec, &mut spec["template"]);
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             merge_fields(&mut spec["template"], patch);
         }

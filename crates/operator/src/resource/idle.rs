@@ -9,7 +9,7 @@ use super::schema::duration;
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Idle {
-    /// Ends the proxies of a cache that holds nothing and got no command for so long: the first
+    /// Ends the proxies of a cache that has nothing on nodes and got no command for so long: the first
     /// command starts them again. Never, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), extend(

@@ -12,6 +12,9 @@ use crate::plan::hibernation::Sleep;
 const DEGRADED: &str = "Degraded";
 const FULL: &str = "Full";
 
+/// The condition of a cache that has a backing store.
+pub const STORE_REACHABLE: &str = "StoreReachable";
+
 /// Percent of what all nodes could hold at which a cache is full, and below which it is not any more:
 /// values go by how nodes are filled, which is never quite even.
 const FULL_AT: (u64, u64) = (85, 75);
@@ -19,13 +22,50 @@ const FULL_AT: (u64, u64) = (85, 75);
 pub(super) fn health(view: &View<'_>) -> [Option<Verdict>; 2] {
     if view.sleep == Sleep::Asleep {
         return [(DEGRADED, "AllWhole"), (FULL, "Fits")]
-            .map(|(aspect, reason)| Some(Verdict::not(aspect, reason, "it holds nothing")));
+            .map(|(aspect, reason)| Some(Verdict::not(aspect, reason, "it has nothing on nodes")));
     }
     let Some(report) = view.observed.leader() else {
         let unknown = |aspect| Verdict::unknown(aspect, "Unobserved", "no proxy tells");
         return [Some(unknown(DEGRADED)), Some(unknown(FULL))];
     };
     [Some(degraded(view, report)), Some(full(view, report))]
+}
+
+/// Whether the backing store answers, if there is one.
+pub(super) fn store(view: &View<'_>) -> Option<Verdict> {
+    let url = &view.cache.spec.store.as_ref()?.url;
+    let Some(store) = view
+        .observed
+        .report
+        .as_ref()
+        .and_then(|it| it.store.as_ref())
+    else {
+        return Some(Verdict::unknown(
+            STORE_REACHABLE,
+            "Unobserved",
+            "no proxy tells",
+        ));
+    };
+    let Some(failure) = &store.failure else {
+        return Some(Verdict::so(
+            STORE_REACHABLE,
+            "StoreAnswers",
+            format!("no request to {url} fails"),
+        ));
+    };
+    // Each failure has a text of its own: the first one stays, or the status would never settle.
+    let mut told = view
+        .cache
+        .status
+        .iter()
+        .flat_map(|status| &status.conditions);
+    let first = told.find(|it| {
+        it.type_ == STORE_REACHABLE
+            && it.status == "False"
+            && it.observed_generation == view.cache.metadata.generation
+    });
+    let message = first.map_or_else(|| format!("{url}: {failure}"), |it| it.message.clone());
+    Some(Verdict::not(STORE_REACHABLE, "StoreFails", message))
 }
 
 fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {

@@ -23,7 +23,8 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
     let serves = observed.proxies().any(|pod| pod.ready && !pod.leaving);
     match closed {
         _ if view.sleep == Sleep::Asleep => {
-            let message = "it is idle and holds nothing: the first command starts its proxies";
+            let message =
+                "it is idle and has nothing on nodes: the first command starts its proxies";
             Verdict::so(READY, "Hibernated", message)
         }
         Some(None) => {
@@ -41,9 +42,11 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
         }
         _ if observed.has_remains() => Verdict::not(READY, "Creating", REMAINS),
         _ if !has_served => Verdict::not(READY, "Creating", "proxy and nodes are being started"),
-        Some(Some(ClosedReason::Loading)) => {
-            Verdict::not(READY, "Loading", "the proxy asks its nodes what they hold")
-        }
+        Some(Some(ClosedReason::Loading)) => Verdict::not(
+            READY,
+            "Loading",
+            "the proxy asks its nodes, and its store if it has one, what they hold",
+        ),
         Some(Some(ClosedReason::OutOfTouch)) => {
             Verdict::not(READY, "NoLeader", "too few nodes answer the proxy")
         }

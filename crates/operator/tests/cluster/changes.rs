@@ -269,3 +269,17 @@ async fn proxies_send_traces_where_the_spec_says() {
     let expected = json!({ "name": "INFINICACHE_OTLP_ENDPOINT", "value": "http://collector:4318" });
     assert!(variables.as_array().unwrap().contains(&expected));
 }
+
+#[tokio::test(start_paused = true)]
+async fn proxies_get_the_store_and_the_policies_of_the_spec() {
+    let mut spec = small(5);
+    spec["store"] = json!({ "url": "s3://bucket/media", "parkAfter": "5m" });
+    spec["policies"] =
+        json!([{ "prefix": "layers/", "ttl": "24h", "origin": "s3://layers/{key}" }]);
+    let world = served(spec).await;
+    let pod = &world.object(Kind::DEPLOYMENT, "media-proxy").unwrap()["spec"]["template"];
+    let variables = pod["spec"]["containers"][0]["env"].as_array().unwrap();
+    assert!(variables.contains(&json!({ "name": "INFINICACHE_PARK_AFTER", "value": "5m" })));
+    let policies = &pod["metadata"]["annotations"]["infinicache.io/policies"];
+    assert_eq!(policies, "layers/* ttl=24h origin=s3://layers/{key}\n");
+}

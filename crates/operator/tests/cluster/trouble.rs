@@ -1,6 +1,7 @@
 //! The status says what is wrong: in a word, and in a sentence that says what to do.
 
 use infinicache_operator::kinds::Kind;
+use infinicache_wire::cache_report::StoreReport;
 use serde_json::{Value, json};
 
 use crate::{
@@ -65,6 +66,15 @@ async fn each_trouble_has_its_reason_and_its_message() {
             "there is no Secret pw, which the spec names",
         ),
         (
+            told(
+                json!({ "store": { "url": "s3://b", "secretRef": { "name": "keys" } } }),
+                nothing,
+            )
+            .await,
+            ["Serving", "SecretMissing"],
+            "there is no Secret keys",
+        ),
+        (
             told(json!({ "version": "0.9" }), nothing).await,
             ["Creating", "VersionUnknown"],
             "version 0.9 is asked for, this operator makes 1.0",
@@ -121,5 +131,36 @@ async fn a_proxy_that_is_gone_is_told_of_and_so_is_its_return() {
     };
     for reason in ["Serving", "ProxiesDown"] {
         assert!(events.iter().any(|it| it == reason), "{events:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_fails_is_told_of_once_and_so_is_its_return() {
+    let world = World::new();
+    world.write("media", json!({ "store": { "url": "s3://bucket" } }));
+    for (failure, expected) in [
+        (
+            Some("refused after 3 ms"),
+            ["False", "StoreFails", "s3://bucket: refused after 3 ms"],
+        ),
+        (
+            Some("refused after 4 ms"),
+            ["False", "StoreFails", "s3://bucket: refused after 3 ms"],
+        ),
+        (
+            None,
+            ["True", "StoreAnswers", "no request to s3://bucket fails"],
+        ),
+    ] {
+        let failure = failure.map(str::to_owned);
+        world.pools().of("media").backing = Some(StoreReport {
+            failure,
+            ..StoreReport::default()
+        });
+        world.settle("media").await;
+        assert_eq!(
+            world.condition("media", "StoreReachable").unwrap(),
+            expected
+        );
     }
 }

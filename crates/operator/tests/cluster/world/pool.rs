@@ -12,7 +12,7 @@ use infinicache_operator::{
 };
 use infinicache_wire::{
     RunId, Secret,
-    cache_report::{CacheReport, ClosedReason},
+    cache_report::{CacheReport, ClosedReason, StoreReport},
     control::{NodeState, NodeStatus},
 };
 use infinicache_witness::{Electorate, Record};
@@ -39,6 +39,8 @@ pub(crate) struct Pool {
     pub(crate) held: BTreeMap<String, u64>,
     /// For how long it has been idle, in seconds.
     pub(crate) idle: u64,
+    /// How its backing store is.
+    pub(crate) backing: Option<StoreReport>,
 }
 
 impl Pools {
@@ -176,6 +178,7 @@ impl Pool {
             closed,
             objects: u64::from(self.held.values().any(|bytes| *bytes > 0)),
             losses_survivable: 1,
+            store: self.backing.clone(),
             idle_seconds: self.idle,
             key: key_in_use(cache, store),
             used_bytes: self.held.values().sum(),
