@@ -140,7 +140,7 @@ async fn sessions_keep_what_clients_did_to_them() {
         (queue.line().await, queue.line().await),
         ("+OK".into(), ":2".into())
     );
-    assert_eq!(watcher.ask("EXEC").await, "*-1");
+    assert_eq!(watcher.ask("EXEC").await, "*1");
     until("the subscriber is back", async || {
         (client.ask("PUBLISH news hello").await == ":1").then_some(())
     })
@@ -211,4 +211,39 @@ async fn redis_py_notices_nothing() {
         assert_eq!(client.ask("SET over 1").await, "+OK");
     }
     script.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_tells_of_changes_at_either_proxy_and_of_nothing_else() {
+    let cluster = Cluster::start(|up| up.nodes(3).code(2, 1)).await;
+    let front = Front::start_with(&cluster, &[]).await;
+    let mut other = front.raw().await;
+    other
+        .ask("MSET same 1 set 1 dated 1 deleted 1 later 1")
+        .await;
+    let mut watchers = Vec::new();
+    for key in [
+        "same", "set", "dated", "deleted", "later", "new", "fleeting",
+    ] {
+        let mut watcher = front.raw().await;
+        assert_eq!(watcher.ask(&format!("WATCH {key}")).await, "+OK");
+        watchers.push((key, watcher));
+    }
+    for change in [
+        "MSET set 1 new 1 fleeting 1",
+        "EXPIRE dated 9999",
+        "DEL deleted fleeting",
+    ] {
+        assert!(!other.ask(change).await.starts_with('-'));
+    }
+    cluster.restart_proxy().await;
+    assert_eq!(other.ask("SET later 2").await, "+OK");
+    for (key, mut watcher) in watchers {
+        assert_eq!(watcher.ask("MULTI").await, "+OK");
+        assert_eq!(
+            watcher.ask("EXEC").await,
+            if key == "same" { "*0" } else { "*-1" },
+            "{key}"
+        );
+    }
 }

@@ -19,6 +19,7 @@ use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{
     Version,
     control::{ControlCommand, NodeState},
+    inventory::Expiry,
     write_reference::WriteReference,
 };
 use tokio_util::sync::CancellationToken;
@@ -166,7 +167,17 @@ impl store::Store for Keyspace {
         let (metadata, key) = (self.cache.metadata(), self.keys.stored(key));
         let watched = metadata.catalog.watch(&key, metadata.now_ms());
         let cache = self.cache.clone();
-        KeyWatch { cache, watched }
+        let start = self.committed().map(|committed| match metadata.peek(&key) {
+            Some(ObjectRef(object)) => {
+                WatchStart::Value(object.version(), object.expiration().entry())
+            }
+            None => WatchStart::AbsentAfter(committed),
+        });
+        KeyWatch {
+            cache,
+            watched,
+            start,
+        }
     }
 
     async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
@@ -362,11 +373,39 @@ const PLACE: u64 = 0xffff_ffff;
 pub(crate) struct KeyWatch {
     cache: Cache,
     watched: WatchedKey,
+    /// None, if the cache did not know then what there is.
+    start: Option<WatchStart>,
+}
+
+#[derive(Clone, Copy)]
+enum WatchStart {
+    Value(Version, Expiry),
+    AbsentAfter(Version),
 }
 
 impl store::Watch for KeyWatch {
     fn is_changed(&self) -> bool {
         self.watched.is_changed(self.cache.metadata().now_ms())
+    }
+
+    fn stamp(&self) -> Option<String> {
+        Some(match self.start? {
+            WatchStart::Value(version, Expiry { sequence, at_ms }) => {
+                format!("{version}/{sequence}/{at_ms}")
+            }
+            WatchStart::AbsentAfter(commit) => commit.to_string(),
+        })
+    }
+
+    fn continues(&self, stamp: &str) -> bool {
+        let removals = self.cache.metadata().catalog.removals();
+        match self.start {
+            // It may have had a value meanwhile: in this run too, before the session came here.
+            Some(WatchStart::AbsentAfter(_)) => {
+                removals.own() == 0 && stamp.parse().is_ok_and(|it| removals.none_after(it))
+            }
+            _ => self.stamp().is_some_and(|own| own == stamp),
+        }
     }
 }
 

@@ -251,6 +251,16 @@ pub(crate) enum ClearScope {
 /// Tells whether a key has been changed since it is watched.
 pub(crate) trait Watch: Send + Sync {
     fn is_changed(&self) -> bool;
+
+    /// What the key was at the beginning, for a later run; none, if that could not tell.
+    fn stamp(&self) -> Option<String> {
+        None
+    }
+
+    /// Whether the key had not changed at the beginning, since an earlier run gave this stamp.
+    fn continues(&self, _stamp: &str) -> bool {
+        false
+    }
 }
 
 /// What a connection has opened.

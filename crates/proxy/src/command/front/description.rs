@@ -1,10 +1,11 @@
 //! A session as the commands that restore it: at another proxy, if this one is lost.
 //!
-//! Two are none of Redis, and are run for a front only that begins to speak for a client:
+//! Three are none of Redis, and are run for a front only that begins to speak for a client:
 //!
 //! ```text
-//! IC.USER name     the client is this user: a front says so that knows the pool's secret
-//! IC.MISSED        keys that are watched may have changed: the next EXEC runs nothing
+//! IC.USER name         the client is this user: a front says so that knows the pool's secret
+//! IC.MISSED            keys that are watched may have changed: the next EXEC runs nothing
+//! IC.SINCE key stamp   the same, unless this key, which is watched, is as it was at the stamp
 //! ```
 
 use bytes::{Bytes, BytesMut};
@@ -24,6 +25,9 @@ pub(super) const USER: &str = "IC.USER";
 
 /// What is watched may have changed.
 pub(super) const MISSED: &str = "IC.MISSED";
+
+/// What a key was when it was watched first.
+pub(super) const SINCE: &str = "IC.SINCE";
 
 /// Longest description: that of a client with some thousand subscriptions.
 const LONGEST: usize = 64 << 10;
@@ -66,7 +70,12 @@ pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Optio
     if database != Database::default() {
         description.add(&[b"SELECT", database.number().to_string().as_bytes()]);
     }
-    if session.transaction.watched() > 0 {
+    if let Some(stamps) = session.transaction.stamps(database) {
+        for (key, stamp) in stamps {
+            description.add(&[b"WATCH", key]);
+            description.add(&[SINCE.as_bytes(), key, stamp.as_bytes()]);
+        }
+    } else {
         description.add(&[MISSED.as_bytes()]);
     }
     describe_presence(presence, &mut description)?;

@@ -27,7 +27,7 @@ use super::{
         table,
     },
     again::{self, Repeat},
-    description::{self, MISSED, USER},
+    description::{self, MISSED, SINCE, USER},
     link::mark,
 };
 
@@ -158,8 +158,8 @@ async fn restore<S: Store, R: Input, W: Output>(
 
 /// Whether what a command does depends on what this proxy knows of the pool.
 fn needs_pool(spec: &Spec) -> bool {
-    let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
-    spec.needs_values() || is_exec || matches!(spec.verb, Verb::Eval(_))
+    use TransactionVerb::{Exec, Watch};
+    spec.needs_values() || matches!(spec.verb, Verb::Eval(_) | Verb::Transaction(Exec | Watch))
 }
 
 /// Tells the front of the commands before the one that is being run, which may take long.
@@ -201,7 +201,9 @@ fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) ->
     let is = |own: &str| **name == *own.as_bytes();
     match is_restoring {
         None => is(front::PEER),
-        Some(true) => is(front::BEGIN) || is(front::CERTIFICATE) || is(USER) || is(MISSED),
+        Some(true) => [front::BEGIN, front::CERTIFICATE, USER, MISSED, SINCE]
+            .into_iter()
+            .any(is),
         Some(false) => is(front::AGAIN),
     }
 }
@@ -218,7 +220,11 @@ async fn run_own<S: Store, R: Input, W: Output>(
         b"IC.PEER" => prove(session, told),
         b"IC.USER" => log_in(session, told),
         b"IC.CERTIFICATE" => log_in_by_certificate(session, told),
-        b"IC.MISSED" => session.transaction.miss(),
+        b"IC.SINCE" if args.len() == 3 => {
+            let place = (session.store.database(), args[1].clone());
+            session.transaction.continue_from(&place, &args[2]);
+        }
+        b"IC.MISSED" | b"IC.SINCE" => session.transaction.miss(),
         b"IC.AGAIN" => {
             let since = told.and_then(|told| str::from_utf8(told).ok()?.parse().ok());
             if let Some(front) = &mut session.front {

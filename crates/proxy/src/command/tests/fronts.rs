@@ -159,7 +159,7 @@ async fn a_session_is_restored_as_it_is_told() {
 }
 
 #[tokio::test]
-async fn a_transaction_goes_on_unless_keys_are_watched() {
+async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
     front.answers().await;

@@ -9,6 +9,7 @@ use super::{
     queue::CommandQueue,
     watched::WatchedKeys,
 };
+use crate::database::Database;
 
 /// What a connection has begun with `MULTI` and `WATCH`.
 pub(in super::super) struct Transaction<S: Store> {
@@ -61,6 +62,16 @@ impl<S: Store> Transaction<S> {
     pub(in super::super) fn calls(&self) -> impl Iterator<Item = (&Spec, Cow<'_, [Bytes]>)> {
         let queued = self.queue.iter().flat_map(|queue| &queue.commands);
         queued.map(|queued| (queued.spec, queued.call()))
+    }
+
+    /// What lets another proxy go on watching: see [`WatchedKeys::stamps`].
+    pub(in super::super) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
+        self.watched.stamps(here)
+    }
+
+    /// Another proxy has watched a key since this stamp.
+    pub(in super::super) fn continue_from(&mut self, place: &(Database, Bytes), stamp: &[u8]) {
+        self.watched.continue_from(place, stamp);
     }
 
     /// Nobody has looked for a while whether the keys were changed that are watched.

@@ -13,6 +13,9 @@ use crate::database::Database;
 /// What a key takes besides its bytes, of which there are three copies.
 const KEY_COST: usize = 300;
 
+/// Watches that take no more than this outlive their proxy: some fifty.
+const STAMPED: usize = 20_000;
+
 /// The keys that a connection watches.
 pub(super) struct WatchedKeys<S: Store> {
     watches: HashMap<(Database, Bytes), S::Watch>,
@@ -64,6 +67,25 @@ impl<S: Store> WatchedKeys<S> {
     /// The keys, each with its database.
     pub(super) fn keys(&self) -> impl Iterator<Item = (Database, Bytes)> {
         self.watches.keys().cloned()
+    }
+
+    /// Each key with its [stamp](Watch::stamp), if all are unchanged, of this database, and few.
+    pub(super) fn stamps(&self, here: Database) -> Option<Vec<(&Bytes, String)>> {
+        if self.bytes > STAMPED || self.are_changed() {
+            return None;
+        }
+        let watches = self.watches.iter();
+        watches
+            .map(|((database, key), watch)| {
+                Some((key, watch.stamp().filter(|_| *database == here)?))
+            })
+            .collect()
+    }
+
+    /// An earlier run has watched a key since this stamp.
+    pub(super) fn continue_from(&mut self, place: &(Database, Bytes), stamp: &[u8]) {
+        let watch = self.watches.get(place).zip(str::from_utf8(stamp).ok());
+        self.is_missed |= !watch.is_some_and(|(watch, stamp)| watch.continues(stamp));
     }
 
     /// Whether one of them has been changed.
