@@ -276,3 +276,17 @@ async fn nothing_leaves_the_store_for_a_value_that_would_not_fit_then() {
     .await;
     assert_eq!(raw.ask("DBSIZE").await, ":3");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_that_can_be_parked_goes_before_one_that_waits_for_its_backup() {
+    let store = Scratch::new("waiting");
+    let small = |up| backing_up(up, store.0.display()).nodes(3).memory("4MiB");
+    let cluster = Cluster::start(|up| small(up).env("INFINICACHE_STORE_MAX_OBJECTS", 1)).await;
+    let (mut raw, value) = (cluster.raw().await, Value::new(1, 3 << 20));
+    raw.set("backed-up", &value).await;
+    until_figure(&cluster, "objects_backed_up", 1).await;
+    raw.ask("TOUCH backed-up").await;
+    raw.set("waiting", &value).await;
+    raw.set("new", &value).await;
+    assert_eq!(raw.ask("EXISTS waiting").await, ":1");
+}

@@ -16,7 +16,7 @@ pub(crate) mod read_leases;
 pub(crate) mod removals;
 pub(crate) mod tombstones;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
@@ -91,6 +91,17 @@ impl Metadata {
     pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
         let ttl = self.policies.of(key, |policy| policy.ttl)?;
         Some(self.now_ms().saturating_add(ttl.as_millis() as u64))
+    }
+
+    /// For how long an object has been old enough for a backup, if it has none yet.
+    pub(crate) fn backup_lag(&self, object: &Object) -> Option<Duration> {
+        self.log
+            .as_ref()
+            .filter(|_| !object.residence.is_backed_up())?;
+        let age_ms = self
+            .now_ms()
+            .saturating_sub(object.version().counter / 1000);
+        Duration::from_millis(age_ms).checked_sub(self.policies.backup_after(object.key()))
     }
 
     /// There are these tenants from now on, with these quotas.

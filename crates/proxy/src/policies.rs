@@ -4,6 +4,7 @@ use std::{
     fs,
     path::PathBuf,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    time::Duration,
 };
 
 use anyhow::{Context, ensure};
@@ -25,6 +26,7 @@ type Table = Vec<(KeyPolicy, Option<Arc<Origin>>)>;
 pub(crate) struct Policies {
     file: Option<PathBuf>,
     has_store: bool,
+    backup_after: Duration,
     metrics: TierMetrics,
     table: RwLock<Table>,
     last: LastPolicies,
@@ -37,6 +39,7 @@ impl Policies {
         let policies = Self {
             file: options.policy_file.clone(),
             has_store: options.has_store(),
+            backup_after: options.backup_after,
             metrics: metrics.clone(),
             table: RwLock::default(),
             last: options.last_policies.clone(),
@@ -100,6 +103,12 @@ impl Policies {
         setting: impl FnOnce(&KeyPolicy) -> Option<T>,
     ) -> Option<T> {
         self.look_up(key, |policy, _| setting(policy))
+    }
+
+    /// How old a value of a stored key is when it is backed up.
+    pub(crate) fn backup_after(&self, key: &[u8]) -> Duration {
+        self.of(key, |it| it.backup_after)
+            .unwrap_or(self.backup_after)
     }
 
     /// The origin of a stored key, and what the key is called there.

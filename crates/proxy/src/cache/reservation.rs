@@ -1,6 +1,6 @@
 //! Reservations: room on members, for which other values may have to go.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{cell::Cell, pin::pin, sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point};
@@ -26,6 +26,10 @@ const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
 /// How long a write waits before it looks again whether something may go by now, at first; twice
 /// as long each time.
 const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
+
+/// Values whose backup is due go last, as others can be parked. So many are passed for one write:
+/// while the store is down, all are due.
+const SPARED: usize = 256;
 
 /// Takes room on members, and evicts what must go.
 pub(crate) struct Reservations {
@@ -64,7 +68,17 @@ impl Reservations {
             evicted(&victim);
             self.evict(&victim);
         };
-        let eviction_class = |object: &Arc<Object>| self.eviction_class(object, Some(key), blind);
+        let spared = Cell::new(0);
+        let eviction_class =
+            |object: &Arc<Object>| match self.eviction_class(object, Some(key), blind) {
+                EvictionClass::Now
+                    if spared.get() < SPARED && self.metadata.backup_lag(object).is_some() =>
+                {
+                    spared.update(|it| it + 1);
+                    EvictionClass::Last
+                }
+                class => class,
+            };
         let catalog = &self.metadata.catalog;
         let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
         taken.map_err(|mut insufficient| {

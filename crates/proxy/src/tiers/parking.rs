@@ -62,7 +62,7 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>) {
 
 /// Parks what is due; returns what is to be backed up, the longest overdue first.
 fn look(cache: &Cache, options: &TierOptions) -> Vec<DueBackup> {
-    let (metadata, now_ms) = (cache.metadata(), cache.metadata().now_ms());
+    let metadata = cache.metadata();
     let (mut due, mut backed_up, mut longest) = (Vec::new(), StoreUsage::default(), Duration::ZERO);
     metadata.catalog.for_each(|object| {
         let (residence, size) = (&object.residence, object.size());
@@ -71,10 +71,7 @@ fn look(cache: &Cache, options: &TierOptions) -> Vec<DueBackup> {
             .reference_bit()
             .idle()
             .saturating_sub(Duration::from_secs(1));
-        let of_policy = metadata
-            .policies
-            .of(object.key(), |it| Some((it.backup_after, it.park_after)));
-        let (backup_after, park_after) = of_policy.unwrap_or_default();
+        let park_after = metadata.policies.of(object.key(), |it| it.park_after);
         let unread = idle.checked_sub(park_after.unwrap_or(options.park_after));
         if residence.is_backed_up() {
             backed_up.objects += 1;
@@ -89,10 +86,7 @@ fn look(cache: &Cache, options: &TierOptions) -> Vec<DueBackup> {
                 cache.deletes().discard(&object, "evicted");
             }
         } else if options.has_store() && size <= options.store_max_bytes.0 {
-            let age = Duration::from_millis(now_ms.saturating_sub(object.version().counter / 1000));
-            let Some(lag) =
-                unread.max(age.checked_sub(backup_after.unwrap_or(options.backup_after)))
-            else {
+            let Some(lag) = unread.max(metadata.backup_lag(&object)) else {
                 return;
             };
             longest = longest.max(lag);
