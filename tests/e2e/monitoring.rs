@@ -45,8 +45,13 @@ async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
         Raw::connect(leader.redis).await.ask("GET none").await,
         "$-1"
     );
-    let (_, of_leader) = http::get(leader.admin, "/metrics", PATIENCE).await.unwrap();
-    let of_leader = String::from_utf8(of_leader.to_vec()).unwrap();
+    let of_leader = until("the command is counted", async || {
+        let (_, page) = http::get(leader.admin, "/metrics", PATIENCE).await.unwrap();
+        String::from_utf8(page.to_vec())
+            .ok()
+            .filter(|it| it.contains("command_duration_seconds_count"))
+    })
+    .await;
     let operator = OperatorMetrics::default();
     let ready = json!({
         "type": "Ready",
