@@ -93,6 +93,7 @@ impl Ring {
             at_best: wanted.at_best.clone(),
         };
         let mut in_all_unused = wanted.in_all.clone();
+        let mut in_all_in_turn = wanted.in_all.clone();
         for (step, (slot, object)) in self.ahead().enumerate() {
             if in_all_unused.is_met() {
                 break;
@@ -112,12 +113,14 @@ impl Ring {
                     continue;
                 }
                 EvictionClass::Now if object.reference_bit().is_set() => {
-                    if candidates.in_all.add(object) {
+                    candidates.in_all.add(object);
+                    if in_all_in_turn.add(object) {
                         candidates.used.push((step, slot));
                     }
                 }
                 EvictionClass::Now => {
                     candidates.in_all.add(object);
+                    in_all_in_turn.add(object);
                     if in_all_unused.add(object) {
                         candidates.unused.push((step, slot));
                     }
