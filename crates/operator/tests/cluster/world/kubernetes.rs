@@ -126,7 +126,7 @@ fn roll_out(store: &mut Store, at: &Key, mut deployment: Value) {
     let has_secrets = sources.as_array().into_iter().flatten().all(|source| {
         let secret = &source["secret"];
         let is_there = |name: &str| store.objects.contains_key(&key(Kind::SECRET, name));
-        secret["optional"] == true || is_there(secret["name"].as_str().unwrap())
+        secret["optional"] == true || secret["name"].as_str().is_none_or(is_there)
     });
     if has_secrets {
         for name in &wanted {
