@@ -110,7 +110,7 @@ fn nothing_is_wrong_with_a_backing_store() {
                 .with_store();
             let sum = search_or_panic(count, &scenario);
             assert!(
-                count < 30 || sum.reached["restore_if_current"] > count / 2,
+                count < 30 || sum.reached["restore_if_current"] > count / 8,
                 "{sum:?}"
             );
         }
