@@ -344,18 +344,20 @@ impl Store {
         if self.is_whole(id, 1) {
             return Put::Stored;
         }
+        let is_longer = |chunk: &Chunk| !chunk.units.is_exactly(1);
+        if !self.is_stale(id) && self.chunks.get(&id).is_some_and(is_longer) {
+            return Put::Conflict;
+        }
         match self.put(now, id, 0, whole.unit(), checksum) {
             Put::Stored => {}
             refused => return refused,
         }
         match self.finish(id, 1, whole.label()) {
             Finish::Done => Put::Stored,
-            Finish::Full => {
+            Finish::Full | Finish::Incomplete => {
                 self.free(id);
                 Put::Full
             }
-            // Units of a longer chunk have been put already.
-            Finish::Incomplete => Put::Conflict,
         }
     }
 
