@@ -13,8 +13,11 @@ local function check(write, read)
   if values[1] then
     local is_written, text = pcall(write, unpack(values, 2))
     if is_written then
-      -- What is nested too deep is written as nil, which no table has for a key.
-      local _, is_same = pcall(function() return #write(read(text)) == #text end)
+      -- What is nested too deep is written as nil, which no table has for a key or a value.
+      local _, is_same = pcall(function()
+        local pruned = write(read(text))
+        return #write(read(pruned)) == #pruned
+      end)
       assert(is_same, 'it reads otherwise')
     end
   end
