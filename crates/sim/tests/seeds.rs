@@ -123,7 +123,7 @@ fn a_seed_gives_the_same_run_again() {
         let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
         scenario.has_store = seed >= 4;
         let [one, other] = [(); 2].map(|()| run(&scenario));
-        assert!(one.log.len() > 200);
+        assert!(one.log.len() > 500);
         let parts = one
             .log
             .iter()
