@@ -275,6 +275,8 @@ async fn all_that_belongs_to_a_cache_goes_with_it_and_nothing_else(world: World)
 async fn a_cache_that_is_made_anew_begins_empty(world: World) {
     have(&world, 5, json!({})).await;
     world.fill("media", 1);
+    // A real server hears of the pods only now, and stamps them.
+    world.reconcile("media").await.unwrap();
     let pods = world.names(Kind::POD);
     let password = told(&world, "media", "password");
     // Timestamps of Kubernetes have whole seconds.

@@ -240,7 +240,10 @@ impl World {
             let done = self.reconcile(name).await.unwrap();
             self.act();
             self.pass(300);
-            let is_calm = self.api.state().store.version == before;
+            let is_calm = {
+                let store = &self.api.state().store;
+                store.version == before && (self.real.is_none() || kubernetes::is_done(store))
+            };
             calm = if done.steps == 0 && is_calm {
                 calm + 1
             } else {

@@ -61,9 +61,9 @@ pub(crate) fn is_there() -> bool {
     asked.is_ok()
 }
 
-fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    listener.local_addr().unwrap().port()
+fn free_ports() -> [u16; 2] {
+    let listeners = [0; 2].map(|any| TcpListener::bind((Ipv4Addr::LOCALHOST, any)).unwrap());
+    listeners.map(|listener| listener.local_addr().unwrap().port())
 }
 
 impl Server {
@@ -71,7 +71,7 @@ impl Server {
         let name = format!("{}-kubernetes", std::process::id());
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         fs::create_dir_all(&directory).unwrap();
-        let [store, port] = [free_port(), free_port()];
+        let [store, port] = free_ports();
         let mut server = Self {
             programs: Vec::new(),
             directory,
@@ -186,6 +186,7 @@ impl Server {
                 "--kubeconfig=admin.json",
                 "--leader-elect=false",
                 "--secure-port=0",
+                "--kube-api-qps=1000",
                 "--use-service-account-credentials=false",
                 "--service-account-private-key-file=keys/apiserver.key",
                 &format!("--controllers={CONTROLLERS}"),

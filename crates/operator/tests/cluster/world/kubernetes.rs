@@ -14,6 +14,28 @@ pub(super) fn act(store: &mut Store) {
     }
 }
 
+/// Whether real controllers have done what [`act`] does. They take their time: that nothing has changed
+/// for a while does not tell.
+pub(super) fn is_done(store: &Store) -> bool {
+    let deployments = of_kind(store, Kind::DEPLOYMENT);
+    let is_rolled_out = |(_, deployment): &(Key, Value)| {
+        let status = &deployment["status"];
+        let counts = ["replicas", "updatedReplicas", "availableReplicas"];
+        let counts = counts.map(|field| status[field].as_u64().or(Some(0)));
+        status["observedGeneration"] == deployment["metadata"]["generation"]
+            && counts == [deployment["spec"]["replicas"].as_u64(); 3]
+    };
+    // The store has no ReplicaSets: their names begin with those of their Deployments.
+    let is_there = |owner: &Value| {
+        let name = owner["name"].as_str().unwrap();
+        let has_deployment = deployments.iter().any(|(key, _)| name.starts_with(&key.1));
+        store.has_uid(&owner["uid"]) || (owner["kind"] == "ReplicaSet" && has_deployment)
+    };
+    let objects = store.objects.values();
+    let owners = objects.filter_map(|object| object["metadata"]["ownerReferences"].as_array());
+    owners.flatten().all(is_there) && deployments.iter().all(is_rolled_out)
+}
+
 /// The objects of a kind, to look at while others change.
 pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
     let objects = store.objects.iter().filter(|(key, _)| key.0 == place(kind));
