@@ -1,12 +1,12 @@
 //! What can be set, on the command line or in the environment.
 
-use std::{net::IpAddr, str::FromStr, time::Duration};
+use std::{net::IpAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Parser;
 use infinicache_daemon::{ByteSize, SecretSource, memory, parse_duration};
 
-use crate::store::Limits;
+use crate::{disk::Disk, store::Limits};
 
 /// A cache node of infinicache: holds chunks in memory for the proxy that wakes it.
 #[derive(Clone, Debug, Parser)]
@@ -47,6 +47,24 @@ pub struct Config {
     /// more, and 24 MiB, for values of 1 KiB and longer.
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", value_name = "BYTES")]
     pub memory: Option<ByteSize>,
+
+    /// A directory on a local volume: it holds chunks there, and its memory is for their index.
+    #[arg(
+        long,
+        env = "INFINICACHE_NODE_DIRECTORY",
+        requires = "disk",
+        value_name = "DIRECTORY"
+    )]
+    pub directory: Option<PathBuf>,
+
+    /// Bytes that it may hold there. That takes 64 MiB of memory, and 4 MiB for each GiB.
+    #[arg(
+        long,
+        env = "INFINICACHE_NODE_DISK",
+        requires = "directory",
+        value_name = "BYTES"
+    )]
+    pub disk: Option<ByteSize>,
 
     /// Where the pool's secret comes from.
     #[command(flatten)]
@@ -127,6 +145,11 @@ pub fn capacity_within(limit: u64) -> u64 {
     limit.saturating_sub(OVERHEAD) / 8 * 7
 }
 
+/// The memory that a node needs at least to hold so much on a disk.
+pub fn memory_for_disk(disk: ByteSize) -> ByteSize {
+    ByteSize((64 + (disk.0 >> 28)) << 20)
+}
+
 impl Config {
     /// What the store may hold, and for how long.
     ///
@@ -134,11 +157,30 @@ impl Config {
     ///
     /// If neither a flag nor a container's limit tells how much memory there is.
     pub fn limits(&self) -> anyhow::Result<Limits> {
+        let memory = self.capacity(memory::container_limit())?;
         Ok(Limits {
-            capacity: self.capacity(memory::container_limit())?,
+            capacity: self.disk.map_or(memory, |disk| disk.0),
             pending_timeout: self.pending_timeout,
             dead_timeout: self.dead_timeout,
         })
+    }
+
+    /// Its disk, if it has one.
+    pub(crate) fn open_disk(&self) -> anyhow::Result<Option<Arc<Disk>>> {
+        let (Some(directory), Some(disk)) = (&self.directory, self.disk) else {
+            return Ok(None);
+        };
+        let (memory, least) = (
+            self.capacity(memory::container_limit())?,
+            memory_for_disk(disk),
+        );
+        anyhow::ensure!(
+            memory >= least.0,
+            "a disk of {disk} needs {least} of memory"
+        );
+        let file = tempfile::tempfile_in(directory)
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
+        Ok(Some(Disk::new(file, disk.0, memory)))
     }
 
     /// Bytes that it may hold, in a container with this limit.

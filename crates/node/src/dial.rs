@@ -226,6 +226,7 @@ mod tests {
             host: String::new(),
             zone: String::new(),
             capacity: 0,
+            memory: None,
             used: 0,
             direct: String::new(),
             epoch,

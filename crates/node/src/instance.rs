@@ -1,10 +1,12 @@
 //! What every connection of a node's process has to do with: who the instance is, what it holds, and
 //! when it goes.
 
+use std::sync::Arc;
+
 use infinicache_wire::{InstanceId, Secret};
 use tokio_util::sync::CancellationToken;
 
-use crate::{service::Service, session_timer::SessionTimer};
+use crate::{disk::Disk, service::Service, session_timer::SessionTimer};
 
 /// Who the node is, in every hello.
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub(crate) struct Exit {
 pub(crate) struct Instance {
     pub(crate) identity: Identity,
     pub(crate) service: Service,
+    /// Where the bytes of its units are, if not in memory.
+    pub(crate) disk: Option<Arc<Disk>>,
     pub(crate) exit: Exit,
     pub(crate) clock: SessionTimer,
 }
@@ -40,6 +44,7 @@ impl Instance {
         Self {
             identity,
             service,
+            disk: None,
             exit: Exit::default(),
             clock: SessionTimer::default(),
         }

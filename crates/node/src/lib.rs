@@ -47,6 +47,7 @@
 //! - `service`: one request answered;
 //! - `closed_chunks`: chunks of which no unit is wanted any more;
 //! - [`store`]: the chunks;
+//! - `disk`: a file for their units, if they are not to be in memory; `spill`: requests that wait for it;
 //! - `metrics`: what is told to operators.
 #![forbid(unsafe_code)]
 
@@ -55,6 +56,7 @@ mod closed_chunks;
 pub mod config;
 mod dial;
 mod direct;
+mod disk;
 mod drain;
 mod handshake;
 mod held_response;
@@ -69,6 +71,7 @@ pub mod node;
 mod service;
 mod session;
 mod session_timer;
+mod spill;
 pub mod store;
 mod supervisor;
 mod tokens;

@@ -17,9 +17,10 @@ use std::{
 };
 
 use bytes::Buf;
+use futures_util::FutureExt;
 use infinicache_host::{clock, task};
 use infinicache_socket::Stream;
-use infinicache_wire::{ByeReason, Decoder, FrameError, Kind, Outbox, Reply, Request};
+use infinicache_wire::{ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::JoinSet,
@@ -27,7 +28,9 @@ use tokio::{
 };
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
-use crate::{instance::Instance, session_timer::LinkActivity, tokens::Tokens, transfer::Transfers};
+use crate::{
+    instance::Instance, session_timer::LinkActivity, spill, tokens::Tokens, transfer::Transfers,
+};
 
 /// Replies that may wait to be written before reading pauses.
 const MAX_FRAMES: usize = 1024;
@@ -45,8 +48,11 @@ const BATCH_BYTES: usize = 64 << 10;
 /// How long the proxy may take nothing of what waits for it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Chunks that the proxy may have copied at once.
-const MAX_COPIES: usize = 256;
+/// Answers that may be deferred before reading pauses: so many copies of chunks.
+const MAX_DEFERRED: usize = 256;
+
+/// For how many of them an answer counts that waits for the disk: it holds a unit.
+const DISK_WEIGHT: usize = 8;
 
 /// How long the last replies and the goodbye may take to be written.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,8 +115,8 @@ pub(crate) struct Link {
     stream: Stream,
     decoder: Decoder,
     outbox: Outbox,
-    /// Chunks on their way to other nodes.
-    copying: usize,
+    /// The weight of the answers that wait for other nodes, or for the disk.
+    deferred: usize,
 }
 
 /// What a link got done.
@@ -127,7 +133,7 @@ impl Link {
             stream,
             decoder,
             outbox: Outbox::new(),
-            copying: 0,
+            deferred: 0,
         }
     }
 
@@ -138,20 +144,20 @@ impl Link {
     /// When the link is lost. `Ok` only after `exit.now`.
     pub(crate) async fn serve(
         mut self,
-        instance: &Instance,
+        instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
     ) -> Result<(), LinkError> {
         let exit = &instance.exit;
         let mut attendance = instance.clock.attend();
-        // The requests that wait for copies; dropped, and the copies with them, when the link ends.
-        let mut copies = JoinSet::new();
+        // Dropped, and the copies of chunks with them, when the link ends.
+        let mut deferred = JoinSet::new();
         let mut said_bye = false;
         let mut progress = clock::now();
         let mut stall = std::pin::pin!(sleep(STALL_TIMEOUT));
         loop {
-            self.answer(instance, transfers, &mut attendance, &mut copies)?;
+            self.answer(instance, transfers, &mut attendance, &mut deferred)?;
             let waiting = self.outbox.has_remaining();
-            if !waiting && copies.is_empty() {
+            if !waiting && deferred.is_empty() {
                 attendance.served();
             }
             tokio::select! {
@@ -167,12 +173,12 @@ impl Link {
                     self.outbox.push(ByeReason::SessionOver.to_frame());
                 }
                 () = exit.now.cancelled() => break,
-                Some(Ok((id, reply))) = copies.join_next() => {
-                    self.copying -= 1;
+                Some(Ok((reply, weight))) = deferred.join_next() => {
+                    self.deferred -= weight;
                     if !waiting {
                         progress = clock::now();
                     }
-                    self.outbox.push(reply.into_frame(id));
+                    self.outbox.push(reply);
                 }
                 () = &mut stall => {
                     let may_idle = matches!(self.rights, Rights::Proxy) && !waiting;
@@ -201,10 +207,10 @@ impl Link {
     /// Answers what has been read, as far as there is room for replies.
     fn answer(
         &mut self,
-        instance: &Instance,
+        instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
         attendance: &mut LinkActivity<'_>,
-        copies: &mut JoinSet<(u32, Reply)>,
+        deferred: &mut JoinSet<(Frame, usize)>,
     ) -> Result<(), FrameError> {
         let now = clock::now();
         let mut is_renewed = false;
@@ -229,27 +235,39 @@ impl Link {
             }
             // Sessions of nodes that are asked for nothing but signs of life shall end.
             attendance.serving(!matches!(request, Request::Ping { .. }));
-            if let Request::Copy {
-                chunk,
-                units,
-                target,
-            } = request
-            {
-                let transfers = Arc::clone(transfers);
-                self.copying += 1;
-                let copying = async move { (id, transfers.copy(chunk, units, target).await) };
-                copies.spawn(task::scoped(copying));
-                continue;
-            }
-            let reply = match &self.rights {
+            let in_memory = |request| match &self.rights {
                 Rights::Proxy => instance.service.answer(now, request),
-                rights if rights.allow(&request) => {
+                rights => {
                     let epoch = rights.epoch(&request);
                     instance.service.answer_late(now, request, epoch)
                 }
-                Rights::Peer { .. } | Rights::Client(_) => Reply::Unreachable,
             };
-            self.outbox.push(reply.into_frame(id));
+            let (reply, weight) = match (request, &instance.disk) {
+                (request, _) if !self.rights.allow(&request) => {
+                    self.outbox.push(Reply::Unreachable.into_frame(id));
+                    continue;
+                }
+                (
+                    Request::Copy {
+                        chunk,
+                        units,
+                        target,
+                    },
+                    _,
+                ) => (transfers.clone().copy(chunk, units, target).boxed(), 1),
+                (request, Some(disk)) if spill::needs_disk(&request) => (
+                    spill::answer(instance.clone(), disk.clone(), request, in_memory),
+                    DISK_WEIGHT,
+                ),
+                (request, _) => {
+                    self.outbox.push(in_memory(request).into_frame(id));
+                    continue;
+                }
+            };
+            self.deferred += weight;
+            deferred.spawn(task::scoped(
+                reply.map(move |it| (it.into_frame(id), weight)),
+            ));
         }
         Ok(())
     }
@@ -282,7 +300,7 @@ impl Link {
     fn has_room(&self) -> bool {
         self.outbox.frames() < MAX_FRAMES
             && self.outbox.remaining() < MAX_BYTES
-            && self.copying < MAX_COPIES
+            && self.deferred < MAX_DEFERRED
     }
 
     /// Writes what waits and closes, so that the proxy reads it to the last byte.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use infinicache_host::clock;
 use infinicache_wire::{InstanceId, Reply, Request};
 
-use crate::instance::Instance;
+use crate::{instance::Instance, store::on_disk};
 
 /// A link to a node of this process. Clones are handles to the same node.
 #[derive(Clone, Debug)]
@@ -21,8 +21,18 @@ impl LocalLink {
         self.0.identity.instance
     }
 
-    /// Answers a request as the node does over any other link.
+    /// Answers a request as the node does over any other link. It blocks while it reads a disk, and
+    /// writes to none.
     pub fn call(&self, request: Request) -> Reply {
+        if let Request::Get { chunk, unit, .. } = request
+            && let Some((unit, checksum)) = on_disk::get(&self.0.service.store(), chunk, unit)
+            && let Ok(bytes) = unit.read_blocking()
+        {
+            return Reply::Done {
+                bytes: bytes.into(),
+                checksum,
+            };
+        }
         self.0.service.answer(clock::now(), request)
     }
 }

@@ -19,6 +19,7 @@ pub(crate) struct Counters {
     pub(crate) gets: Counter,
     pub(crate) not_found: Counter,
     pub(crate) full: Counter,
+    pub(crate) disk_errors: Counter,
     pub(crate) abandoned: Counter,
     pub(crate) bytes_in: Counter,
     pub(crate) bytes_out: Counter,
@@ -70,6 +71,11 @@ impl Counters {
                 &self.not_found,
             ),
             ("full", "Units refused for want of room", &self.full),
+            (
+                "disk_errors",
+                "Units that its disk failed to write or read",
+                &self.disk_errors,
+            ),
             (
                 "abandoned_chunks",
                 "Pending chunks that no proxy went on writing",

@@ -77,6 +77,7 @@ impl Node {
         let reached = reached.context("the direct port has no address")?;
         let instance = random::u64().context("no source of random numbers")?;
         let service = Service::new(config.limits()?);
+        let disk = config.open_disk()?;
         let identity = Identity {
             name: config.name,
             instance: InstanceId(instance),
@@ -89,7 +90,10 @@ impl Node {
             listener,
             direct,
             supervisor: Arc::new(Supervisor::new(
-                Arc::new(Instance::new(identity, service)),
+                Arc::new(Instance {
+                    disk,
+                    ..Instance::new(identity, service)
+                }),
                 reached,
             )),
             secret: config.secret,

@@ -114,23 +114,7 @@ impl Service {
                 Finish::Incomplete => Reply::Incomplete,
                 Finish::Full => Reply::Full,
             },
-            Request::Get { chunk, unit, want } => {
-                let store = self.store();
-                // A relay set aside as much as was asked for, so more is never sent.
-                let held = store
-                    .get(chunk, unit)
-                    .filter(|unit| unit.bytes.len() <= want as usize);
-                let Some(held) = held else {
-                    self.counters.not_found.inc();
-                    return Reply::NotFound;
-                };
-                self.counters.gets.inc();
-                self.counters.bytes_out.inc_by(held.bytes.len() as u64);
-                Reply::Done {
-                    bytes: held.bytes,
-                    checksum: held.checksum,
-                }
-            }
+            Request::Get { chunk, unit, want } => self.give(self.unit(chunk, unit), want),
             Request::Delete { chunk, removed } => {
                 self.removed.fetch_max(removed, Relaxed);
                 self.change(|store| store.delete(now, chunk));
@@ -172,6 +156,20 @@ impl Service {
                 }
             }
         }
+    }
+
+    /// The answer to a request for a unit of `want` bytes at most.
+    pub(crate) fn give(&self, held: Option<StoredUnit>, want: u32) -> Reply {
+        // A relay set aside as much as was asked for, so more is never sent.
+        let Some(StoredUnit { bytes, checksum }) =
+            held.filter(|it| it.bytes.len() <= want as usize)
+        else {
+            self.counters.not_found.inc();
+            return Reply::NotFound;
+        };
+        self.counters.gets.inc();
+        self.counters.bytes_out.inc_by(bytes.len() as u64);
+        Reply::Done { bytes, checksum }
     }
 
     /// Holds units of one chunk for those of another too. Long ones are not copied: both refer to the
@@ -244,6 +242,7 @@ impl Service {
             gets: counters.gets.get(),
             not_found: counters.not_found.get(),
             full: counters.full.get(),
+            disk_errors: counters.disk_errors.get(),
             abandoned: counters.abandoned.get(),
             bytes_in: counters.bytes_in.get(),
             bytes_out: counters.bytes_out.get(),
@@ -311,7 +310,7 @@ impl Service {
         self.change(|store| (!self.is_gone.load(Relaxed)).then(|| take(store)))
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Store) -> T) -> T {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Store) -> T) -> T {
         let mut store = self.store();
         let outcome = change(&mut store);
         if store.is_vacant() {
@@ -328,7 +327,7 @@ impl Service {
         self.closed.lock().expect("what is closed does not panic")
     }
 
-    fn store(&self) -> MutexGuard<'_, Store> {
+    pub(crate) fn store(&self) -> MutexGuard<'_, Store> {
         // A store that was left half changed must not be served from.
         self.store.lock().expect("the store does not panic")
     }

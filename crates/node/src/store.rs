@@ -25,6 +25,7 @@ mod chunk;
 mod deadlines;
 mod inventory;
 mod listing;
+pub(crate) mod on_disk;
 mod slab;
 pub(crate) mod stale;
 mod units;
@@ -51,7 +52,7 @@ use self::{
     deadlines::Deadlines,
     listing::Listing,
     slab::{RECORD_MAX, Slabs},
-    units::{Held, Payload, Units},
+    units::{Held, Medium, Payload, Units},
 };
 
 /// Units are numbered below this: 128 GiB of one chunk.
@@ -219,7 +220,7 @@ impl Store {
         let payload = if bytes.len() <= RECORD_MAX {
             Payload::Packed(self.slabs.insert(&bytes, owner))
         } else {
-            Payload::Own(bytes)
+            Payload::Own(Medium::Memory(bytes))
         };
         let replaced = chunk.units.put(number, Held { payload, checksum });
         chunk.weight = chunk.weight + more - less;
@@ -231,11 +232,12 @@ impl Store {
         Put::Stored
     }
 
-    /// One unit of a chunk, whatever state the chunk is in; a copy, if it is short.
+    /// One unit in memory, whatever state its chunk is in; a copy, if it is short.
     pub fn get(&self, id: ChunkId, number: u32) -> Option<StoredUnit> {
         let held = self.chunks.get(&id)?.units.get(number)?;
         let bytes = match &held.payload {
-            Payload::Own(bytes) => bytes.clone(),
+            Payload::Own(Medium::Memory(bytes)) => bytes.clone(),
+            Payload::Own(Medium::Disk(_)) => return None,
             Payload::Packed(place) => Bytes::copy_from_slice(self.slabs.get(*place)),
         };
         Some(StoredUnit {

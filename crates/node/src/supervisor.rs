@@ -189,6 +189,7 @@ impl Supervisor {
             host: host.clone(),
             zone: zone.clone(),
             capacity: self.instance.service.capacity(),
+            memory: self.instance.disk.as_ref().map(|disk| disk.memory),
             used: self.instance.service.used(),
             direct: String::new(),
             epoch: leader.epoch,

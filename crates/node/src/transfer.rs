@@ -34,6 +34,7 @@ use crate::{
     dial::connect,
     handshake::{HANDSHAKE_DEADLINE, HandshakeError, nonce, read, write},
     instance::Instance,
+    spill,
 };
 
 /// Bytes that may be unacknowledged by one node: 8 units.
@@ -166,7 +167,7 @@ impl Transfers {
 
 /// The work of one transfer task.
 struct TransferTask<'a> {
-    from: &'a Instance,
+    from: &'a Arc<Instance>,
     jobs: mpsc::Receiver<TransferJob>,
     /// By number: chunks that are not acknowledged to their last unit.
     transfers_by_number: HashMap<u64, ChunkTransfer>,
@@ -191,7 +192,7 @@ struct ChunkTransfer {
 }
 
 impl<'a> TransferTask<'a> {
-    fn new(from: &'a Instance, jobs: mpsc::Receiver<TransferJob>) -> Self {
+    fn new(from: &'a Arc<Instance>, jobs: mpsc::Receiver<TransferJob>) -> Self {
         Self {
             from,
             jobs,
@@ -210,7 +211,7 @@ impl<'a> TransferTask<'a> {
         let (mut reader, mut writer) = stream.into_split();
         let mut due = Instant::now() + IDLE_TIMEOUT;
         loop {
-            self.fill();
+            self.fill().await;
             let is_idle = self.transfers_by_number.is_empty() && self.flying.is_empty();
             tokio::select! {
                 biased;
@@ -255,7 +256,7 @@ impl<'a> TransferTask<'a> {
     }
 
     /// Sends units until the window is full.
-    fn fill(&mut self) {
+    async fn fill(&mut self) {
         while self.flying_bytes < WINDOW_BYTES
             && self.flying.len() < WINDOW_UNITS
             && let Some(number) = self.unsent.front().copied()
@@ -276,7 +277,7 @@ impl<'a> TransferTask<'a> {
                 }
                 continue;
             }
-            let held = self.from.service.unit(chunk, unit);
+            let held = spill::read(self.from, chunk, unit).await;
             let held = held.filter(|held| held.bytes.len() <= order.job.longest as usize);
             let Some(held) = held else {
                 self.end(number, Reply::NotFound);

@@ -220,6 +220,12 @@ impl Admin {
             &|index| report(index).dead_bytes,
         );
         family(
+            "infinicache_node_disk_errors_total",
+            "counter",
+            "Units that its disk failed to write or read",
+            &|index| report(index).disk_errors,
+        );
+        family(
             "infinicache_node_chunks",
             "gauge",
             "Complete chunks",

@@ -44,6 +44,16 @@ pub fn footprint(bytes: u64, unit: u64, label: usize) -> u64 {
     CHUNK_OVERHEAD + label_weight(label) + full + rest
 }
 
+/// Longest key of a value on a disk, in bytes: labels stay in memory.
+pub const LONGEST_KEY_ON_DISK: usize = 512;
+
+/// How many chunks a node with `memory` bytes can hold on a disk of `capacity` bytes.
+///
+/// Half of its memory is for buffers. Of the rest a full unit takes 256 bytes, and a chunk 1 KiB.
+pub fn most_chunks(memory: u64, capacity: u64) -> u64 {
+    (memory / 2).saturating_sub(capacity >> 10) >> 10
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

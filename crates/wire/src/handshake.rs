@@ -36,6 +36,9 @@ pub struct Hello {
     pub zone: String,
     /// Bytes that it may hold.
     pub capacity: u64,
+    /// Bytes of its memory, if it holds units on a disk: they [bound](crate::footprint::most_chunks) its chunks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
     /// Bytes that it holds.
     pub used: u64,
     /// `host:port` at which it is reached [directly](crate::direct), or the empty string.
@@ -177,6 +180,7 @@ mod tests {
             host: "h".into(),
             zone: String::new(),
             capacity: 1 << 30,
+            memory: None,
             used: 0,
             direct: String::new(),
             epoch: 4,

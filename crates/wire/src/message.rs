@@ -307,6 +307,9 @@ pub struct NodeReport {
     pub not_found: u64,
     /// Units refused for want of room.
     pub full: u64,
+    /// Units that its disk did not take, or did not give back as they were.
+    #[serde(default)]
+    pub disk_errors: u64,
     /// Pending chunks dropped because no proxy went on writing them.
     pub abandoned: u64,
     /// Bytes received in units.

@@ -6,11 +6,12 @@
 //! whose size follows the units that are held and not the numbers that a peer
 //! names. A chunk whose units turn out to be whole is made dense again.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use super::slab::Place;
+use crate::disk::DiskUnit;
 
 /// One unit as its writer sealed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,8 +25,15 @@ pub struct StoredUnit {
 /// A unit as it is kept.
 #[derive(Debug)]
 pub(super) struct Held {
-    pub(super) payload: Payload<Bytes>,
+    pub(super) payload: Payload<Medium>,
     pub(super) checksum: u64,
+}
+
+/// Where a unit is that is in no slab.
+#[derive(Debug)]
+pub(super) enum Medium {
+    Memory(Bytes),
+    Disk(Arc<DiskUnit>),
 }
 
 /// Bytes that are kept.
@@ -41,7 +49,8 @@ impl Held {
     /// Bytes of the unit.
     pub(super) fn length(&self) -> usize {
         match &self.payload {
-            Payload::Own(bytes) => bytes.len(),
+            Payload::Own(Medium::Memory(bytes)) => bytes.len(),
+            Payload::Own(Medium::Disk(unit)) => unit.length,
             Payload::Packed(place) => place.length(),
         }
     }
@@ -169,7 +178,7 @@ mod tests {
 
     fn unit(byte: u8) -> Held {
         Held {
-            payload: Payload::Own(vec![byte; 3].into()),
+            payload: Payload::Own(Medium::Memory(vec![byte; 3].into())),
             checksum: byte.into(),
         }
     }

@@ -284,6 +284,7 @@ async fn dial(wake: Wake, whims: Arc<Whims>) {
         host: String::new(),
         zone: String::new(),
         capacity: 1 << 30,
+        memory: None,
         used: 0,
         direct: String::new(),
         epoch: 0,

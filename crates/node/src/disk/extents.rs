@@ -1,0 +1,103 @@
+//! Which parts of a file are free: best fit, and several extents where no single one fits.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use infinicache_wire::footprint::UNIT_OVERHEAD;
+
+/// Extents are multiples of this. A unit weighs more than it takes then, so what the store admits fits.
+const GRAIN: u64 = 64;
+const _: () = assert!(GRAIN <= UNIT_OVERHEAD);
+
+/// The free extents of a file. No two of them touch.
+#[derive(Debug, Default)]
+pub(super) struct FreeExtents {
+    /// Their ends, by their starts.
+    by_start: BTreeMap<u64, u64>,
+    /// Their lengths and starts.
+    by_length: BTreeSet<(u64, u64)>,
+    bytes: u64,
+}
+
+impl FreeExtents {
+    pub(super) fn new(capacity: u64) -> Self {
+        let mut free = Self::default();
+        free.insert(0..capacity / GRAIN * GRAIN);
+        free
+    }
+
+    /// Takes extents for so many bytes; `None` if fewer are free.
+    pub(super) fn allocate(&mut self, bytes: u64) -> Option<Box<[Range<u64>]>> {
+        let mut left = Some(bytes.next_multiple_of(GRAIN)).filter(|it| *it <= self.bytes)?;
+        let mut taken = Vec::with_capacity(1);
+        while left > 0 {
+            let best = self.by_length.range((left, 0)..).next();
+            let &(length, start) = best.or(self.by_length.last())?;
+            let end = start + length.min(left);
+            self.remove(start..start + length);
+            self.insert(end..start + length);
+            taken.push(start..end);
+            left -= end - start;
+        }
+        Some(taken.into())
+    }
+
+    pub(super) fn release(&mut self, mut extent: Range<u64>) {
+        if let Some((&start, &end)) = self.by_start.range(..extent.start).next_back()
+            && end == extent.start
+        {
+            self.remove(start..end);
+            extent.start = start;
+        }
+        if let Some(&end) = self.by_start.get(&extent.end) {
+            self.remove(extent.end..end);
+            extent.end = end;
+        }
+        self.insert(extent);
+    }
+
+    fn insert(&mut self, Range { start, end }: Range<u64>) {
+        if start < end {
+            self.by_start.insert(start, end);
+            self.by_length.insert((end - start, start));
+            self.bytes += end - start;
+        }
+    }
+
+    fn remove(&mut self, Range { start, end }: Range<u64>) {
+        self.by_start.remove(&start);
+        self.by_length.remove(&(end - start, start));
+        self.bytes -= end - start;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_is_free_can_be_had_once_and_comes_back_in_one_piece(steps in vec((0..2_000u64, 0..24usize), 0..200)) {
+            const CAPACITY: u64 = 100 * GRAIN;
+            let (mut free, mut held) = (FreeExtents::new(CAPACITY), Vec::<Range<u64>>::new());
+            let sum = |all: &[Range<u64>]| all.iter().map(|it| it.end - it.start).sum::<u64>();
+            for (bytes, released) in steps {
+                let expected = (sum(&held) + bytes <= CAPACITY).then(|| bytes.next_multiple_of(GRAIN));
+                let taken = free.allocate(bytes);
+                prop_assert_eq!(taken.as_deref().map(sum), expected);
+                held.extend(taken.into_iter().flatten());
+                held.sort_by_key(|it| it.start);
+                prop_assert!(held.is_sorted_by(|one, next| one.end <= next.start));
+                if released < held.len() {
+                    free.release(held.remove(released));
+                }
+            }
+            held.into_iter().for_each(|it| free.release(it));
+            prop_assert_eq!(free.by_start, [(0, CAPACITY)].into());
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Spilling: how a node with a disk answers.
+//!
+//! Each request changes the store at once, so requests keep their order. Only the answer waits for the
+//! disk, beside the link. A write that fails is `Full`; a read that fails is `NotFound`, an erasure.
+
+use std::{io, sync::Arc};
+
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
+use infinicache_host::{clock, task};
+use infinicache_wire::{ChunkId, Reply, Request, checksum};
+use tracing::error;
+
+use crate::{
+    disk::Disk,
+    instance::Instance,
+    store::{StoredUnit, on_disk, stale},
+};
+
+/// Whether a node with a disk answers this otherwise than one without.
+pub(crate) fn needs_disk(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Put { .. }
+            | Request::Store { .. }
+            | Request::Get { .. }
+            | Request::Duplicate { .. }
+    )
+}
+
+/// Answers such a request. `in_memory` does what a node without a disk would, before this returns.
+pub(crate) fn answer(
+    instance: Arc<Instance>,
+    disk: Arc<Disk>,
+    request: Request,
+    in_memory: impl FnOnce(Request) -> Reply,
+) -> BoxFuture<'static, Reply> {
+    let (chunk, number, checksum, bytes) = match request.clone() {
+        Request::Put {
+            chunk,
+            unit,
+            checksum,
+            bytes,
+        } => (chunk, unit, checksum, bytes),
+        Request::Store {
+            chunk,
+            checksum,
+            whole,
+        } => (chunk, 0, checksum, whole.unit()),
+        Request::Get { chunk, unit, want } => {
+            stale::touch(&mut instance.service.store(), clock::now(), chunk);
+            let reading = read(&instance, chunk, unit);
+            return async move { instance.service.give(reading.await, want) }.boxed();
+        }
+        // It duplicates nothing: the proxy reads the value, and sends it again.
+        _ => return ready(Reply::NotFound).boxed(),
+    };
+    let Some(buffer) = disk.admit(bytes.len()) else {
+        instance.service.counters.full.inc();
+        return ready(Reply::Full).boxed();
+    };
+    let reply = in_memory(request);
+    if reply != Reply::DONE {
+        return ready(reply).boxed();
+    }
+    // The unit has to leave memory even if its link ends.
+    let writing = task::spawn(async move {
+        let written = counted(&instance, disk.write(bytes).await);
+        let reply = if written.is_some() {
+            Reply::DONE
+        } else {
+            Reply::Full
+        };
+        instance
+            .service
+            .change(|store| on_disk::settle(store, chunk, number, checksum, written));
+        drop(buffer);
+        reply
+    });
+    writing.map(|reply| reply.unwrap_or(Reply::Full)).boxed()
+}
+
+/// A unit as it is now, wherever that is.
+pub(crate) fn read(
+    instance: &Arc<Instance>,
+    chunk: ChunkId,
+    number: u32,
+) -> impl Future<Output = Option<StoredUnit>> + use<> {
+    let store = instance.service.store();
+    let (in_memory, on_disk) = (
+        store.get(chunk, number),
+        on_disk::get(&store, chunk, number),
+    );
+    let instance = instance.clone();
+    async move {
+        let Some((unit, sealed)) = on_disk else {
+            return in_memory;
+        };
+        let verified = unit.read().await.and_then(|bytes| {
+            let is_sound = checksum(chunk, number, &bytes) == sealed;
+            is_sound
+                .then_some(bytes)
+                .ok_or_else(|| io::Error::other("wrong checksum"))
+        });
+        counted(&instance, verified).map(|bytes| StoredUnit {
+            bytes,
+            checksum: sealed,
+        })
+    }
+}
+
+/// Counts a failure, and logs ever fewer of them.
+fn counted<T>(instance: &Instance, outcome: io::Result<T>) -> Option<T> {
+    if let Err(error) = &outcome {
+        let errors = instance.service.counters.disk_errors.inc() + 1;
+        if errors.is_power_of_two() {
+            error!(%error, errors, "the disk fails");
+        }
+    }
+    outcome.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, os::unix::fs::FileExt, time::Duration};
+
+    use bytes::Bytes;
+    use infinicache_wire::{InstanceId, Secret, WriteId};
+
+    use super::*;
+    use crate::{instance::Identity, service::Service, store::Limits};
+
+    const CAPACITY: u64 = 1 << 20;
+
+    struct DiskNode(Arc<Instance>, Arc<Disk>);
+
+    fn chunk(sequence: u64) -> ChunkId {
+        ChunkId {
+            write: WriteId { epoch: 1, sequence },
+            index: 0,
+        }
+    }
+
+    fn bytes(sequence: u64, length: usize) -> Bytes {
+        (0..length as u64)
+            .map(|at| ((at + sequence) % 251) as u8)
+            .collect()
+    }
+
+    impl DiskNode {
+        fn on(file: &File) -> Self {
+            let [name, pod, host, zone] = Default::default();
+            let secret = Secret::new(b"the secret of this test").unwrap();
+            let identity = Identity {
+                name,
+                instance: InstanceId(1),
+                pod,
+                host,
+                zone,
+                secret,
+            };
+            let [pending_timeout, dead_timeout] = [Duration::from_secs(60); 2];
+            let service = Service::new(Limits {
+                capacity: CAPACITY,
+                pending_timeout,
+                dead_timeout,
+            });
+            Self(
+                Arc::new(Instance::new(identity, service)),
+                Disk::new(file.try_clone().unwrap(), CAPACITY, 2 << 20),
+            )
+        }
+
+        fn ask(&self, request: Request) -> BoxFuture<'static, Reply> {
+            answer(self.0.clone(), self.1.clone(), request, |it| {
+                self.0.service.answer(clock::now(), it)
+            })
+        }
+
+        fn put(&self, sequence: u64, length: usize) -> BoxFuture<'static, Reply> {
+            let (chunk, bytes) = (chunk(sequence), bytes(sequence, length));
+            self.ask(Request::Put {
+                chunk,
+                unit: 0,
+                checksum: checksum(chunk, 0, &bytes),
+                bytes,
+            })
+        }
+
+        async fn get(&self, sequence: u64) -> Option<Bytes> {
+            match self
+                .ask(Request::Get {
+                    chunk: chunk(sequence),
+                    unit: 0,
+                    want: u32::MAX,
+                })
+                .await
+            {
+                Reply::Done { bytes, .. } => Some(bytes),
+                _ => None,
+            }
+        }
+
+        fn free(&self, sequence: u64) {
+            self.0.service.store().free(chunk(sequence));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_long_unit_fits_into_the_gaps_that_short_ones_leave() {
+        let file = tempfile::tempfile().unwrap();
+        let (node, mut count) = (DiskNode::on(&file), 0);
+        while node.put(count, 9_001).await == Reply::DONE {
+            count += 1;
+        }
+        (0..count).step_by(2).for_each(|it| node.free(it));
+        assert_eq!(node.put(count, 200_001).await, Reply::DONE);
+        assert_eq!(node.get(count).await, Some(bytes(count, 200_001)));
+        for kept in (1..count).step_by(2) {
+            assert_eq!(node.get(kept).await, Some(bytes(kept, 9_001)));
+            assert_eq!(node.0.service.unit(chunk(kept), 0), None, "in memory");
+        }
+        assert!(file.metadata().unwrap().len() <= CAPACITY);
+    }
+
+    #[tokio::test]
+    async fn a_unit_that_is_freed_on_its_way_to_the_disk_takes_no_room_there() {
+        let node = DiskNode::on(&tempfile::tempfile().unwrap());
+        for sequence in 0..20 {
+            let writing = node.put(sequence, 200_000);
+            node.free(sequence);
+            assert_eq!(writing.await, Reply::DONE);
+            assert_eq!(node.get(sequence).await, None);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_disk_that_is_behind_takes_no_more_until_it_has_caught_up() {
+        let node = DiskNode::on(&tempfile::tempfile().unwrap());
+        let [first, _, third] = [1, 2, 3].map(|it| node.put(it, 200_000));
+        assert_eq!([third.await, first.await], [Reply::Full, Reply::DONE]);
+        assert_eq!(node.put(3, 200_000).await, Reply::DONE);
+    }
+
+    #[tokio::test]
+    async fn what_a_full_disk_does_not_take_does_not_stay_in_memory() {
+        let node = DiskNode::on(&File::options().write(true).open("/dev/full").unwrap());
+        assert_eq!(node.put(1, 100_000).await, Reply::Full);
+        assert_eq!(node.0.service.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn what_a_disk_has_changed_or_lost_is_not_found() {
+        let file = tempfile::tempfile().unwrap();
+        let node = DiskNode::on(&file);
+        node.put(1, 1_000).await;
+        node.put(2, 1_000).await;
+        file.write_all_at(&[255], 500).unwrap();
+        file.set_len(1_500).unwrap();
+        assert_eq!([node.get(1).await, node.get(2).await], [None, None]);
+        assert_eq!(node.0.service.counters.disk_errors.get(), 2);
+    }
+}
