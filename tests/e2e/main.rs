@@ -31,7 +31,7 @@
 //! - `survival`, `frozen`, `half_written`: nodes and clients that fail;
 //! - `evacuation`: nodes that are told to go;
 //! - `restart`: the proxy fails;
-//! - `backing_store`, `origin`: what is behind the pool;
+//! - `classes`, `backing_store`, `origin`: what is behind memory;
 //! - `shrunken`: nodes that are gone for good;
 //! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
 //! - `hibernation`: proxies that end while the cache is idle;
@@ -64,6 +64,7 @@ mod wire;
 
 mod backing_store;
 mod bounded;
+mod classes;
 mod clients;
 mod connections;
 mod direct;

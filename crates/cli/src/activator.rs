@@ -45,10 +45,8 @@ use nodes::Activator;
 /// The nodes of an activator, and what holds for each of them.
 #[derive(Clone, Debug)]
 pub struct ActivatorConfig {
-    /// Their names.
-    pub names: Vec<String>,
-    /// How a process is started. `PORT`, `K_SERVICE`, `K_REVISION` and `HOSTNAME` are added.
-    pub launcher: Launcher,
+    /// Their names, and how a process of each is started. `PORT`, `K_SERVICE`, `K_REVISION` and `HOSTNAME` are added.
+    pub nodes: Vec<(String, Launcher)>,
     /// How long everything may take.
     pub timing: ProcessTimings,
     /// Whether the pages of [`faults`] are served.
@@ -74,8 +72,8 @@ pub async fn serve(
 ) -> io::Result<()> {
     let mut lives = JoinSet::new();
     let mut nodes = BTreeMap::new();
-    for name in config.names {
-        let (node, life) = NodeHandle::new(&name, config.launcher.clone(), config.timing);
+    for (name, launcher) in config.nodes {
+        let (node, life) = NodeHandle::new(&name, launcher, config.timing);
         lives.spawn(life);
         nodes.insert(name, node);
     }

@@ -9,6 +9,7 @@
 //!
 //! With `--hibernate-after`, the proxies end while the cache is idle.
 
+mod class;
 mod greeting;
 mod hibernation;
 mod plan;
@@ -16,6 +17,7 @@ mod proxy;
 mod replicas;
 mod test_options;
 
+pub use class::ClassPlan;
 pub use plan::{Plan, random_secret};
 pub use test_options::TestOptions;
 

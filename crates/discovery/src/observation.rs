@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::Uri;
+use infinicache_wire::NodeClass;
 
 /// How the platform looks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Observation {
 pub struct ServiceSeen {
     /// Where to POST its wakes.
     pub url: Uri,
+    /// Its class.
+    pub class: NodeClass,
     /// Whether the platform says that it can.
     pub ready: bool,
 }

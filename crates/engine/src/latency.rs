@@ -4,7 +4,7 @@
 //! asks for another in its place. Patience follows what units took lately, so a
 //! busy machine is not mistaken for a broken one. A member whose unit was late
 //! is avoided for a while; if it is late again when it is tried next, for twice
-//! as long.
+//! as long. Each [level](NodeClass::level) has its own patience: a disk is not late for being one.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -13,7 +13,7 @@ use std::{
 
 use infinicache_backoff::Backoff;
 use infinicache_host::hash::HashMap;
-use infinicache_wire::MemberId;
+use infinicache_wire::{MemberId, NodeClass};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
 
@@ -40,11 +40,22 @@ pub struct LatencyTracker(Mutex<LatencyState>);
 
 #[derive(Debug)]
 struct LatencyState {
+    levels: [Patience; NodeClass::LEVELS],
+    late: HashMap<MemberId, Lateness>,
+}
+
+impl LatencyState {
+    fn of(&mut self, level: u8) -> &mut Patience {
+        &mut self.levels[usize::from(level).min(NodeClass::LEVELS - 1)]
+    }
+}
+
+#[derive(Debug)]
+struct Patience {
     latencies: AdaptiveTimeout,
     /// How many there were since `hedge_delay` was told.
     since: usize,
     hedge_delay: Duration,
-    late: HashMap<MemberId, Lateness>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,9 +68,11 @@ struct Lateness {
 impl Default for LatencyTracker {
     fn default() -> Self {
         Self(Mutex::new(LatencyState {
-            latencies: AdaptiveTimeout::new(PATIENCE),
-            since: 0,
-            hedge_delay: PATIENCE.first,
+            levels: std::array::from_fn(|_| Patience {
+                latencies: AdaptiveTimeout::new(PATIENCE),
+                since: 0,
+                hedge_delay: PATIENCE.first,
+            }),
             late: HashMap::default(),
         }))
     }
@@ -72,8 +85,8 @@ impl LatencyTracker {
     }
 
     /// How long to wait for a unit before another is asked for in its place.
-    pub fn hedge_delay(&self) -> Duration {
-        self.state().hedge_delay
+    pub fn hedge_delay(&self, level: u8) -> Duration {
+        self.state().of(level).hedge_delay
     }
 
     /// Whether `member` is better not asked now.
@@ -86,11 +99,12 @@ impl LatencyTracker {
     }
 
     /// A unit of `member` came after `latency`.
-    pub fn answered(&self, member: MemberId, latency: Duration, now: Instant) {
+    pub fn answered(&self, level: u8, member: MemberId, latency: Duration, now: Instant) {
         let mut state = self.state();
-        if latency < state.hedge_delay && !state.late.is_empty() {
+        if latency < state.of(level).hedge_delay && !state.late.is_empty() {
             state.late.remove(&member);
         }
+        let state = state.of(level);
         state.latencies.answered(now, latency);
         state.since += 1;
         if state.since == REFRESH {
@@ -135,7 +149,7 @@ mod tests {
         latencies.was_late(MEMBER, again);
         assert!(latencies.is_slow(MEMBER, again + AVOIDANCE.first()));
         assert!(!latencies.is_slow(MEMBER, again + AVOIDANCE.first() * 2));
-        latencies.answered(MEMBER, Duration::from_millis(1), again);
+        latencies.answered(0, MEMBER, Duration::from_millis(1), again);
         latencies.was_late(MEMBER, again);
         assert!(!latencies.is_slow(MEMBER, again + AVOIDANCE.first()));
     }
@@ -155,12 +169,25 @@ mod tests {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         let answers = |millis| {
             for _ in 0..PATIENCE.window {
-                latencies.answered(MEMBER, Duration::from_millis(millis), now);
+                latencies.answered(0, MEMBER, Duration::from_millis(millis), now);
             }
-            latencies.hedge_delay()
+            latencies.hedge_delay(0)
         };
         assert_eq!(answers(0), PATIENCE.least);
         assert_eq!(answers(10), Duration::from_millis(40));
         assert_eq!(answers(9_000), PATIENCE.most);
+    }
+
+    #[test]
+    fn slow_disks_leave_the_patience_with_memory_as_it_is() {
+        let (latencies, now) = (LatencyTracker::default(), Instant::now());
+        for _ in 0..REFRESH {
+            latencies.answered(0, MemberId(1), Duration::from_millis(1), now);
+            latencies.answered(1, MemberId(2), Duration::from_secs(1), now);
+        }
+        assert_eq!(
+            [0, 1].map(|it| latencies.hedge_delay(it)),
+            [PATIENCE.least, PATIENCE.most]
+        );
     }
 }

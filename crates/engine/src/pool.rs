@@ -95,6 +95,11 @@ pub trait Holders: Clone + Send + Sync + 'static {
     /// How it is cut.
     fn geometry(&self) -> Geometry;
 
+    /// The [level](infinicache_wire::NodeClass::level) of their class.
+    fn level(&self) -> u8 {
+        0
+    }
+
     /// The member that holds a chunk now; none, if it is lost.
     fn holder(&self, index: usize) -> Option<MemberId>;
 
@@ -202,7 +207,7 @@ pub trait Pool: Clone + Send + Sync + 'static {
     fn abort(&self, write: WriteId);
 
     /// When a unit that is asked for now counts as late.
-    fn late_at(&self) -> Instant {
-        clock::now() + self.latencies().hedge_delay()
+    fn late_at(&self, level: u8) -> Instant {
+        clock::now() + self.latencies().hedge_delay(level)
     }
 }

@@ -15,14 +15,20 @@
 //! it has missed. A member that said goodbye does not come back: a pool that scales to zero forces
 //! nothing.
 //!
+//! Quorums and majorities are those of the voters, whom each view names.
+//!
 //! Where there is a witness, a change that no majority of the members before has stored waits for it
 //! to [confirm](JointView::confirm) that no other run leads them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use infinicache_host::fail_point;
+use infinicache_wire::NodeClass;
 
-use super::quorum::{majority, write_quorum};
+use super::{
+    quorum::{majority, write_quorum},
+    voters,
+};
 
 type Members<M> = BTreeSet<M>;
 
@@ -33,6 +39,8 @@ pub struct Proposal<M> {
     pub number: u64,
     /// Whose chunks are to count.
     pub members: Members<M>,
+    /// Those of them that are no learners.
+    pub voters: Members<M>,
     stored: Members<M>,
 }
 
@@ -63,6 +71,10 @@ pub struct JointView<M> {
     departed: Members<M>,
     /// Who counted before `committed`, if it is not known to be committed.
     old_members: Members<M>,
+    /// The voters among `committed`, and among `old_members`.
+    voters: [Members<M>; 2],
+    /// Of the members that are wanted.
+    classes: BTreeMap<M, NodeClass>,
     /// A view is to be sent even if it has the same members as the one committed.
     republish: bool,
     unsafe_changes: u64,
@@ -83,6 +95,8 @@ impl<M: Copy + Ord> JointView<M> {
             gone: Members::new(),
             departed: Members::new(),
             old_members: Members::new(),
+            voters: Default::default(),
+            classes: BTreeMap::new(),
             republish: false,
             unsafe_changes: 0,
             confirmed: None,
@@ -105,10 +119,26 @@ impl<M: Copy + Ord> JointView<M> {
     /// `old_members`: they all have to store one of this run's, though it be the same.
     pub fn inherit(&mut self, members: Members<M>, old_members: Members<M>) {
         self.reset_view();
+        self.voters = [members.clone(), old_members.clone()];
         self.desired = members.clone();
         self.committed = members;
         self.old_members = old_members;
         self.republish = true;
+    }
+
+    /// Of the members and the old members that were inherited, only these vote.
+    pub fn inherit_voters(&mut self, voters: [Members<M>; 2]) {
+        self.voters = voters;
+    }
+
+    /// A member that has just joined is of this class.
+    pub fn classify(&mut self, member: M, class: NodeClass) {
+        self.classes.insert(member, class);
+    }
+
+    /// Who grants the lease.
+    pub fn voters(&self) -> &Members<M> {
+        &self.voters[0]
     }
 
     /// It has no members again, and none is asked to store it: what it was made of is out of date.
@@ -167,12 +197,12 @@ impl<M: Copy + Ord> JointView<M> {
         let mut changed = false;
         loop {
             let old_members = [&self.committed, &self.old_members];
-            let confirmed = self.confirmed;
+            let (voters, confirmed) = (self.voters.each_ref(), self.confirmed);
             if let Some(proposal) = self.proposal.take_if(|it| {
-                is_stored(it, old_members, &self.gone, self.parity)
-                    && (it.is_confirmed(confirmed) || it.has_majority(old_members))
+                is_stored(it, old_members, voters, &self.gone, self.parity)
+                    && (it.is_confirmed(confirmed) || it.has_majority(voters))
             }) {
-                let all = old_members.into_iter().chain([&proposal.members]);
+                let all = voters.into_iter().chain([&proposal.voters]);
                 let departed = &self.departed;
                 let is_short = |members: &Members<M>| {
                     let settled = proposal.stored.union(departed).copied().collect();
@@ -181,6 +211,7 @@ impl<M: Copy + Ord> JointView<M> {
                 };
                 self.unsafe_changes += u64::from(all.into_iter().any(is_short));
                 self.committed = proposal.members;
+                self.voters = [proposal.voters, Members::new()];
                 self.old_members = Members::new();
                 self.gone.retain(|member| self.committed.contains(member));
                 self.departed
@@ -193,9 +224,13 @@ impl<M: Copy + Ord> JointView<M> {
             }
             self.republish = false;
             self.number += 1;
+            self.classes
+                .retain(|member, _| self.desired.contains(member));
+            let classified = |it: &M| (self.classes.get(it).copied().unwrap_or_default(), *it);
             self.proposal = Some(Proposal {
                 number: self.number,
                 members: self.desired.clone(),
+                voters: voters::choose(self.desired.iter().map(classified), self.parity),
                 stored: Members::new(),
             });
             changed = true;
@@ -207,9 +242,10 @@ impl<M: Copy + Ord> JointView<M> {
     pub fn unconfirmed(&self) -> Option<u64> {
         let old_members = [&self.committed, &self.old_members];
         let proposal = self.proposal.as_ref()?;
-        let waits = is_stored(proposal, old_members, &self.gone, self.parity)
+        let voters = self.voters.each_ref();
+        let waits = is_stored(proposal, old_members, voters, &self.gone, self.parity)
             && !proposal.is_confirmed(self.confirmed)
-            && !proposal.has_majority(old_members);
+            && !proposal.has_majority(voters);
         waits.then_some(proposal.number)
     }
 
@@ -286,15 +322,17 @@ impl<M: Copy + Ord> JointView<M> {
 fn is_stored<M: Copy + Ord>(
     proposal: &Proposal<M>,
     old_members: [&Members<M>; 2],
+    old_voters: [&Members<M>; 2],
     gone: &Members<M>,
     parity: usize,
 ) -> bool {
-    let mut all = old_members.into_iter().chain([&proposal.members]);
+    let before = old_members.into_iter().zip(old_voters);
+    let mut all = before.chain([(&proposal.members, &proposal.voters)]);
     if fail_point("view_quorum") {
         return !proposal.stored.is_empty() || proposal.members.is_empty();
     }
-    all.all(|members| {
-        stored(proposal, members) >= write_quorum(members.len(), parity)
+    all.all(|(members, voters)| {
+        stored(proposal, voters) >= write_quorum(voters.len(), parity)
             || members
                 .difference(gone)
                 .all(|it| proposal.stored.contains(it))

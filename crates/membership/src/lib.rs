@@ -30,6 +30,7 @@ pub mod prepare;
 pub mod quorum_timeout;
 pub mod readmission;
 pub mod recovered_state;
+mod voters;
 
 pub use self::{
     epoch::Epoch,

@@ -37,7 +37,7 @@ use std::{
 use infinicache_host::fail_point;
 use infinicache_wire::{
     InstanceId, MembershipView,
-    view::{PromiseInfo, ViewMember},
+    view::{PromiseInfo, ViewMember, voters},
 };
 
 use self::{
@@ -194,15 +194,15 @@ impl Prepare {
             return false;
         }
         self.timeouts.deadline = longest;
-        let is_missing = |view: MembershipView| self.missing(&view, now) > 0;
+        let is_missing = |view: MembershipView| self.missing(&view.members, now) > 0;
         self.view().is_some_and(is_missing) && now < self.began + longest
     }
 
     /// How many members of a view were not heard, and may still be.
-    fn missing(&self, view: &MembershipView, now: Instant) -> usize {
+    fn missing(&self, members: &[ViewMember], now: Instant) -> usize {
         let is_missing =
             |it: &&ViewMember| !self.responders.contains(it.instance) && !self.is_replaced(it, now);
-        view.members.iter().filter(is_missing).count()
+        members.iter().filter(is_missing).count()
     }
 
     /// Whether it is decided what is believed.
@@ -281,18 +281,25 @@ impl Prepare {
                 PrepareStatus::NoQuorum
             };
         };
-        let knows_latest =
-            self.responders.count(&view.members) >= read_quorum(view.members.len(), view.parity);
-        let is_alone = [&view.members, &view.old_members].iter().all(|members| {
+        let (voters, old_voters) = (voters(&view.members), voters(&view.old_members));
+        let knows_latest = self.responders.count(&voters) >= read_quorum(voters.len(), view.parity);
+        let is_alone = [&voters, &old_voters].iter().all(|members| {
             let succeeded = members.iter().filter(|it| self.is_replaced(it, now));
             self.responders.count(members) + succeeded.count() >= fence(members.len())
         });
-        let missing = self.missing(&view, now);
+        let missing = self.missing(&view.members, now);
         let dead = self.began + self.timeouts.dead_after;
         let is_complete = missing == 0;
         // Members that are known to be gone have nothing to tell, however long it takes.
         let given_up = if is_complete { end } else { dead };
-        let end = if missing <= view.parity { end } else { dead };
+        let end = if missing <= view.parity {
+            end
+        } else if self.missing(&voters, now) <= view.parity {
+            // What is near does not wait until a far class is taken for dead.
+            self.began + self.timeouts.longest_deadline
+        } else {
+            dead
+        };
         let leases_end = self.responders.leases_end(&view).unwrap_or(now);
 
         match (knows_latest && is_alone, is_complete || now >= end) {

@@ -8,9 +8,11 @@
 //! ```
 //!
 //! Who returns has to hear of every change meanwhile. Values must stay recoverable
-//! without all who are out, for they may never come back: no more than the parity are.
+//! without all who are out, for they may never come back: no more than the parity of a class are.
 
 use std::collections::BTreeSet;
+
+use infinicache_wire::NodeClass;
 
 /// The members that are not known to match the metadata.
 #[derive(Clone, Debug)]
@@ -58,9 +60,18 @@ impl<M: Copy + Ord> Readmission<M> {
     /// # Errors
     ///
     /// [`TooManyRemoved`], if they cannot be done without; then nothing has changed.
-    pub fn remove(&mut self, members: &[M]) -> Result<(), TooManyRemoved> {
+    pub fn remove(
+        &mut self,
+        members: &[M],
+        class: impl Fn(M) -> NodeClass,
+    ) -> Result<(), TooManyRemoved> {
         let out: BTreeSet<M> = self.out.iter().chain(members).copied().collect();
-        if out.len() > self.parity {
+        let alike = |member: &M| {
+            out.iter()
+                .filter(|it| class(**it) == class(*member))
+                .count()
+        };
+        if members.iter().any(|it| alike(it) > self.parity) {
             return Err(TooManyRemoved(out.len()));
         }
         self.out = out;
@@ -135,17 +146,20 @@ mod tests {
     #[test]
     fn no_more_are_out_at_once_than_values_can_do_without() {
         let mut readmission = Readmission::new(2);
-        assert_eq!(readmission.remove(&[1]), Ok(()));
-        assert_eq!(readmission.remove(&[2, 3]), Err(TooManyRemoved(3)));
-        assert_eq!(readmission.remove(&[1, 2]), Ok(()));
+        assert_eq!(readmission.remove(&[1], |_| NodeClass::Memory), Ok(()));
+        assert_eq!(
+            readmission.remove(&[2, 3], |_| NodeClass::Memory),
+            Err(TooManyRemoved(3))
+        );
+        assert_eq!(readmission.remove(&[1, 2], |_| NodeClass::Memory), Ok(()));
         readmission.gone(1);
-        assert_eq!(readmission.remove(&[3]), Ok(()));
+        assert_eq!(readmission.remove(&[3], |_| NodeClass::Memory), Ok(()));
     }
 
     #[test]
     fn who_is_out_comes_back_when_it_answers_and_fits() {
         let mut readmission = Readmission::new(1);
-        readmission.remove(&[1]).unwrap();
+        readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
         assert!(readmission.answered(1, true));
         assert!(readmission.is_returning(1) && readmission.is_out(1));
         assert!(!readmission.answered(1, true), "it is being reconciled");
@@ -157,7 +171,7 @@ mod tests {
     fn who_is_removed_while_it_returns_does_not_join() {
         let mut readmission = Readmission::new(1);
         assert!(readmission.returned(1));
-        readmission.remove(&[1]).unwrap();
+        readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
         assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::StaysOut);
         assert!(readmission.is_out(1));
     }
@@ -185,5 +199,19 @@ mod tests {
             assert!(readmission.is_returning(1));
             assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::Joins);
         }
+    }
+
+    #[test]
+    fn members_that_are_out_count_for_their_own_class() {
+        let class = |member| {
+            if member < 10 {
+                NodeClass::Memory
+            } else {
+                NodeClass::Disk
+            }
+        };
+        let mut readmission = Readmission::new(1);
+        let removed = [10, 11, 1, 2].map(|it| readmission.remove(&[it], class).is_ok());
+        assert_eq!(removed, [true, false, true, false]);
     }
 }

@@ -161,7 +161,9 @@ impl<M: Copy> RecoveredState<M> {
         let mut best: HashMap<&[u8], Option<u32>> = HashMap::default();
         best.reserve(found.len());
         let mut is_value = vec![false; found.len()];
-        let rank = |it: &RecoveredObject<M>| (it.version, it.write);
+        // A value that was migrating may be there twice.
+        let spare = |it: &RecoveredObject<M>| it.held_by().count() - it.geometry.code().data();
+        let rank = |it: &RecoveredObject<M>| (it.version, spare(it), it.write);
         for (at, object) in (0..).zip(found) {
             let best = best.entry(&object.key).or_default();
             let is_better = |than: u32| {

@@ -99,7 +99,10 @@ fn node(node: &NodeStatus) -> String {
         ..
     } = *node;
     let (name, state) = (escape(&node.name), node.state.as_str());
-    let place = escape(format!("{} {}", node.host, node.zone).trim());
+    let class = Some(node.class)
+        .filter(|it| !it.is_memory())
+        .map_or(String::new(), String::from);
+    let place = escape(format!("{class} {} {}", node.host, node.zone).trim());
     let trouble = match node.wake_failure {
         Some(why) => format!(", wake: {}", why.as_str()),
         None if node.slow => ", slow".into(),

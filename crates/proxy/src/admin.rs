@@ -184,7 +184,10 @@ impl Admin {
         let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(usize) -> u64| {
             describe(text, name, kind, help);
             for (index, (node, member)) in members.iter().enumerate() {
-                let labels = format!("node=\"{node}\",instance=\"{}\"", member.instance);
+                let labels = format!(
+                    "node=\"{node}\",instance=\"{}\",class=\"{}\"",
+                    member.instance, member.class
+                );
                 line(text, format_args!("{name}{{{labels}}} {}", value(index)));
             }
         };

@@ -18,7 +18,7 @@
 //! - `metered_source`, `object_reader`: a value on its way in, and on its way out;
 //! - `duplicate`: a value becomes that of another key too, by the members that hold it;
 //! - `handover`: a value that a front has sent to the nodes is committed here;
-//! - `reencode`: a value is written anew because the pool has become too small for it;
+//! - `migration`: a value is written anew, on nodes of another class or with another code;
 //! - `chunk_holders`: what becomes of objects when members come and go; `recovered`: when a new run
 //!   finds them.
 
@@ -30,6 +30,7 @@ pub(crate) mod duplicate;
 pub(crate) mod fixture;
 pub(crate) mod handover;
 mod metered_source;
+pub(crate) mod migration;
 mod object_reader;
 mod open;
 mod placement;
@@ -37,7 +38,6 @@ mod placement_group;
 mod quorum_call;
 mod reconcile;
 mod recovered;
-pub(crate) mod reencode;
 mod reservation;
 mod small;
 
@@ -57,7 +57,7 @@ use infinicache_host::{fail_point, watch};
 use infinicache_membership::Epoch;
 use infinicache_tiers::Log;
 use infinicache_wire::{
-    MemberId, Request, Version, WriteId,
+    MemberId, NodeClass, Request, Version, WriteId,
     control::{Opened, Placed, ProxyStatus},
 };
 use tracing::warn;
@@ -119,9 +119,10 @@ pub(crate) struct Settings {
 
 /// The cache. Clones are handles to the same.
 ///
-/// One that [holds](Self::hold) keys may change them as if it were alone.
+/// One that [holds](Self::hold) keys may change them as if it were alone. One with a class opens
+/// [migrations](migration) to it.
 #[derive(Clone)]
-pub(crate) struct Cache(Arc<CacheParts>, HeldKeys);
+pub(crate) struct Cache(Arc<CacheParts>, HeldKeys, Option<NodeClass>);
 
 struct CacheParts {
     settings: Settings,
@@ -182,7 +183,12 @@ impl Cache {
             deadline: settings.place_deadline,
             seed: settings.epoch.get(),
         };
-        let placement = Placement::new(policy, nodes.clone(), latencies.clone());
+        let placement = Placement::new(
+            policy,
+            nodes.clone(),
+            settings.policies.clone(),
+            latencies.clone(),
+        );
         let reservations = Reservations::new(metadata.clone(), deletes.clone());
         let writes = Writes {
             open: Arc::new(OpenWrites::new(settings.epoch.clone())),
@@ -234,14 +240,14 @@ impl Cache {
             metrics,
             reclaimer,
         };
-        Self(Arc::new(parts), HeldKeys::default())
+        Self(Arc::new(parts), HeldKeys::default(), None)
     }
 
     /// The same cache, in which nobody else changes `keys` until the answer and its clones are
     /// dropped.
     pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
         let held = self.0.metadata.key_locks.hold(keys, &self.1).await;
-        Self(self.0.clone(), held)
+        Self(self.0.clone(), held, None)
     }
 
     pub(crate) fn settings(&self) -> &Settings {
@@ -511,7 +517,7 @@ impl Cache {
 
 /// The same cache without the keys that a command holds, for work that outlives the command.
 pub(crate) fn holding_nothing(cache: &Cache) -> Cache {
-    Cache(cache.0.clone(), HeldKeys::default())
+    Cache(cache.0.clone(), HeldKeys::default(), None)
 }
 
 /// A version that no value has had.
@@ -579,6 +585,9 @@ impl Pool for Cache {
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let key = Bytes::copy_from_slice(key);
+        if let Some(class) = self.2 {
+            return Box::pin(self.0.writes.open_migration(key, size, class)).await;
+        }
         self.0
             .writes
             .open_on(key, size, blind, RoomFor::Arrived, &[])

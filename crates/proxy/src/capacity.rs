@@ -11,6 +11,7 @@
 //! was waited for in vain counts as pinned.
 
 pub(crate) mod open_writes;
+pub(crate) mod pressure;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -201,6 +202,7 @@ fn wanted(shares: &[Share]) -> Wanted {
         }
     };
     Wanted {
+        level: shares.first().map_or(0, |it| it.member.class.level()),
         now: lacking(|share| share.bytes, worth_waiting),
         in_all: lacking(|share| share.in_all, |_| 0),
         at_best: lacking(|share| share.in_all, |share| share.member.memory.retired()),

@@ -52,7 +52,7 @@ pub struct Config {
     )]
     pub admin_listen: SocketAddr,
 
-    /// The nodes: NAME=URL,NAME=URL,...
+    /// The nodes: NAME=URL,NAME=URL,...; CLASS/NAME=URL for one of another class than memory
     #[arg(long, env = "INFINICACHE_NODES", value_delimiter = ',')]
     pub nodes: Vec<NodeAddress>,
 
@@ -241,14 +241,14 @@ impl Config {
     ///
     /// If something makes no sense, or names what cannot be read.
     pub fn check(&self) -> anyhow::Result<()> {
-        self.code()?;
+        let code = self.code()?;
         self.secret.load()?;
         let has_store = self.tiers.bucket()?.is_some();
         anyhow::ensure!(
             !has_store || self.buffer_bytes >= LEAST_BESIDE_STORE,
             "a --store needs --buffer-bytes of at least {LEAST_BESIDE_STORE}"
         );
-        Policies::load(&self.tiers, &TierMetrics::default())?;
+        Policies::load(&self.tiers, code, &TierMetrics::default())?;
         self.access.load().map(drop)
     }
 
@@ -259,7 +259,7 @@ impl Config {
     /// If there is no such code, or too few nodes for any.
     pub(crate) fn code(&self) -> anyhow::Result<Code> {
         let code = Code::new(self.data, self.parity)?;
-        let nodes = self.nodes.len();
+        let nodes = self.nodes.iter().filter(|it| it.class.is_memory()).count();
         // How many are found is not known before they are.
         anyhow::ensure!(
             nodes > code.parity() || self.discovery.is_on(),
@@ -275,10 +275,12 @@ impl FromStr for NodeAddress {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, url) = text.split_once('=').ok_or("not of the form NAME=URL")?;
+        let (class, name) = name.split_once('/').unwrap_or(("memory", name));
         let url: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         match (name.is_empty(), url.scheme_str(), url.host()) {
             (false, Some("http"), Some(_)) => Ok(Self {
                 name: name.to_owned(),
+                class: class.parse().map_err(|error| format!("{class}: {error}"))?,
                 url,
             }),
             _ => Err(format!("{text}: a name and an http:// URL are needed")),

@@ -205,6 +205,7 @@ fn located(cache: &Cache, found: &ObjectRef, lease: Option<u64>, direct: bool) -
             .map(|at| at.saturating_sub(cache.metadata().now_ms())),
         lease,
         parked: object.residence.is_parked(),
+        level: found.level(),
         members,
         routes,
     }

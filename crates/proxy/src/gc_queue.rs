@@ -62,16 +62,17 @@ impl GcQueue {
         self.pushed.notify_one();
     }
 
-    /// Waits for a task, and takes it. For one who does them.
-    pub(crate) async fn next(&self) -> GcTask {
+    /// Waits for a task, and takes it. Chunks of a member that `is_busy` stay.
+    pub(crate) async fn next(&self, is_busy: impl Fn(MemberId) -> bool) -> GcTask {
         loop {
-            if let Some(task) = self.take() {
+            if let Some(task) = self.waiting().take_unless(&is_busy) {
                 return task;
             }
             self.pushed.notified().await;
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn take(&self) -> Option<GcTask> {
         self.waiting().take()
     }
@@ -126,7 +127,12 @@ impl WaitingTasks {
         }
     }
 
+    #[cfg(test)]
     fn take(&mut self) -> Option<GcTask> {
+        self.take_unless(|_| false)
+    }
+
+    fn take_unless(&mut self, is_busy: impl Fn(MemberId) -> bool) -> Option<GcTask> {
         if let Some((_, object)) = self.to_repair.pop_first() {
             return Some(GcTask::Repair(object));
         }
@@ -137,8 +143,11 @@ impl WaitingTasks {
             return Some(GcTask::Reconcile(member));
         }
         let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.chunks.range((after, Bound::Unbounded)).next();
-        let (&member, _) = next.or_else(|| self.chunks.first_key_value())?;
+        let mut in_turn = self
+            .chunks
+            .range((after, Bound::Unbounded))
+            .chain(&self.chunks);
+        let (&member, _) = in_turn.find(|(member, _)| !is_busy(**member))?;
         self.last = Some(member);
         let chunks = self.chunks.get_mut(&member)?;
         let (chunk, how) = chunks.pop_first()?;
@@ -172,8 +181,8 @@ impl ChunkReclaimer for GcQueue {
 
     fn freed(&self, member: MemberId, bytes: u64) {
         if let Some(member) = self.members.get(member) {
-            member.memory.free_retired(bytes);
             member.memory.count_chunk(false);
+            member.memory.free_retired(bytes);
         }
     }
 

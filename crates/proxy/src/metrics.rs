@@ -207,7 +207,7 @@ impl Metrics {
             &["degraded", "hedged", "missing", "corrupt"],
         );
         let removals = [
-            "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked",
+            "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked", "migrated",
         ];
         begin(&self.removals, &removals);
         for result in ["woken", "kept_awake", "resumed", "failed"] {

@@ -8,10 +8,12 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use infinicache_erasure::Code;
 use infinicache_tiers::{
     Origin, TierMetrics,
     policy::{self, KeyPolicy},
 };
+use infinicache_wire::NodeClass;
 
 use crate::{
     database::Database,
@@ -26,6 +28,8 @@ type Table = Vec<(KeyPolicy, Option<Arc<Origin>>)>;
 pub(crate) struct Policies {
     file: Option<PathBuf>,
     has_store: bool,
+    /// That of the pool.
+    code: Option<Code>,
     backup_after: Duration,
     metrics: TierMetrics,
     table: RwLock<Table>,
@@ -35,10 +39,15 @@ pub(crate) struct Policies {
 impl Policies {
     /// Those of the file that the options name, which has to be usable when the process starts. A
     /// replica that takes over later does with what it has read last.
-    pub(crate) fn load(options: &TierOptions, metrics: &TierMetrics) -> anyhow::Result<Arc<Self>> {
+    pub(crate) fn load(
+        options: &TierOptions,
+        code: Code,
+        metrics: &TierMetrics,
+    ) -> anyhow::Result<Arc<Self>> {
         let policies = Self {
             file: options.policy_file.clone(),
             has_store: options.has_store(),
+            code: Some(code),
             backup_after: options.backup_after,
             metrics: metrics.clone(),
             table: RwLock::default(),
@@ -72,6 +81,13 @@ impl Policies {
                 "{}* needs a --store",
                 policy.prefix
             );
+            if let (Some(chosen), Some(pool)) = (policy.code, self.code) {
+                ensure!(
+                    chosen.within(pool).is_some(),
+                    "{}*: {chosen} has less parity or more chunks than the pool's {pool}",
+                    policy.prefix
+                );
+            }
             let origin = policy
                 .origin
                 .as_ref()
@@ -103,6 +119,14 @@ impl Policies {
         setting: impl FnOnce(&KeyPolicy) -> Option<T>,
     ) -> Option<T> {
         self.look_up(key, |policy, _| setting(policy))
+    }
+
+    /// Whether the policy of a stored key says where its values go.
+    pub(crate) fn places(&self, key: &[u8]) -> bool {
+        self.of(key, |it| {
+            Some(it.class > Some(NodeClass::Memory) || it.code.is_some())
+        })
+        .unwrap_or(false)
     }
 
     /// How old a value of a stored key is when it is backed up.
@@ -148,9 +172,16 @@ mod tests {
         let flags = ["proxy", "--policy-file", file.to_str().unwrap()];
         let flags = TierOptions::augment_args(Command::new("proxy")).get_matches_from(flags);
         let options = TierOptions::from_arg_matches(&flags).unwrap();
-        for (text, count) in [("typo", None), ("* ttl=1s", Some(1)), ("typo", Some(1))] {
+        for (text, count) in [
+            ("typo", None),
+            ("* code=3+0", None),
+            ("* code=3+1", None),
+            ("* ttl=1s", Some(1)),
+            ("typo", Some(1)),
+        ] {
             fs::write(&file, text).unwrap();
-            let loaded = Policies::load(&options, &TierMetrics::default());
+            let loaded =
+                Policies::load(&options, Code::new(2, 1).unwrap(), &TierMetrics::default());
             assert_eq!(loaded.ok().map(|it| it.all().len()), count);
         }
         fs::remove_file(file).unwrap();

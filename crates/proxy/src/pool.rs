@@ -68,8 +68,14 @@ use self::{
     step_down::Termination, suspicion::Suspicion, ticks::Ticker, wake_attempt::Wakes,
 };
 pub(crate) use self::{
-    availability::Usable, events::PoolEvent, members::Members, membership::Membership,
-    observed_state::Observed, settings::Settings, step_down::StepDown, ticks::HELD_UP,
+    availability::Usable,
+    events::PoolEvent,
+    members::Members,
+    membership::{Membership, voters},
+    observed_state::Observed,
+    settings::Settings,
+    step_down::StepDown,
+    ticks::HELD_UP,
 };
 pub use self::{
     pre_vote::{PreVote, pre_vote},

@@ -14,7 +14,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_daemon::{files, follow, memory};
 use infinicache_discovery::Watched;
-use infinicache_engine::{Budget, LatencyTracker};
+use infinicache_engine::{Budget, LatencyTracker, Pool};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
 use infinicache_socket::{Listener, entrance::Entrance};
@@ -310,6 +310,15 @@ fn run_upkeep(
 /// Values move between the nodes and what is behind them, as the policies say.
 fn run_tiers(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) {
     let options = &config.tiers;
+    let stripes = config.buffer_bytes.0 as usize / cache.full_stripe();
+    let demotion = tiers::demotion::Demotion {
+        cache: cache.clone(),
+        patience: options.demotion_wait,
+        // Each holds some stripes on their way in, and some on their way out.
+        parallel: (stripes / 32).clamp(1, 8),
+    };
+    tasks.spawn(demotion.run());
+    tasks.spawn(tiers::promotion::run(cache.clone()));
     if options.has_store() || options.policy_file.is_some() {
         tasks.spawn(tiers::parking::run(
             cache.clone(),

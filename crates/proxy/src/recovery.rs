@@ -16,7 +16,9 @@ use infinicache_membership::{
     read_quorum,
     recovered_state::ChunkInventories,
 };
-use infinicache_wire::{InstanceId, MemberId, MembershipView, inventory::InventoryEntry};
+use infinicache_wire::{
+    InstanceId, MemberId, MembershipView, inventory::InventoryEntry, view::voters,
+};
 use tokio::time;
 use tracing::{error, info, warn};
 
@@ -217,7 +219,17 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
     let inventories = members.iter().map(|member| inventory(member));
     let told = join_all(inventories).await;
     let count = told.iter().flatten().count();
-    let is_enough = count >= read_quorum(view.members.len(), view.parity);
+    let voters = voters(&view.members);
+    let is_learner = |member: &Member| {
+        view.members
+            .iter()
+            .any(|it| it.instance == member.instance && it.learner)
+    };
+    let votes = members
+        .iter()
+        .zip(&told)
+        .filter(|(member, told)| told.is_some() && !is_learner(member));
+    let is_enough = votes.count() >= read_quorum(voters.len(), view.parity);
     if !is_enough || (all && count < told.len()) {
         return Err(Unsettled::TurnedAway);
     }

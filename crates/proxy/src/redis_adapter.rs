@@ -17,7 +17,8 @@ use infinicache_host::clock;
 use infinicache_resp::{ConnectionParts, Timeouts};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{
-    Version,
+    NodeClass, Version,
+    control::ClassUsage,
     control::{ControlCommand, NodeState},
     inventory::Expiry,
     write_reference::WriteReference,
@@ -563,11 +564,12 @@ impl Observe for RedisObserver {
                 .members()
                 .all()
                 .iter()
+                .filter(|member| member.class.is_memory())
                 .map(|member| member.memory.used())
                 .sum(),
             capacity_bytes: nodes
                 .availability()
-                .usable()
+                .usable_in(NodeClass::Memory)
                 .into_iter()
                 .map(capacity)
                 .sum(),
@@ -582,6 +584,7 @@ impl Observe for RedisObserver {
             .map(|state| (state.as_str(), count(state) as u64))
             .to_vec(),
             loading: self.cache.is_open() == Err(Closed::Loading),
+            classes: ClassUsage::of(&nodes.availability().status()),
             store: tiers::report(&self.cache),
             parked: catalog.tally(&Prefix::default()).parked,
             policies: self.cache.metadata().policies.all(),

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
-use infinicache_daemon::ByteSize;
+use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_host::watch;
 use infinicache_tiers::{
     Bucket, Provider,
@@ -58,6 +58,10 @@ pub struct TierOptions {
         value_parser = clap::value_parser!(u64).range(1..1 << 32))]
     pub checkpoint_every: u64,
 
+    /// How long a write waits for cold values to move to the next class of nodes, before it evicts them
+    #[arg(long, env = "INFINICACHE_DEMOTION_WAIT", default_value = "2s", value_name = "TIME", value_parser = parse_duration)]
+    pub demotion_wait: Duration,
+
     /// Settings by key prefix, a line each; the proxy follows changes of the file
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
@@ -78,6 +82,10 @@ impl TierOptions {
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
         let variables = [
             ("INFINICACHE_STORE", self.store.clone()),
+            (
+                "INFINICACHE_DEMOTION_WAIT",
+                Some(show_delay(self.demotion_wait)),
+            ),
             (
                 "INFINICACHE_BACKUP_AFTER",
                 Some(show_delay(self.backup_after)),

@@ -1,5 +1,6 @@
-//! Tiers: values that are behind the pool, in a backing store or at their origin.
+//! Tiers: values that are behind memory: on other nodes, in a backing store or at their origin.
 //!
+//! - [`demotion`], [`promotion`]: values move between the classes of nodes;
 //! - [`load`]: a new run reads the log of the store;
 //! - [`parking`]: which values go to the store, leave the nodes, and leave the store; `backup`: one
 //!   goes there;
@@ -7,9 +8,11 @@
 //! - `fill`: a miss is fetched from its origin.
 
 mod backup;
+pub(crate) mod demotion;
 mod fill;
 pub(crate) mod load;
 pub(crate) mod parking;
+pub(crate) mod promotion;
 mod read;
 mod restore;
 

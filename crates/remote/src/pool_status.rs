@@ -90,19 +90,15 @@ pub(crate) fn propose(
     seed: u64,
     is_slow: impl Fn(MemberId) -> bool,
 ) -> Vec<MemberId> {
-    let usable = view
-        .nodes
-        .iter()
+    let in_memory = || view.nodes.iter().filter(|node| node.class.is_memory());
+    let usable = in_memory()
         .filter(|node| node.state != NodeState::Draining)
         .count();
     let pool_code = Code::new(view.data.into(), view.parity.into()).ok();
     let Some(code) = pool_code.and_then(|code| code.for_object(size, usable)) else {
         return Vec::new();
     };
-    let active = view
-        .nodes
-        .iter()
-        .filter(|node| node.state == NodeState::Active);
+    let active = in_memory().filter(|node| node.state == NodeState::Active);
     let (members, candidates): (Vec<MemberId>, Vec<Candidate>) = active
         .filter_map(|node| Some((node.member?, node)))
         .map(|(member, node)| (member, candidate(node, is_slow(member))))
@@ -130,6 +126,7 @@ mod tests {
 
     fn view(states: &[NodeState]) -> PoolStatus {
         let node = |(number, state): (u32, &NodeState)| NodeStatus {
+            class: Default::default(),
             name: format!("node-{number}"),
             state: *state,
             member: Some(MemberId(number)),

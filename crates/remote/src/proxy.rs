@@ -455,6 +455,10 @@ impl Holders for LocatedValue {
         self.0.geometry
     }
 
+    fn level(&self) -> u8 {
+        self.0.located.level
+    }
+
     fn holder(&self, index: usize) -> Option<MemberId> {
         let member = *self.0.located.members.get(index)?;
         member.filter(|_| !self.0.given_up[index].load(Relaxed))

@@ -43,6 +43,10 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::Uncommitted
         | Directed::UnheardLeader => Swarm::directed((5, 2, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
+        Directed::SilentClass => Swarm {
+            disks: 5,
+            ..small((7, 1, 1))
+        },
         Directed::ExpiryInRepair => Swarm {
             skew: 60_000,
             ..small((5, 1, 1))
@@ -89,6 +93,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BackFromLoss => silence::back_from_loss(world).await,
         Directed::BackTooSoon => silence::back_too_soon(world).await,
         Directed::ManySilent => silence::many_silent(world).await,
+        Directed::SilentClass => silence::silent_class(world).await,
         Directed::FrozenProxy => silence::frozen_proxy(world).await,
         Directed::WithoutMembers => takeovers::without_members(world).await,
         Directed::Isolated => takeovers::isolated(world).await,

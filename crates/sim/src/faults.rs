@@ -259,9 +259,10 @@ async fn strike_nodes(world: &Arc<World>) {
     let count = match world.faults {
         Faults::Within if is_impaired || look(world).await.is_some() => return,
         // The others are the majority.
-        Faults::Within if world.swarm.theme == Theme::SilentNodes => {
-            range(1, world.swarm.names.div_ceil(2) as u64)
-        }
+        Faults::Within if world.swarm.theme == Theme::SilentNodes => range(
+            1,
+            (world.swarm.names - world.swarm.disks).div_ceil(2) as u64,
+        ),
         Faults::Often if is_impaired => return,
         Faults::Within | Faults::Often => range(1, world.swarm.parity as u64 + 1),
         Faults::Beyond if chance(8) => world.swarm.names as u64,

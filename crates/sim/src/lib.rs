@@ -113,6 +113,11 @@ fn play(scenario: &Scenario) -> Outcome {
                 None => Swarm::draw(scenario.faults),
                 Some(told) => directed::swarm(told),
             };
+            let swarm = if scenario.has_classes {
+                swarm.with_classes()
+            } else {
+                swarm
+            };
             let log = Log::new(scenario, swarm.parity);
             // Where there is but one, tracing asks the thread that comes by a line first, which may
             // be another.

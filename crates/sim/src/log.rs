@@ -86,7 +86,7 @@ impl Log {
             "value removed" => {
                 let reason = line.field("reason");
                 // What clients ask for they are told themselves.
-                if !matches!(reason, "deleted" | "replaced" | "parked")
+                if !matches!(reason, "deleted" | "replaced" | "parked" | "migrated")
                     && let Some(key) = key_of(line.field("key"))
                 {
                     history.may_vanish(key, None, now());

@@ -7,7 +7,7 @@ use infinicache_host::{
     simulation::{Process, range},
     task,
 };
-use infinicache_node::Node;
+use infinicache_node::{Node, config::memory_for_disk};
 use infinicache_replica::{ReplicaOptions, beside_peers};
 use infinicache_socket::simulation::{Listener, SimulatedStream, connect, name, part, switch_off};
 use infinicache_tiers::policy::parse_delay;
@@ -117,7 +117,13 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         format!("--pod=pod-{id}"),
         format!("--drain={}", world.swarm.drain),
     ];
-    let config = infinicache_node::Config::parse_from(flags);
+    let mut config = infinicache_node::Config::parse_from(flags);
+    if world.swarm.has_disk(name) {
+        // A real file, which takes no time here.
+        config.directory = Some(std::env::temp_dir());
+        config.disk = "4MiB".parse().ok();
+        config.memory = config.disk.map(memory_for_disk);
+    }
     let (world, ending) = (world.clone(), instance.clone());
     instance.process.spawn(async move {
         let term = ending.term.clone().cancelled_owned();
@@ -174,8 +180,15 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
     };
     world.state().runs.insert(id, run.clone());
     info!(run = id, "the platform starts a proxy");
-    let nodes =
-        (0..world.swarm.names).map(|name| format!("{}=http://{}", name_of(name), service(name)));
+    let class = |name| {
+        if world.swarm.has_disk(name) {
+            "disk"
+        } else {
+            "memory"
+        }
+    };
+    let nodes = (0..world.swarm.names)
+        .map(|name| format!("{}/{}=http://{}", class(name), name_of(name), service(name)));
     let flags = [
         "proxy".to_owned(),
         format!("--listen={address}:{REDIS}"),

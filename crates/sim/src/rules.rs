@@ -86,6 +86,11 @@ pub const RULES: &[Rule] = &[
         "the later change of expiry counts",
     ),
     rule(
+        "far_members_learn",
+        Directed::SilentClass,
+        "members of far classes vote only where too few are in memory",
+    ),
+    rule(
         "fenced_keeps_its_view",
         Directed::Split,
         "a run changes its view no more once a node says that it follows a later one",

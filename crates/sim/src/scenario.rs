@@ -11,6 +11,8 @@ pub struct Scenario {
     pub replicas: usize,
     /// Whether a world that is drawn has a backing store.
     pub has_store: bool,
+    /// Whether it has nodes with disks behind those in memory.
+    pub has_classes: bool,
     /// What is told instead of drawn.
     pub directed: Option<Directed>,
     /// The fail points that are on.
@@ -27,6 +29,7 @@ impl Scenario {
             faults,
             replicas: 1,
             has_store: false,
+            has_classes: false,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -44,6 +47,15 @@ impl Scenario {
     pub fn with_store(self) -> Self {
         Self {
             has_store: true,
+            ..self
+        }
+    }
+
+    /// The same with a second class of nodes.
+    #[must_use]
+    pub fn with_classes(self) -> Self {
+        Self {
+            has_classes: true,
             ..self
         }
     }
@@ -122,6 +134,8 @@ pub enum Directed {
     BackTooSoon,
     /// More nodes are silent for a while than values can do without.
     ManySilent,
+    /// A far class is silent as a whole, and has most of the members.
+    SilentClass,
     /// The proxy freezes for longer than nodes may be silent.
     FrozenProxy,
     /// A proxy that has no members freezes, and another takes its place.
@@ -187,6 +201,7 @@ impl Directed {
         Self::BackFromLoss,
         Self::BackTooSoon,
         Self::ManySilent,
+        Self::SilentClass,
         Self::FrozenProxy,
         Self::WithoutMembers,
         Self::Isolated,
@@ -230,6 +245,7 @@ impl Directed {
     pub fn faults(self) -> Faults {
         match self {
             Self::ManySilent
+            | Self::SilentClass
             | Self::BackTooSoon
             | Self::LateUnit
             | Self::FrozenProxy

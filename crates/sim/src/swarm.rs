@@ -30,6 +30,8 @@ const SHAPES: &[(usize, usize, usize)] = &[
 pub(crate) struct Swarm {
     /// Names of nodes.
     pub(crate) names: usize,
+    /// How many of them, the last, are of the class `disk`.
+    pub(crate) disks: usize,
     /// Data and parity chunks of large values.
     pub(crate) data: usize,
     pub(crate) parity: usize,
@@ -160,6 +162,7 @@ impl Swarm {
         use {CommandKind as C, NodeFault as N, RunFault as R, Strike as S};
         Self {
             names,
+            disks: 0,
             data,
             parity,
             node_memory: 64 << 20,
@@ -218,6 +221,27 @@ impl Swarm {
         }
     }
 
+    /// The same with disks, and so little memory that values move.
+    pub(crate) fn with_classes(self) -> Self {
+        let disks = range(self.parity as u64 + 2, 8) as usize;
+        let node_memory = match self.theme {
+            Theme::IdlePool => self.node_memory,
+            _ => one_of(&[72 << 10, 72 << 10, 160 << 10]),
+        };
+        Self {
+            names: self.names + disks,
+            disks,
+            sizes: Weighted::new(&[(Size::Small, 4), (Size::Medium, 15), (Size::Large, 1)]),
+            pause: self.pause.max(2_500),
+            node_memory,
+            ..self
+        }
+    }
+
+    pub(crate) fn has_disk(&self, name: usize) -> bool {
+        name + self.disks >= self.names
+    }
+
     /// Draws one.
     pub(crate) fn draw(faults: Faults) -> Self {
         let theme = match faults {
@@ -248,6 +272,7 @@ impl Swarm {
         use {CommandKind as C, NodeFault as N, RunFault as R, Size as V, Strike as S};
         Self {
             names,
+            disks: 0,
             data,
             parity,
             node_memory: if is_tight { 1 << 20 } else { 64 << 20 },

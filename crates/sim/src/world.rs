@@ -120,9 +120,9 @@ impl World {
         })
     }
 
-    /// How long clients ask and things go wrong. Values take seconds to go to a store, and come back.
+    /// How long clients ask and things go wrong. Values take seconds to go to another tier, and come back.
     pub(crate) fn trouble(&self) -> Millis {
-        if self.bucket.is_some() {
+        if self.bucket.is_some() || self.swarm.disks > 0 {
             75_000
         } else {
             25_000

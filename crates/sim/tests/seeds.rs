@@ -82,48 +82,59 @@ fn nothing_is_wrong_beyond_the_tolerance() {
     hold(Faults::Beyond);
 }
 
+/// Searches a kind of world under each kind of faults; `is_busy` says whether so many seeds did enough.
+fn hold_all(world: impl Fn(Scenario) -> Scenario, is_busy: impl Fn(&Outcome, u64) -> bool) {
+    let count = setting("SIMULATION_COUNT").unwrap_or(REPLICA_SEEDS);
+    for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
+        if chosen_faults().is_none_or(|chosen| chosen == faults) {
+            let sum = search_or_panic(count, &world(Scenario::random(faults)));
+            assert!(count < 30 || is_busy(&sum, count), "{sum:?}");
+        }
+    }
+}
+
+fn moves_values(sum: &Outcome, count: u64) -> bool {
+    sum.reached["restore_if_current"] > count / 8
+}
+
 #[test]
 fn nothing_is_wrong_beside_other_proxies() {
-    for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
-        if chosen_faults().is_some_and(|chosen| chosen != faults) {
-            continue;
-        }
-        let count = setting("SIMULATION_COUNT").unwrap_or(REPLICA_SEEDS);
-        for replicas in [2, 3] {
-            let scenario = Scenario::random(faults).with_replicas(replicas);
-            let sum = search_or_panic(count, &scenario);
-            assert!(count < 30 || sum.acknowledged > count, "{sum:?}");
-        }
+    for replicas in [2, 3] {
+        hold_all(
+            |it| it.with_replicas(replicas),
+            |sum, count| sum.acknowledged > count,
+        );
     }
 }
 
 #[test]
 fn nothing_is_wrong_with_a_backing_store() {
-    for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
-        if chosen_faults().is_some_and(|chosen| chosen != faults) {
-            continue;
-        }
-        let count = setting("SIMULATION_COUNT").unwrap_or(REPLICA_SEEDS);
-        for replicas in [1, 2] {
-            let scenario = Scenario::random(faults)
-                .with_replicas(replicas)
-                .with_store();
-            let sum = search_or_panic(count, &scenario);
-            assert!(
-                count < 30 || sum.reached["restore_if_current"] > count / 8,
-                "{sum:?}"
-            );
-        }
+    for replicas in [1, 2] {
+        hold_all(|it| it.with_replicas(replicas).with_store(), moves_values);
     }
 }
 
 #[test]
+fn nothing_is_wrong_with_classes_of_nodes() {
+    hold_all(Scenario::with_classes, moves_values);
+}
+
+#[test]
+fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
+    hold_all(
+        |it| it.with_classes().with_store().with_replicas(2),
+        moves_values,
+    );
+}
+
+#[test]
 fn a_seed_gives_the_same_run_again() {
-    for seed in 0..7 {
+    for seed in 0..9 {
         let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
         scenario.has_store = seed >= 4;
+        scenario.has_classes = seed >= 7;
         let [one, other] = [(); 2].map(|()| run(&scenario));
-        assert!(one.log.len() > 500);
+        assert!(one.log.len() > 500, "seed {seed}: {}", one.log.len());
         let parts = one
             .log
             .iter()

@@ -14,6 +14,8 @@ use std::{cmp::Reverse, fmt, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use infinicache_daemon::{ParseUnitError, parse_duration};
+use infinicache_erasure::Code;
+use infinicache_wire::NodeClass;
 
 /// Most policies of a table: a look-up goes through them.
 const MOST: usize = 256;
@@ -33,6 +35,41 @@ pub struct KeyPolicy {
     pub park_after: Option<Duration>,
     /// The template of their [`Origin`](crate::Origin), in which `{key}` is what follows the prefix.
     pub origin: Option<String>,
+    /// The class of nodes that their values go to first.
+    pub class: Option<NodeClass>,
+    /// Their widest code.
+    pub code: Option<CodeChoice>,
+}
+
+/// The code that a policy asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CodeChoice {
+    /// `copies`: one data chunk, and the parity of the pool.
+    Copies,
+    /// `K+P`.
+    Exactly(Code),
+}
+
+impl CodeChoice {
+    /// That code in a pool; `None` if it has less parity or more chunks than the pool's. The proxy removes
+    /// as many silent members as that can spare, and has buffers for its stripes.
+    pub fn within(self, pool: Code) -> Option<Code> {
+        match self {
+            Self::Copies => Code::new(1, pool.parity()).ok(),
+            Self::Exactly(code) => {
+                (code.parity() >= pool.parity() && code.width() <= pool.width()).then_some(code)
+            }
+        }
+    }
+}
+
+impl fmt::Display for CodeChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Copies => f.write_str("copies"),
+            Self::Exactly(code) => code.fmt(f),
+        }
+    }
 }
 
 impl KeyPolicy {
@@ -81,7 +118,10 @@ impl KeyPolicy {
             "backup-after" => self.backup_after = Some(parse_delay(value)?),
             "park-after" => self.park_after = Some(parse_delay(value)?),
             "origin" => self.origin = Some(value.to_owned()),
-            _ => bail!("none of db, ttl, backup-after, park-after and origin"),
+            "class" => self.class = Some(value.parse()?),
+            "code" if value == "copies" => self.code = Some(CodeChoice::Copies),
+            "code" => self.code = Some(CodeChoice::Exactly(value.parse()?)),
+            _ => bail!("none of db, ttl, backup-after, park-after, origin, class and code"),
         }
         ensure!(self.ttl != Some(Duration::ZERO), "no time");
         Ok(())
@@ -98,6 +138,8 @@ impl fmt::Display for KeyPolicy {
             ("backup-after", self.backup_after.map(show_delay)),
             ("park-after", self.park_after.map(show_delay)),
             ("origin", self.origin.clone()),
+            ("class", self.class.map(|it| it.to_string())),
+            ("code", self.code.map(|it| it.to_string())),
         ];
         let mut set = settings
             .into_iter()

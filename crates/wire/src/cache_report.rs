@@ -35,7 +35,7 @@ pub struct CacheReport {
     pub key: String,
     /// For how long no client has used the cache, in seconds: [probes](is_probe) do not count.
     pub idle_seconds: u64,
-    /// Bytes that the nodes which are awake may hold.
+    /// Bytes that the nodes of the class `memory` which are awake may hold.
     pub capacity_bytes: u64,
     /// Bytes that values and their parity take there.
     pub used_bytes: u64,

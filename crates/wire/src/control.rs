@@ -42,9 +42,14 @@ mod command;
 
 pub use command::{CommandError, ControlCommand, Verb};
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::id::{InstanceId, MemberId, Version, WriteId};
+use crate::{
+    class::NodeClass,
+    id::{InstanceId, MemberId, Version, WriteId},
+};
 
 /// A write that may begin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +139,9 @@ pub struct Located {
     /// Whether it is on no node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,
+    /// The [level](NodeClass::level) of its members' class.
+    #[serde(default)]
+    pub level: u8,
     /// Which member holds which chunk, by index; none, if it is lost.
     pub members: Vec<Option<MemberId>>,
     /// How to reach them directly, if that was asked for.
@@ -201,6 +209,9 @@ impl ProxyRole {
 pub struct NodeStatus {
     /// Its name.
     pub name: String,
+    /// Its class.
+    #[serde(default)]
+    pub class: NodeClass,
     /// Where it is in its life.
     pub state: NodeState,
     /// The member behind the name, if any.
@@ -233,6 +244,34 @@ pub struct NodeStatus {
     /// Why its last wake failed, until one succeeds.
     #[serde(default)]
     pub wake_failure: Option<WakeFailure>,
+}
+
+/// The nodes of one class, together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClassUsage {
+    /// Their class.
+    pub class: NodeClass,
+    /// How many there are.
+    pub nodes: usize,
+    /// Bytes that are placed on them.
+    pub used: u64,
+    /// Bytes that those may hold which have been awake.
+    pub capacity: u64,
+}
+
+impl ClassUsage {
+    /// That of each class among `nodes`, the nearest first.
+    pub fn of(nodes: &[NodeStatus]) -> Vec<Self> {
+        let mut classes = BTreeMap::<NodeClass, Self>::new();
+        for node in nodes {
+            let usage = classes.entry(node.class).or_default();
+            usage.class = node.class;
+            usage.nodes += 1;
+            usage.used += node.used;
+            usage.capacity += node.capacity;
+        }
+        classes.into_values().collect()
+    }
 }
 
 /// Why a wake failed.

@@ -22,12 +22,14 @@
 //! - [`control`]: the `IC.*` commands and the documents that answer them;
 //! - [`cache_report`]: what a proxy tells of its cache;
 //! - [`front`]: how a front speaks for its clients, and refers to values;
+//! - [`class`]: classes of nodes;
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
 
 pub mod bye;
 pub mod cache_report;
 pub mod checksum;
+pub mod class;
 pub mod control;
 pub mod copy;
 pub mod decode;
@@ -52,6 +54,7 @@ pub mod write_reference;
 
 pub use bye::ByeReason;
 pub use checksum::checksum;
+pub use class::NodeClass;
 pub use decode::Decoder;
 pub use footprint::footprint;
 pub use frame::{Frame, FrameError, Header, Kind, MAX_PAYLOAD};

@@ -344,6 +344,7 @@ mod tests {
     fn view() -> impl Strategy<Value = MembershipView> {
         let entry =
             ("[a-z0-9-]{1,9}", any::<u64>()).prop_map(|(node, instance)| view::ViewMember {
+                learner: instance % 2 == 0,
                 node,
                 instance: InstanceId(instance),
             });

@@ -34,6 +34,14 @@ pub struct ViewMember {
     pub node: String,
     /// The process behind the name whose chunks count.
     pub instance: InstanceId,
+    /// Whether it is in no quorum: it stores the view, and grants no lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub learner: bool,
+}
+
+/// Those of `members` that quorums are made of.
+pub fn voters(members: &[ViewMember]) -> Vec<ViewMember> {
+    members.iter().filter(|it| !it.learner).cloned().collect()
 }
 
 /// The members of a pool, as of one moment.
@@ -133,6 +141,7 @@ mod tests {
             id: ViewId { epoch, number },
             parity: 2,
             members: vec![ViewMember {
+                learner: false,
                 node: "node-1".into(),
                 instance: InstanceId(7),
             }],

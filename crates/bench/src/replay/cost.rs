@@ -15,34 +15,27 @@ pub struct NodeTime {
     pub awake: f64,
     /// The same if every node always were.
     pub always_on: f64,
-    /// The memory of a node, if one is awake to tell.
-    pub capacity: Option<f64>,
+    /// Their memory in bytes, times those seconds.
+    pub memory: f64,
 }
 
 impl NodeTime {
     /// Reads it from the metrics of a proxy; `None` if they are not there.
     pub fn read(metrics: &str) -> Option<Self> {
-        let mut capacities = samples(metrics, "infinicache_node_capacity_bytes").peekable();
-        let capacity = capacities.peek().is_some().then(|| {
-            let (count, sum) =
-                capacities.fold((0.0, 0.0), |(count, sum), next| (count + 1.0, sum + next));
-            sum / count
-        });
         Some(Self {
             awake: samples(metrics, "infinicache_proxy_node_seconds_total").next()?,
             always_on: samples(metrics, "infinicache_proxy_node_always_on_seconds_total").next()?,
-            capacity,
+            memory: samples(metrics, "infinicache_proxy_node_memory_byte_seconds_total").next()?,
         })
     }
 
     /// What has passed since `before`; `None` if the proxy has been another since.
     pub fn since(self, before: Self) -> Option<Self> {
         let (awake, always_on) = (self.awake - before.awake, self.always_on - before.always_on);
-        let capacity = self.capacity.or(before.capacity);
         (awake >= 0.0 && always_on >= 0.0).then_some(Self {
             awake,
             always_on,
-            capacity,
+            memory: self.memory - before.memory,
         })
     }
 }
@@ -81,7 +74,7 @@ impl Cost {
         Self {
             node_seconds: nodes.map(|nodes| nodes.awake),
             always_on_node_seconds: nodes.map(|nodes| nodes.always_on),
-            nodes: nodes.and_then(|nodes| Some(nodes.awake * nodes.capacity? / GIB)),
+            nodes: nodes.map(|nodes| nodes.memory / GIB),
             held: byte_seconds / GIB,
             redis_with_replica: 2.0 * most as f64 * seconds / GIB,
         }
@@ -96,9 +89,8 @@ mod tests {
 # TYPE infinicache_proxy_node_seconds counter
 infinicache_proxy_node_seconds_total 12.5
 infinicache_proxy_node_always_on_seconds_total 140 # {} 1
-infinicache_node_capacity_bytes{node=\"a } \",instance=\"1\"} 100
-infinicache_node_capacity_bytes{node=\"b\",instance=\"2\"} 300
-infinicache_node_capacity_bytes_other 7
+infinicache_proxy_node_memory_byte_seconds_total_other 7
+infinicache_proxy_node_memory_byte_seconds_total{pod=\"a } \"} 200
 # EOF
 ";
 
@@ -110,7 +102,7 @@ infinicache_node_capacity_bytes_other 7
             NodeTime {
                 awake: 12.5,
                 always_on: 140.0,
-                capacity: Some(200.0)
+                memory: 200.0
             }
         );
         assert_eq!(NodeTime::read(""), None);
@@ -118,27 +110,21 @@ infinicache_node_capacity_bytes_other 7
             NodeTime::read("infinicache_proxy_node_seconds_total x"),
             None
         );
-        let asleep: String = METRICS
-            .lines()
-            .filter(|line| !line.contains("capacity"))
-            .map(|line| format!("{line}\n"))
-            .collect();
-        assert_eq!(NodeTime::read(&asleep).unwrap().capacity, None);
     }
 
     #[test]
     fn the_nodes_cost_what_passed_on_them() {
-        let time = |awake, always_on, capacity| NodeTime {
+        let time = |awake, always_on, memory| NodeTime {
             awake,
             always_on,
-            capacity,
+            memory,
         };
-        let passed = time(15.0, 200.0, Some(GIB))
-            .since(time(5.0, 60.0, None))
+        let passed = time(15.0, 200.0, 10.0 * GIB)
+            .since(time(5.0, 60.0, 0.0))
             .unwrap();
-        assert_eq!(passed, time(10.0, 140.0, Some(GIB)));
+        assert_eq!(passed, time(10.0, 140.0, 10.0 * GIB));
         // A proxy that was restarted counts from 0.
-        assert_eq!(time(1.0, 1.0, None).since(time(5.0, 60.0, None)), None);
+        assert_eq!(time(1.0, 1.0, 0.0).since(time(5.0, 60.0, 0.0)), None);
         let cost = Cost::new(Some(passed), GIB, 3 << 30, 10.0);
         assert_eq!(
             (cost.nodes, cost.held, cost.redis_with_replica),

@@ -39,13 +39,17 @@ fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
     } else {
         format!("the same cache  {}\n", others.join(" "))
     };
+    let classes = plan
+        .classes
+        .iter()
+        .fold(String::new(), |text, it| format!("{text}{it}, "));
     let server = if redis == DEFAULT_SERVER {
         String::new()
     } else {
         format!(" --server {redis}")
     };
     format!(
-        "infinicache is ready at {redis}: {nodes} nodes of {memory}, code {data}+{parity}\n\
+        "infinicache is ready at {redis}: {nodes} nodes of {memory}, {classes}code {data}+{parity}\n\
          \n\
          \x20   redis-cli -h {host} -p {port} SET greeting hello\n\
          \x20   redis-cli -h {host} -p {port} GET greeting\n\

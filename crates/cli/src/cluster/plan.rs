@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
 use infinicache_proxy::config::TierOptions;
 
-use super::{replicas::Replica, test_options::TestOptions};
+use super::{class::ClassPlan, replicas::Replica, test_options::TestOptions};
 use crate::{
     activator::{self, lifecycle::ProcessTimings},
     launcher::Launcher,
@@ -35,6 +35,8 @@ pub struct Plan {
     pub parity: usize,
     /// Memory of a node.
     pub memory: ByteSize,
+    /// The nodes of other classes.
+    pub classes: Vec<ClassPlan>,
     /// How long a node without requests is kept.
     pub idle_window: Duration,
     /// Where Redis clients connect.
@@ -96,9 +98,13 @@ impl Plan {
             .env("INFINICACHE_DRAIN", format!("{}ms", drain.as_millis()))
             .env("INFINICACHE_SECRET", &self.secret)
             .env("INFINICACHE_LOG", &self.log);
+        let mut nodes: Vec<_> = self.names().map(|name| (name, launcher.clone())).collect();
+        for class in &self.classes {
+            let launcher = class.launcher(launcher.clone())?;
+            nodes.extend(class.names().map(|name| (name, launcher.clone())));
+        }
         Ok(activator::ActivatorConfig {
-            names: self.names().collect(),
-            launcher,
+            nodes,
             timing,
             faults: self.test_options.faults,
         })
@@ -144,8 +150,14 @@ impl Plan {
     }
 
     fn urls(&self, activator: SocketAddr) -> String {
+        let url = |name| format!("{name}=http://{activator}/{name}");
+        let others = self.classes.iter().flat_map(|it| {
+            it.names()
+                .map(move |name| format!("{}/{}", it.class, url(name)))
+        });
         self.names()
-            .map(|name| format!("{name}=http://{activator}/{name}"))
+            .map(url)
+            .chain(others)
             .collect::<Vec<_>>()
             .join(",")
     }
@@ -184,6 +196,7 @@ mod tests {
     fn plan() -> Plan {
         let flags = TierOptions::augment_args(Command::new("up")).get_matches_from(["up"]);
         Plan {
+            classes: Vec::new(),
             nodes: 3,
             data: 2,
             parity: 1,
@@ -237,10 +250,11 @@ mod tests {
         let plan = plan();
         let activator = plan.activator().unwrap();
         let secret = "INFINICACHE_SECRET";
-        assert_eq!(variable(&activator.launcher, secret), Some(plan.secret));
-        let drain = variable(&activator.launcher, "INFINICACHE_DRAIN").unwrap();
+        assert_eq!(variable(&activator.nodes[0].1, secret), Some(plan.secret));
+        let drain = variable(&activator.nodes[0].1, "INFINICACHE_DRAIN").unwrap();
         assert!(parse_duration(&drain).unwrap() < activator.timing.grace);
-        assert_eq!(activator.names, ["node-0", "node-1", "node-2"]);
+        let names: Vec<_> = activator.nodes.iter().map(|it| &it.0).collect();
+        assert_eq!(names, ["node-0", "node-1", "node-2"]);
     }
 
     #[test]

@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 use clap::Args;
 use infinicache_engine::Error;
 use infinicache_remote::ProxySet;
-use infinicache_wire::control::{NodeState, NodeStatus, PoolStatus, ProxyRole, ProxyStatus};
+use infinicache_wire::control::{
+    ClassUsage, NodeState, NodeStatus, PoolStatus, ProxyRole, ProxyStatus,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -77,7 +79,7 @@ fn text(pools: &Pools) -> String {
                 view.data,
                 view.parity,
                 proxies(view),
-                nodes(view)
+                classes(view)
             ),
             Err(error) => format!("{server}: {}\n", exit::causes(error)),
         };
@@ -104,6 +106,24 @@ fn proxies(view: &PoolStatus) -> String {
     }
     let rows: Vec<_> = view.proxies.iter().map(row).collect();
     format!("\n{}", table([("proxy", Left), ("role", Left)], &rows))
+}
+
+/// A table of nodes for each class.
+fn classes(view: &PoolStatus) -> String {
+    let classes = ClassUsage::of(&view.nodes);
+    if classes.len() < 2 {
+        return nodes(view);
+    }
+    let of_class = |ClassUsage { class, .. }| {
+        let mut view = view.clone();
+        view.nodes.retain(|node| node.class == class);
+        format!("class {class}\n{}", nodes(&view))
+    };
+    classes
+        .into_iter()
+        .map(of_class)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn nodes(view: &PoolStatus) -> String {
@@ -190,6 +210,7 @@ mod tests {
     fn node(number: u32, state: NodeState) -> NodeStatus {
         let is_up = state == NodeState::Active;
         NodeStatus {
+            class: Default::default(),
             name: format!("node-{number}"),
             state,
             member: is_up.then_some(MemberId(number)),

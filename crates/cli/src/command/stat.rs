@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use clap::Args;
 use infinicache_remote::{ChunkStat, ProxySet, Stat as Value};
-use infinicache_wire::{InstanceId, control::PoolStatus};
+use infinicache_wire::{InstanceId, NodeClass, control::PoolStatus};
 use serde_json::json;
 
 use crate::{
@@ -81,6 +81,15 @@ fn instance(chunk: &ChunkStat, views: &[PoolStatus]) -> Option<InstanceId> {
     node.instance.filter(|_| meant.next().is_none())
 }
 
+/// The class of the nodes that hold a value.
+fn class(value: &Value, views: &[PoolStatus]) -> Option<NodeClass> {
+    let holder = value.chunks.iter().find_map(|chunk| chunk.node.as_ref())?;
+    let mut nodes = views.iter().flat_map(|view| &view.nodes);
+    nodes
+        .find(|node| node.name == *holder)
+        .map(|node| node.class)
+}
+
 fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> String {
     let Value {
         size,
@@ -127,13 +136,16 @@ fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> Stri
     format!(
         "key      {key}\n\
          size     {size} bytes ({human})\n\
-         code     {code}\n\
+         code     {code}{class}\n\
          version  {version}\n\
          expires  {expires}\n\
          health   {health}: {held} of {width} chunks held, {data} needed\n\
          \n\
          {table}",
         health = health(value),
+        class = class(value, views)
+            .filter(|it| !it.is_memory())
+            .map_or(String::new(), |it| format!(", in the class {it}")),
         table = table(columns, &rows),
     )
 }
@@ -159,6 +171,7 @@ fn json(key: &Key, value: &Value, views: &[PoolStatus]) -> String {
         "size": value.size,
         "data": value.code.data(),
         "parity": value.code.parity(),
+        "class": class(value, views),
         "version": value.version,
         "expires_at": value.expires_at.map(millis),
         "health": health(value),
@@ -207,6 +220,7 @@ mod tests {
 
     fn view() -> PoolStatus {
         let node = |number: u32| NodeStatus {
+            class: Default::default(),
             name: format!("node-{number}"),
             state: NodeState::Active,
             member: Some(MemberId(number)),

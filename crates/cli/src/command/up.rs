@@ -11,7 +11,7 @@ use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
 use crate::{
-    cluster::{self, Plan, TestOptions},
+    cluster::{self, ClassPlan, Plan, TestOptions},
     exit, launcher, leash,
 };
 
@@ -54,6 +54,15 @@ pub struct Up {
         value_name = "SIZE"
     )]
     memory: ByteSize,
+
+    /// More nodes, to which cold values move: disk=4x2GiB:DIRECTORY, or in memory remote=4x1GiB
+    #[arg(
+        long = "class",
+        env = "INFINICACHE_CLASSES",
+        value_delimiter = ',',
+        value_name = "NODES"
+    )]
+    classes: Vec<ClassPlan>,
 
     /// How long a node without requests is kept; the proxy keeps those that hold data
     #[arg(
@@ -143,6 +152,24 @@ impl Up {
         runtime.block_on(cluster::run(plan))
     }
 
+    fn check_classes(&self) -> Result<()> {
+        let least = self.parity + 1;
+        for (at, it) in self.classes.iter().enumerate() {
+            ensure!(
+                (least..=MAX_NODES).contains(&it.nodes) && it.size >= MIN_MEMORY,
+                "--class is {it}, {least} to {MAX_NODES} of at least {MIN_MEMORY} needed"
+            );
+            ensure!(
+                self.classes[..at]
+                    .iter()
+                    .all(|other| other.class != it.class),
+                "--class names {} twice",
+                it.class
+            );
+        }
+        Ok(())
+    }
+
     fn plan(self, log: String) -> Result<Plan> {
         let Self {
             nodes,
@@ -180,6 +207,7 @@ impl Up {
             "--port and --admin-port are both {}",
             self.port
         );
+        self.check_classes()?;
         let secret = match self.secret {
             Some(secret) => secret,
             None => cluster::random_secret()?,
@@ -190,6 +218,7 @@ impl Up {
             data,
             parity,
             memory: self.memory,
+            classes: self.classes,
             idle_window: self.idle_window,
             redis: (self.bind, self.port).into(),
             admin: (self.bind, self.admin_port).into(),

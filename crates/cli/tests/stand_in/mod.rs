@@ -145,8 +145,7 @@ impl Stage {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let config = ActivatorConfig {
-            names: vec!["a".into(), "b".into()],
-            launcher,
+            nodes: vec![("a".into(), launcher.clone()), ("b".into(), launcher)],
             timing,
             faults: true,
         };

@@ -244,6 +244,7 @@ impl FakeProxy {
 
     fn view(&self) -> PoolStatus {
         let node = |number: u32| NodeStatus {
+            class: Default::default(),
             name: format!("node-{number}"),
             state: NodeState::Active,
             member: Some(MemberId(number)),
@@ -322,6 +323,7 @@ fn located(found: &FakeFound) -> Located {
     let code = found.geometry.code();
     Located {
         parked: false,
+        level: 0,
         write: found.write,
         version: Version {
             epoch: 1,

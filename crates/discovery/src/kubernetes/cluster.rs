@@ -80,7 +80,7 @@ fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<Servic
     let node = object.name_any();
     match error {
         Unusable::NoUrl => debug!(node, %error, "service cannot be used"),
-        Unusable::Url(_) => warn!(node, %error, "service cannot be used"),
+        Unusable::Url(_) | Unusable::Class(_) => warn!(node, %error, "service cannot be used"),
     }
     known.map(|known| ServiceSeen {
         ready: false,

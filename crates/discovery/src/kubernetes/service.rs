@@ -1,6 +1,7 @@
 //! What is read of an object: no more than is used, and nothing taken for granted.
 
 use http::Uri;
+use infinicache_wire::class::{CLASS_LABEL, ParseClassError};
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
@@ -19,6 +20,8 @@ pub(super) enum Unusable {
     NoUrl,
     #[error("its URL is {0:?}, one that begins with http:// needed")]
     Url(String),
+    #[error("its label {CLASS_LABEL} is unusable: {0}")]
+    Class(#[from] ParseClassError),
 }
 
 /// Reads a Knative Service.
@@ -32,8 +35,10 @@ pub(super) fn read_service(object: &DynamicObject) -> Result<ServiceSeen, Unusab
         is_plain && url.host().is_some()
     });
     let url = url.ok_or_else(|| Unusable::Url(text.chars().take(200).collect()))?;
+    let class = object.labels().get(CLASS_LABEL).map(|it| it.parse());
     Ok(ServiceSeen {
         url,
+        class: class.transpose()?.unwrap_or_default(),
         ready: is_ready(object),
     })
 }

@@ -136,7 +136,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     /// Goes on until all units are here, or, if `early`, the next one.
     async fn advance(&mut self, early: bool) -> Result<(), Error> {
         loop {
-            for index in self.plan.asks(self.pool.late_at()) {
+            for index in self.plan.asks(self.pool.late_at(self.found.level())) {
                 let asking = self.ask(index);
                 self.asked.push(Box::pin(asking));
             }
@@ -216,7 +216,9 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         };
         if let Some(member) = self.members[index] {
             let now = clock::now();
-            self.pool.latencies().answered(member, now - asked_at, now);
+            self.pool
+                .latencies()
+                .answered(self.found.level(), member, now - asked_at, now);
         }
         let sound = bytes.len() == self.geometry.unit_len(self.stripe, index)
             && checksum(chunk, self.stripe, &bytes) == sealed;

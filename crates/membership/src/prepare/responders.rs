@@ -5,7 +5,10 @@ use std::{
     time::Instant,
 };
 
-use infinicache_wire::{InstanceId, MembershipView, view::ViewMember};
+use infinicache_wire::{
+    InstanceId, MembershipView,
+    view::{ViewMember, voters},
+};
 
 use crate::quorum::write_quorum;
 
@@ -95,6 +98,7 @@ impl Responders {
             told.is_none_or(|id| id == Some(proposal.id))
         };
         [&proposal.members, &proposal.old_members]
+            .map(|it| voters(it))
             .iter()
             .all(|members| {
                 let stored = members.iter().filter(may_have_stored).count();

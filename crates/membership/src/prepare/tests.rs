@@ -18,6 +18,7 @@ const STRAGGLING: Duration = Duration::from_secs(1);
 
 fn entry(instance: u64) -> ViewMember {
     ViewMember {
+        learner: false,
         node: format!("node-{}", instance % 100),
         instance: InstanceId(instance),
     }
@@ -46,7 +47,7 @@ fn tell(
         told_ms: 0,
         leases: lease.into_iter().collect(),
     };
-    let ViewMember { node, instance } = entry(instance);
+    let ViewMember { node, instance, .. } = entry(instance);
     prepare.heard(&node, &pod(instance.0), instance, promise, now);
 }
 

@@ -17,7 +17,11 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
     let parity = cache.settings().code.parity();
     let margin = queue.least_margin().map_or(parity, |it| it.min(parity));
     let nodes = cache.nodes().availability().status();
-    let awake = || nodes.iter().filter(|node| node.member.is_some());
+    let awake = || {
+        nodes
+            .iter()
+            .filter(|node| node.member.is_some() && node.class.is_memory())
+    };
     let all = cache.metadata().catalog.tally(&Prefix::default());
     CacheReport {
         closed: closed(cache),

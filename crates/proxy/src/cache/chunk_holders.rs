@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use infinicache_engine::{Holders, NodeLink};
 use infinicache_host::{fail_point, stall_point};
 use infinicache_membership::label;
-use infinicache_wire::{MemberId, Reply, Request, inventory::Expiry};
+use infinicache_wire::{MemberId, NodeClass, Reply, Request, inventory::Expiry};
 use tokio::time;
 use tracing::warn;
 
@@ -104,6 +104,18 @@ impl ChunkHolders {
             Ok(Reply::Late | Reply::Unreachable) | Err(_) => None,
             Ok(_) => Some(false),
         }
+    }
+
+    /// The class of the members that hold an object; memory, if none does.
+    pub(crate) fn class_of(&self, object: &Object) -> NodeClass {
+        if object.residence.level() == 0 {
+            return NodeClass::Memory;
+        }
+        let holder = object
+            .members()
+            .into_iter()
+            .find_map(|it| self.members.get(it?));
+        holder.map(|it| it.class).unwrap_or_default()
     }
 
     /// Moves what a member that is about to go holds.

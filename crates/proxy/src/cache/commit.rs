@@ -47,17 +47,17 @@ pub(super) struct CommitRecord {
     pub(super) geometry: Geometry,
     pub(super) version: Version,
     expiry: inventory::Expiry,
-    /// The parked object that it is to take the place of, as the same value.
-    restored: Option<Arc<Object>>,
+    /// The object that it is to take the place of, as the same value.
+    same: Option<Arc<Object>>,
 }
 
 impl CommitRecord {
-    fn restoring(parked: Arc<Object>, code: Code) -> Self {
+    fn in_place_of(before: Arc<Object>, code: Code) -> Self {
         Self {
-            geometry: Geometry::new(parked.size(), code),
-            version: parked.version(),
-            expiry: parked.expiration().entry(),
-            restored: Some(parked),
+            geometry: Geometry::new(before.size(), code),
+            version: before.version(),
+            expiry: before.expiration().entry(),
+            same: Some(before),
         }
     }
 
@@ -118,11 +118,13 @@ impl Commits {
         }
 
         let _turn = held.lock(&self.metadata.key_locks, &write.key).await;
-        let restores = write.state().restores;
-        if !restores {
+        let keeps_version = write.state().keeps_version;
+        let current = if keeps_version {
+            self.metadata.peek(&write.key)
+        } else {
             self.metadata.admit_change(&write.key).await?;
-        }
-        let current = self.metadata.find(&write.key);
+            self.metadata.find(&write.key)
+        };
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let takes_its_place = terms.replaces.is_none() || terms.replaces == version;
         if !terms.hold(current.is_some()) || !takes_its_place {
@@ -134,7 +136,9 @@ impl Commits {
             return Ok(CommitOutcome::ConditionFailed { current });
         }
         let commit_record = match current {
-            Some(ObjectRef(parked)) if restores => CommitRecord::restoring(parked, write.code),
+            Some(ObjectRef(before)) if keeps_version => {
+                CommitRecord::in_place_of(before, write.code)
+            }
             current => self.commit_record(&write.key, size, write.code, terms, current.as_ref()),
         };
         let label = commit_record.label(&write.key);
@@ -208,7 +212,7 @@ impl Commits {
                 sequence: 0,
                 at_ms: at_ms.unwrap_or(0),
             },
-            restored: None,
+            same: None,
         }
     }
 
@@ -249,10 +253,11 @@ impl Commits {
             commit_record.expiry.into(),
             self.reclaimer.clone(),
         );
+        object.residence.set_class(write.class);
         self.writes.return_unused(&write, &object);
-        let replaced = match &commit_record.restored {
+        let replaced = match &commit_record.same {
             None => self.metadata.catalog.insert(object.clone()),
-            Some(parked) if self.restore(parked, &object) => None,
+            Some(before) if self.swap(before, &object) => None,
             Some(_) => return Err(Error::NoWrite),
         };
         let (key, code) = (object.key().escape_ascii(), object.code());
@@ -271,18 +276,15 @@ impl Commits {
         Ok(replaced)
     }
 
-    /// Puts `object` in the place of `parked`, unless that has just expired.
-    fn restore(&self, parked: &Arc<Object>, object: &Arc<Object>) -> bool {
-        if let Some(copy) = parked.residence.copy()
-            && parked.residence.backup().is_some()
-        {
-            object.residence.set_copy(copy.clone());
+    /// Puts `object` in the place of `before`, unless that has just gone.
+    fn swap(&self, before: &Arc<Object>, object: &Arc<Object>) -> bool {
+        object.reference_bit().inherit(before.reference_bit());
+        let is_swapped = self.metadata.catalog.swap(before, object);
+        let left = if is_swapped { before } else { object };
+        if !left.residence.is_parked() {
+            self.deletes.delete_in_background(left, "migrated");
         }
-        let is_restored = self.metadata.catalog.swap(parked, object);
-        if !is_restored {
-            self.deletes.delete_in_background(object, "expired");
-        }
-        is_restored
+        is_swapped
     }
 
     /// Returns once no earlier value of a key can be found any more: what was replaced, of which

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Upload, duplicate, take_over};
-use infinicache_wire::{MemberId, WriteId};
+use infinicache_wire::{MemberId, NodeClass::Memory, WriteId};
 use tracing::debug;
 
 use super::Cache;
@@ -14,7 +14,8 @@ use crate::{
 /// Has the members of a value hold it as a write of `key` too, which is to be committed.
 ///
 /// `None` if the value has to be read and sent again: it is small, which is one exchange; it lacks
-/// chunks, or is to have another code by now; or its members are full, and others are not.
+/// chunks, or is to have another code by now; it is not in memory, or not to be; or its members are
+/// full, and others are not.
 pub(crate) async fn duplicate_value(
     cache: &Cache,
     found: &ObjectRef,
@@ -23,11 +24,14 @@ pub(crate) async fn duplicate_value(
     let ObjectRef(object) = found;
     let (size, code, writes) = (object.size(), object.code(), cache.writes());
     let placement = &writes.placement;
-    if cache.is_small(size) || placement.code_for(Some(size)).ok()? != code {
+    if cache.is_small(size)
+        || placement.classes_for(key)[0] != Memory
+        || placement.code_for(key, Memory, Some(size)).ok()? != code
+    {
         return None;
     }
     let holders: Vec<MemberId> = object.members().into_iter().collect::<Option<_>>()?;
-    let members = placement.accept(&holders, code)?;
+    let members = placement.accept(Memory, &holders, code)?;
     let (id, key) = (writes.open().next_id(), Bytes::copy_from_slice(key));
     let write = OpenWrite::new(id, key, code, Some(size), false, members.clone());
     if placement.is_roomier_elsewhere(&members, write.share(size)) {

@@ -83,13 +83,14 @@ async fn adopt(
         })
     });
     let holders: Vec<_> = holders.collect();
+    let class = holders.iter().flatten().next()?.class;
     // Others stand in for those that are gone. They lack their chunks, which are rebuilt.
     let mut others = match code.width() - taken.len() {
         0 => Vec::new(),
         gone if gone > code.parity() => return None,
         gone => writes
             .placement
-            .place(gone, code.parity(), &taken)
+            .place(class, gone, code.parity(), &taken)
             .await
             .ok()?,
     };

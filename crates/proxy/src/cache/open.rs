@@ -7,7 +7,7 @@ use infinicache_engine::{Error, PAUSES};
 use infinicache_erasure::Code;
 use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_wire::{
-    ChunkId, MemberId, WriteId,
+    ChunkId, MemberId, NodeClass, WriteId,
     control::{Opened, Placed},
 };
 use tokio::time;
@@ -68,25 +68,57 @@ impl Writes {
         proposal: &[MemberId],
     ) -> Result<Opened, Error> {
         self.check_length(size.unwrap_or(0))?;
-        let code = self.placement.code_for(size)?;
-        let open = |code, members| {
-            let write =
-                OpenWrite::new(self.open.next_id(), key.clone(), code, size, blind, members);
-            self.open_write(write.with_room_for(room_for))
-        };
-        if let Some(members) = self.placement.accept(proposal, code) {
-            return open(code, members).await;
+        let mut refusal = None;
+        // What a class cannot take overflows to the next.
+        for class in self.placement.classes_for(&key) {
+            let opening = async {
+                let (code, members) = self.place(&key, size, class, proposal).await?;
+                let write =
+                    OpenWrite::new(self.open.next_id(), key.clone(), code, size, blind, members);
+                self.open_write(write.with_room_for(room_for)).await
+            };
+            match opening.await {
+                Ok(opened) => return Ok(opened),
+                Err(error) => refusal = refusal.or(Some(error)),
+            }
         }
-        if let Ok(members) = self.placement.place(code.width(), code.parity(), &[]).await {
-            return open(code, members).await;
+        Err(refusal.expect("there always is memory"))
+    }
+
+    /// Opens the write by which the value of `key` migrates to nodes of `class`.
+    pub(super) async fn open_migration(
+        &self,
+        key: Bytes,
+        size: Option<u64>,
+        class: NodeClass,
+    ) -> Result<Opened, Error> {
+        let (code, members) = self.place(&key, size, class, &[]).await?;
+        let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
+        write.migrates = true;
+        self.open_write(write).await
+    }
+
+    async fn place(
+        &self,
+        key: &[u8],
+        size: Option<u64>,
+        class: NodeClass,
+        proposal: &[MemberId],
+    ) -> Result<(Code, Vec<Arc<Member>>), Error> {
+        let place = |code: Code| {
+            self.placement
+                .place(class, code.width(), code.parity(), &[])
+        };
+        let code = self.placement.code_for(key, class, size)?;
+        if let Some(members) = self.placement.accept(class, proposal, code) {
+            return Ok((code, members));
+        }
+        if let Ok(members) = place(code).await {
+            return Ok((code, members));
         }
         // By now it is known which nodes do not wake: the others may be enough for a narrower code.
-        let code = self.placement.code_for(size)?;
-        let members = self
-            .placement
-            .place(code.width(), code.parity(), &[])
-            .await?;
-        open(code, members).await
+        let code = self.placement.code_for(key, class, size)?;
+        Ok((code, place(code).await?))
     }
 
     /// Opens a write that has its members.
@@ -115,9 +147,47 @@ impl Writes {
     /// Makes room for the first `bytes` of a write's value, which are there, and perhaps for
     /// more. For none, it only looks whether the value can ever fit.
     pub(crate) async fn ensure_capacity(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        if self.placement.has_classes() {
+            Box::pin(self.wait_for_demotion(write, bytes)).await?;
+        }
         self.reservations
             .until_capacity(|| self.try_ensure_capacity(write, bytes))
             .await
+    }
+
+    /// Takes that room without eviction, if cold values move to the next class in time.
+    async fn wait_for_demotion(&self, id: WriteId, bytes: u64) -> Result<(), Error> {
+        let write = self.open.get(id).ok_or(Error::NoWrite)?;
+        let (ahead, pressure) = (
+            write.ahead(bytes),
+            self.reservations.pressures.of(write.class),
+        );
+        let total = write.share(write.size.unwrap_or(ahead));
+        let can_fit = write
+            .state()
+            .members
+            .iter()
+            .all(|it| total <= it.memory.planned());
+        let since = clock::now();
+        while can_fit && ahead > 0 && self.take_unused(id, ahead)? == 0 {
+            let (needed, full) = {
+                let state = write.state();
+                let needed = write.share(ahead).saturating_sub(state.taken);
+                (
+                    needed,
+                    state
+                        .members
+                        .iter()
+                        .find(|it| it.memory.free() < needed)
+                        .cloned(),
+                )
+            };
+            let Some(full) = full else { break };
+            if !pressure.wait_for_room(&full, needed, since).await {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn try_ensure_capacity(
@@ -202,8 +272,8 @@ impl Writes {
         {
             return Ok(0);
         }
-        let share = write.share(bytes);
-        let needed = share.saturating_sub(state.taken);
+        let share = write.share(bytes).max(state.taken);
+        let needed = share - state.taken;
         if !self.reservations.reserve_unused(&state.members, needed) {
             return Ok(0);
         }
@@ -214,7 +284,7 @@ impl Writes {
     /// Whether other writes that are not finished have half of the pool. This one evicts nothing then
     /// before all of it is there: clients that stall must not empty the cache.
     fn is_crowded(&self, write: &OpenWrite) -> bool {
-        self.open.taken_beside(write.id) > self.placement.planned_bytes() / 2
+        self.open.taken_beside(write) > self.placement.planned_bytes(write.class) / 2
     }
 
     fn stripe_bytes(&self, code: Code) -> u64 {
@@ -256,10 +326,18 @@ impl Writes {
         };
         let parity = write.code.parity();
         let excluded = [&others[..], &failed].concat();
-        let placed = match self.placement.place(1, parity, &excluded).await {
+        let placed = match self
+            .placement
+            .place(write.class, 1, parity, &excluded)
+            .await
+        {
             Ok(placed) => placed,
             // The node itself may have a new instance, which is as good as any other.
-            Err(_) => self.placement.place(1, parity, &others).await?,
+            Err(_) => {
+                self.placement
+                    .place(write.class, 1, parity, &others)
+                    .await?
+            }
         };
         placed.into_iter().next().ok_or(Error::NoWrite)
     }

@@ -17,11 +17,14 @@ use infinicache_engine::{
 };
 use infinicache_erasure::Code;
 use infinicache_host::clock;
-use infinicache_wire::MemberId;
+use infinicache_wire::{MemberId, NodeClass, footprint::LONGEST_KEY_ON_DISK};
 use tracing::debug;
 
 use super::placement_group::PlacementGroups;
-use crate::pool::{Nodes, Usable, member::Member};
+use crate::{
+    policies::Policies,
+    pool::{Nodes, Usable, member::Member},
+};
 
 /// How long a placement waits in all for nodes to wake while enough others may be awake.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,6 +49,7 @@ pub(super) struct PlacementPolicy {
 pub(crate) struct Placement {
     policy: PlacementPolicy,
     nodes: Nodes,
+    policies: Arc<Policies>,
     latencies: Arc<LatencyTracker>,
     draws: AtomicU64,
     groups: PlacementGroups,
@@ -55,29 +59,76 @@ impl Placement {
     pub(super) fn new(
         policy: PlacementPolicy,
         nodes: Nodes,
+        policies: Arc<Policies>,
         latencies: Arc<LatencyTracker>,
     ) -> Self {
         Self {
             policy,
             nodes,
+            policies,
             latencies,
             draws: AtomicU64::new(0),
             groups: PlacementGroups::default(),
         }
     }
 
-    /// The code for a value, by the nodes that can be expected to take part.
-    pub(crate) fn code_for(&self, size: Option<u64>) -> Result<Code, Error> {
-        let usable = self.nodes.availability().usable();
+    pub(crate) fn has_classes(&self) -> bool {
+        self.nodes.list().has_classes()
+    }
+
+    /// The classes that can hold values, the nearest first: memory, and those with nodes for all parity.
+    pub(crate) fn classes(&self) -> Vec<NodeClass> {
+        if !self.has_classes() {
+            return vec![NodeClass::Memory];
+        }
+        let mut classes = self.nodes.list().classes();
+        classes.retain(|class, nodes| class.is_memory() || *nodes > self.policy.code.parity());
+        classes.into_keys().collect()
+    }
+
+    /// Those that a value of `key` tries in turn: its first choice, those behind it, then those before.
+    pub(crate) fn classes_for(&self, key: &[u8]) -> Vec<NodeClass> {
+        let mut classes = self.classes();
+        if key.len() > LONGEST_KEY_ON_DISK {
+            classes.truncate(1);
+        }
+        let chosen = self.policies.of(key, |it| it.class);
+        let first = classes.iter().position(|it| Some(*it) == chosen);
+        classes.rotate_left(first.unwrap_or(0));
+        classes
+    }
+
+    /// The code for a value of `key`, by the nodes of a class that can be expected to take part.
+    pub(crate) fn code_for(
+        &self,
+        key: &[u8],
+        class: NodeClass,
+        size: Option<u64>,
+    ) -> Result<Code, Error> {
+        let chosen = self
+            .policies
+            .of(key, |it| it.code?.within(self.policy.code));
+        self.narrowed(chosen.unwrap_or(self.policy.code), class, size)
+    }
+
+    /// Only memory does with less parity than the pool's: there is no other place left then.
+    fn narrowed(&self, widest: Code, class: NodeClass, size: Option<u64>) -> Result<Code, Error> {
+        let usable = self.nodes.availability().usable_in(class);
         let sound = usable.iter().filter(|node| !node.doubtful).count();
-        let code = |nodes| self.policy.code.for_object(size, nodes);
-        let full = code(sound).filter(|it| it.parity() == self.policy.code.parity());
+        let code = |nodes| widest.for_object(size, nodes);
+        let full = code(sound).filter(|it| it.parity() == widest.parity());
         full.or_else(|| code(usable.len()))
+            .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
             .ok_or_else(|| Error::Unreachable("no node can be used".into()))
     }
 
     /// A placement that a client proposed, if each of its members can take chunks.
-    pub(super) fn accept(&self, proposal: &[MemberId], code: Code) -> Option<Vec<Arc<Member>>> {
+    pub(super) fn accept(
+        &self,
+        class: NodeClass,
+        proposal: &[MemberId],
+        code: Code,
+    ) -> Option<Vec<Arc<Member>>> {
         let mut distinct = proposal.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
@@ -86,22 +137,28 @@ impl Placement {
         }
         let usable = |id: &MemberId| {
             let member = self.nodes.members().get(*id)?;
-            let is_there = !member.must_evacuate() && member.link().is_some();
+            let is_there =
+                member.class == class && !member.must_evacuate() && member.link().is_some();
             (is_there && self.nodes.membership().counts(&member)).then_some(member)
         };
         proposal.iter().map(usable).collect()
     }
 
-    /// Bytes that can be placed on all members together.
-    pub(super) fn planned_bytes(&self) -> u64 {
+    /// Bytes that can be placed on the members of a class together.
+    pub(super) fn planned_bytes(&self, class: NodeClass) -> u64 {
         let members = self.nodes.members().all();
-        members.iter().map(|it| it.memory.planned()).sum()
+        members
+            .iter()
+            .filter(|it| it.class == class)
+            .map(|it| it.memory.planned())
+            .sum()
     }
 
     /// Finds `width` members on nodes other than `excluded`, waking nodes if need be; what is on
     /// those that are excluded counts for the spread over hosts and zones.
     pub(crate) async fn place(
         &self,
+        class: NodeClass,
         width: usize,
         parity: usize,
         excluded: &[usize],
@@ -115,7 +172,7 @@ impl Placement {
             width,
             most: self.policy.deadline,
             usable: || {
-                let mut usable = nodes.availability().usable();
+                let mut usable = nodes.availability().usable_in(class);
                 usable.retain(|it| !excluded.contains(&it.node));
                 usable
             },
@@ -137,9 +194,14 @@ impl Placement {
         if members.iter().all(|member| member.memory.free() >= bytes) {
             return false;
         }
-        let usable = self.nodes.availability().usable();
+        self.has_room(members[0].class, members.len(), bytes)
+    }
+
+    /// Whether so many nodes of a class have `bytes` each without eviction.
+    pub(crate) fn has_room(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
+        let usable = self.nodes.availability().usable_in(class);
         let roomy = usable.iter().filter(|it| self.candidate(it).free >= bytes);
-        roomy.count() >= members.len()
+        roomy.count() >= nodes
     }
 
     /// The code and the members for a small value of `size` bytes, which are kept for some more
@@ -158,8 +220,11 @@ impl Placement {
         if let Some(current) = self.groups.current(clock::now(), is_sound, has_room) {
             return Ok(current);
         }
-        let code = self.code_for(Some(size))?;
-        let members: Arc<[_]> = self.place(code.width(), code.parity(), &[]).await?.into();
+        let code = self.narrowed(self.policy.code, NodeClass::Memory, Some(size))?;
+        let members: Arc<[_]> = self
+            .place(NodeClass::Memory, code.width(), code.parity(), &[])
+            .await?
+            .into();
         let now = clock::now();
         self.groups.begin(code, members.clone(), has_room, now);
         Ok((code, members))
@@ -317,6 +382,7 @@ mod tests {
 
         fn usable(&self) -> Vec<Usable> {
             let usable = |node| Usable {
+                class: NodeClass::Memory,
                 node,
                 member: self.is_awake(node).then(|| self.member(node)),
                 capacity: 0,

@@ -25,6 +25,7 @@ impl ChunkHolders {
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {
+                object.residence.set_class(member.class);
                 member.memory.take(object.footprint(*index));
                 member.memory.count_chunk(true);
             }

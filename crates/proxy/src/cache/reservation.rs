@@ -4,15 +4,23 @@ use std::{cell::Cell, pin::pin, sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point};
+use infinicache_wire::footprint::LONGEST_KEY_ON_DISK;
 use tokio::time;
 use tracing::info;
 
 use super::delete::Deletes;
 use crate::{
-    capacity::{CapacityPlanner, InsufficientCapacity, Outlook, Share, open_writes::OpenWrite},
+    capacity::{
+        CapacityPlanner, InsufficientCapacity, Outlook, Share, open_writes::OpenWrite,
+        pressure::Pressures,
+    },
     metadata::{
         Metadata,
-        catalog::{Catalog, Object, victims::EvictionClass},
+        catalog::{
+            Catalog, Object,
+            shortfall::Shortfall,
+            victims::{EvictionClass, Wanted},
+        },
         quotas::{Incoming, Quota},
     },
     pool::member::Member,
@@ -34,6 +42,7 @@ const SPARED: usize = 256;
 /// Takes room on members, and evicts what must go.
 pub(crate) struct Reservations {
     planner: CapacityPlanner,
+    pub(crate) pressures: Pressures,
     metadata: Arc<Metadata>,
     deletes: Deletes,
 }
@@ -42,6 +51,7 @@ impl Reservations {
     pub(super) fn new(metadata: Arc<Metadata>, deletes: Deletes) -> Self {
         Self {
             planner: CapacityPlanner::default(),
+            pressures: Pressures::default(),
             metadata,
             deletes,
         }
@@ -101,7 +111,12 @@ impl Reservations {
         incoming: &mut Vec<Incoming>,
         bytes: u64,
     ) -> Result<bool, Error> {
-        for quota in self.metadata.quotas.of(&write.key) {
+        for quota in self
+            .metadata
+            .quotas
+            .of(&write.key)
+            .filter(|_| !write.migrates)
+        {
             let size = write.size.unwrap_or(bytes);
             if quota.most.is_some_and(|most| size > most) {
                 return Err(Error::OutOfMemory(format!(
@@ -159,6 +174,22 @@ impl Reservations {
         };
         self.evict(&victim);
         true
+    }
+
+    /// The values that would be evicted next for `bytes` on a member, of those that another class may take.
+    pub(crate) fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
+        let short = Shortfall::new([(member.id, bytes)]);
+        let wanted = Wanted {
+            level: member.class.level(),
+            now: short.clone(),
+            in_all: short,
+            at_best: Shortfall::default(),
+        };
+        let eviction_class = |object: &Arc<Object>| match object.key().len() {
+            ..=LONGEST_KEY_ON_DISK => self.eviction_class(object, None, false),
+            _ => EvictionClass::Never,
+        };
+        self.metadata.catalog.victims(&wanted, eviction_class).ok()
     }
 
     /// An object makes room, whether it is read remotely or not. One that is backed up keeps its key;
@@ -256,6 +287,10 @@ impl Reservations {
                 }
                 _ if self.metadata.read_leases.relieve() => {}
                 Outlook::Uncertain if !is_late => {
+                    self.pressures
+                        .of(insufficient.member.class)
+                        .blocked
+                        .notify_waiters();
                     time::sleep(pause).await;
                     pause *= 2;
                 }

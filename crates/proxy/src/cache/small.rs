@@ -11,7 +11,8 @@ use std::{convert::Infallible, ops::Range};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Terms, read::reserve};
-use infinicache_wire::{ChunkId, LabelledUnit, Request, WriteId, checksum};
+use infinicache_tiers::policy::KeyPolicy;
+use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
 
 use super::{Cache, commit};
@@ -72,6 +73,14 @@ impl Cache {
         terms: &Terms,
     ) -> Result<Option<CommitOutcome<ObjectRef, Infallible>>, Error> {
         let size = value.len() as u64;
+        let pool = self.0.settings.code;
+        let is_special = |it: &KeyPolicy| {
+            let code = it.code.and_then(|it| it.within(pool)).unwrap_or(pool);
+            Some(it.class > Some(NodeClass::Memory) || code.parity() != pool.parity())
+        };
+        if self.0.metadata.policies.of(key, is_special) == Some(true) {
+            return Ok(None);
+        }
         let _memory = reserve(&self.0.budget, value.len()).await?;
         let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
         self.0.metadata.admit_change(key).await?;

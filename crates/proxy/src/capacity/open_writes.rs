@@ -19,7 +19,7 @@ use infinicache_host::{
     hash::{DashMap, dash_map},
 };
 use infinicache_membership::{Epoch, label};
-use infinicache_wire::{MemberId, WriteId, footprint};
+use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
 
 use crate::{metadata::quotas::Incoming, pool::member::Member};
 
@@ -43,6 +43,10 @@ pub(crate) struct OpenWrite {
     pub(crate) id: WriteId,
     pub(crate) key: Bytes,
     pub(crate) code: Code,
+    /// That of its members.
+    pub(crate) class: NodeClass,
+    /// Whether its value is on other nodes already, and counts for its quotas there.
+    pub(crate) migrates: bool,
     /// Length of the value, if it is known.
     pub(crate) size: Option<u64>,
     /// Its terms will not depend on the value that the key has: that may go to make room.
@@ -67,8 +71,8 @@ pub(crate) struct OpenWriteState {
     pub(crate) evicted_own: bool,
     /// Whether members were asked to complete their chunks: from then on it could be found.
     pub(crate) finishing: bool,
-    /// Whether it brings a parked value back to the nodes, and is no new one.
-    pub(crate) restores: bool,
+    /// Whether it is no new value, but the one that its key has in another place.
+    pub(crate) keeps_version: bool,
     touched: Instant,
 }
 
@@ -99,6 +103,7 @@ impl OpenWrite {
         blind: bool,
         members: Vec<Arc<Member>>,
     ) -> Self {
+        let class = members.first().map(|it| it.class).unwrap_or_default();
         let state = OpenWriteState {
             members,
             replaced: Vec::new(),
@@ -106,13 +111,15 @@ impl OpenWrite {
             incoming: Vec::new(),
             evicted_own: false,
             finishing: false,
-            restores: false,
+            keeps_version: false,
             touched: clock::now(),
         };
         Self {
             id,
             key,
             code,
+            class,
+            migrates: false,
             size,
             blind,
             room_for: RoomFor::Arrived,
@@ -266,9 +273,12 @@ impl OpenWrites {
             .collect()
     }
 
-    /// Bytes that all writes but one have taken on their members.
-    pub(crate) fn taken_beside(&self, id: WriteId) -> u64 {
-        let others = self.open.iter().filter(|write| write.id != id);
+    /// Bytes that the other writes of its class have taken on their members.
+    pub(crate) fn taken_beside(&self, write: &OpenWrite) -> u64 {
+        let others = self
+            .open
+            .iter()
+            .filter(|it| it.id != write.id && it.class == write.class);
         others.map(|write| write.taken_in_all.load(Relaxed)).sum()
     }
 

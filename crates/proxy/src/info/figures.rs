@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use infinicache_tiers::policy::KeyPolicy;
-use infinicache_wire::cache_report::StoreReport;
+use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
 
 use crate::{
     database::Database,
@@ -45,6 +45,7 @@ pub(crate) struct Figures {
     pub(crate) nodes: Vec<(&'static str, u64)>,
     /// Whether the proxy is still finding out what the nodes hold.
     pub(crate) loading: bool,
+    pub(crate) classes: Vec<ClassUsage>,
     pub(crate) store: Option<StoreReport>,
     /// Objects that are on no node.
     pub(crate) parked: u64,

@@ -194,6 +194,15 @@ pub(super) fn tiers(told: &Told<'_>, lines: &mut Lines) {
         lines.put("backup_lag_seconds", store.lag_seconds);
     }
     lines.put("parked_keys", figures.parked);
+    for it in &figures.classes {
+        lines.put(
+            format_args!("class_{}", it.class),
+            format_args!(
+                "nodes={},used={},capacity={}",
+                it.nodes, it.used, it.capacity
+            ),
+        );
+    }
     for (number, policy) in figures.policies.iter().enumerate() {
         // As clients parse it: `name=value,name=value`.
         let fields = policy.to_string().replace(',', "%2C").replace(' ', ",");

@@ -136,6 +136,11 @@ impl Catalog {
     pub(crate) fn swap(&self, object: &Arc<Object>, moved: &Arc<Object>) -> bool {
         match self.objects.entry(ByKey(moved.clone())) {
             Entry::Occupied(entry) if Arc::ptr_eq(&entry.key().0, object) => {
+                // No backup is recorded meanwhile.
+                let is_logged = object.residence.backup().is_some();
+                if let Some(copy) = object.residence.copy().filter(|_| is_logged) {
+                    moved.residence.set_copy(copy.clone());
+                }
                 let mut ring = self.ring();
                 ring.insert(moved);
                 ring.take_place(moved, object);
@@ -359,6 +364,7 @@ mod tests {
         assert!(surveyed[0].upgrade().is_some());
         let lacking = Shortfall::new([(MemberId(0), 1)]);
         let wanted = Wanted {
+            level: 0,
             now: lacking.clone(),
             in_all: lacking.clone(),
             at_best: lacking,

@@ -19,11 +19,24 @@ pub(crate) struct TierFigures {
     pub(crate) backup_lag: Level,
     pub(crate) parked: Level,
     pub(crate) restored: Counter,
+    demoted: Counter,
+    promoted: Counter,
+    pub(crate) demotion_failures: Counter,
     pub(crate) store_failing: Level,
     pub(crate) policies_stale: Level,
 }
 
 impl TierFigures {
+    /// A value has moved to a class that is farther away, or else to a nearer one.
+    pub(crate) fn migrated(&self, is_farther: bool) {
+        let moved = if is_farther {
+            &self.demoted
+        } else {
+            &self.promoted
+        };
+        moved.inc();
+    }
+
     pub(super) fn register(&self, registry: &mut Registry) {
         self.requests.register(registry);
         registry.register(
@@ -50,6 +63,25 @@ impl TierFigures {
             "Parked objects brought to the nodes",
             self.restored.clone(),
         );
+        for (name, help, counter) in [
+            (
+                "demoted_objects",
+                "Objects moved to a farther class of nodes",
+                &self.demoted,
+            ),
+            (
+                "promoted_objects",
+                "Objects moved to a nearer class of nodes",
+                &self.promoted,
+            ),
+            (
+                "demotion_failures",
+                "Cold objects that no farther class took",
+                &self.demotion_failures,
+            ),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
         let help = "1 while requests to the backing store fail";
         registry.register("store_failing", help, self.store_failing.clone());
         let help = "1 while the file of the policies cannot be used, and they are as before";

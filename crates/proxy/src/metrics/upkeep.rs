@@ -29,6 +29,7 @@ pub(crate) struct UpkeepMetrics {
     scrub_faults: Counter,
     scaled_down: Counter,
     node_seconds: Counter<f64, AtomicU64>,
+    memory_seconds: Counter<f64, AtomicU64>,
     always_on_seconds: Counter<f64, AtomicU64>,
 }
 
@@ -66,6 +67,13 @@ impl UpkeepMetrics {
         let help = "The same if every node always were";
         let always_on = self.always_on_seconds.clone();
         registry.register_with_unit("node_always_on", help, Unit::Seconds, always_on);
+        let help = "The memory of the nodes that were awake, times for how long";
+        registry.register_with_unit(
+            "node_memory_byte",
+            help,
+            Unit::Seconds,
+            self.memory_seconds.clone(),
+        );
         for route in ["direct", "relayed"] {
             drop(self.evacuated.get_or_create(&ByRoute { route }));
         }
@@ -117,8 +125,9 @@ impl UpkeepMetrics {
         self.scaled_down.inc();
     }
 
-    /// For so long so many of all nodes were awake.
-    pub(crate) fn awake(&self, seconds: f64, awake: usize, all: usize) {
+    /// For so long so many of all nodes were awake, with so many bytes of memory.
+    pub(crate) fn awake(&self, seconds: f64, awake: usize, all: usize, memory: u64) {
+        self.memory_seconds.inc_by(seconds * memory as f64);
         self.node_seconds.inc_by(seconds * awake as f64);
         self.always_on_seconds.inc_by(seconds * all as f64);
     }

@@ -119,7 +119,7 @@ impl Admission {
             return Ok((member, AdmissionKind::Known));
         }
         let id = self.members.next_id();
-        let member = Arc::new(Member::new(id, index, hello));
+        let member = Arc::new(Member::new(id, index, state.class, hello));
         if is_succeeded {
             return Ok((member, AdmissionKind::Replaced));
         }

@@ -6,7 +6,7 @@ use infinicache_discovery::Site;
 use infinicache_engine::{LatencyTracker, MuxLink};
 use infinicache_host::clock;
 use infinicache_wire::{
-    MemberId,
+    MemberId, NodeClass,
     control::{NodeState, NodeStatus},
 };
 use tokio::time;
@@ -24,6 +24,7 @@ use super::{
 pub(crate) struct Usable {
     /// Its place in the list of nodes.
     pub(crate) node: usize,
+    pub(crate) class: NodeClass,
     /// The member behind it, if it is awake, was heard of lately, and counts.
     pub(crate) member: Option<Arc<Member>>,
     /// What it can hold, as far as is known.
@@ -75,7 +76,7 @@ impl Availability {
             && state.lifecycle.is_fresh(clock::now())
             && self.membership.counts(&current)
             && !current.must_evacuate();
-        (takes_chunks && current.id != of.id).then_some(current)
+        (takes_chunks && current.id != of.id && current.class == of.class).then_some(current)
     }
 
     /// The nodes that chunks can be placed on.
@@ -84,10 +85,12 @@ impl Availability {
         let usable = |(index, node): (usize, &Arc<NodeEntry>)| {
             let mut state = node.state();
             let member = self.members.current_of(&mut state);
+            let class = member.as_ref().map_or(state.class, |it| it.class);
             let is_awake = state.lifecycle.active().is_some() && state.lifecycle.is_fresh(now);
             let active = member.filter(|member| is_awake && self.membership.counts(member));
             state.is_usable(now).then_some(Usable {
                 node: index,
+                class,
                 member: active,
                 capacity: state.capacity,
                 site: state.site.clone(),
@@ -97,6 +100,13 @@ impl Availability {
         };
         let nodes = self.nodes.all();
         nodes.iter().enumerate().filter_map(usable).collect()
+    }
+
+    /// Those of them that are of one class.
+    pub(crate) fn usable_in(&self, class: NodeClass) -> Vec<Usable> {
+        let mut usable = self.usable();
+        usable.retain(|it| it.class == class);
+        usable
     }
 
     /// Gets a node to be awake, and to show that it is, waiting until `deadline` at most.
@@ -147,6 +157,7 @@ impl Availability {
             let site = member.map_or_else(Site::default, Member::site);
             Some(NodeStatus {
                 name: node.name.to_string(),
+                class: member.map_or(state.class, |it| it.class),
                 state: state.lifecycle.state(),
                 member: member.map(|member| member.id),
                 instance: member.map(|member| member.instance),

@@ -11,7 +11,9 @@ use std::{
 use infinicache_discovery::Site;
 use infinicache_engine::MuxLink;
 use infinicache_host::clock;
-use infinicache_wire::{InstanceId, MemberId, Version, handshake::Hello, message::NodeReport};
+use infinicache_wire::{
+    InstanceId, MemberId, NodeClass, Version, handshake::Hello, message::NodeReport,
+};
 
 use super::member_memory::MemberMemory;
 
@@ -21,6 +23,7 @@ pub(crate) struct Member {
     pub(crate) id: MemberId,
     /// Its place in the list of nodes.
     pub(crate) node: usize,
+    pub(crate) class: NodeClass,
     pub(crate) instance: InstanceId,
     /// The pod it runs in, or the empty string.
     pub(crate) pod: String,
@@ -43,10 +46,11 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(id: MemberId, node: usize, hello: &Hello) -> Self {
+    pub(super) fn new(id: MemberId, node: usize, class: NodeClass, hello: &Hello) -> Self {
         Self {
             id,
             node,
+            class,
             instance: hello.instance,
             pod: hello.pod.clone(),
             direct: hello.direct.clone(),
@@ -55,7 +59,7 @@ impl Member {
                 epoch: hello.epoch,
                 counter,
             }),
-            memory: MemberMemory::new(hello.capacity),
+            memory: MemberMemory::new(hello.capacity, hello.memory),
             draining: AtomicBool::new(false),
             left: AtomicBool::new(false),
             suspected: Mutex::new(None),
@@ -85,7 +89,12 @@ impl Member {
             "protocols": [1, 1], "node": "", "instance": "1", "session": "",
             "capacity": capacity, "used": 0, "epoch": 0, "run": "0",
         });
-        Self::new(id, 0, &serde_json::from_value(hello).expect("a hello"))
+        Self::new(
+            id,
+            0,
+            NodeClass::Memory,
+            &serde_json::from_value(hello).expect("a hello"),
+        )
     }
 
     /// Where it runs.

@@ -8,6 +8,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use infinicache_wire::footprint::most_chunks;
 use tokio::sync::{Notify, futures::Notified};
 
 /// The part of a node's memory that is planned with: what frees memory may reach
@@ -18,6 +19,8 @@ const PLANNED_PERCENT: u64 = 97;
 #[derive(Debug)]
 pub(crate) struct MemberMemory {
     capacity: u64,
+    /// Its memory, if its capacity is that of a disk.
+    beside_disk: Option<u64>,
     used: AtomicU64,
     /// The part of `used` that is to be free once values which were removed are read no more.
     retired: AtomicU64,
@@ -41,9 +44,10 @@ impl Drop for Claim<'_> {
 
 impl MemberMemory {
     /// That of a member which may hold so many bytes, and holds none.
-    pub(super) fn new(capacity: u64) -> Self {
+    pub(super) fn new(capacity: u64, beside_disk: Option<u64>) -> Self {
         Self {
             capacity,
+            beside_disk,
             used: AtomicU64::new(0),
             retired: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
@@ -75,7 +79,15 @@ impl MemberMemory {
 
     /// Bytes that can still be placed on it.
     pub(crate) fn free(&self) -> u64 {
-        self.planned().saturating_sub(self.used())
+        match self.beside_disk {
+            Some(memory) if self.chunks() >= most_chunks(memory, self.capacity) => 0,
+            _ => self.planned().saturating_sub(self.used()),
+        }
+    }
+
+    /// Bytes of memory that its platform keeps ready for it.
+    pub(crate) fn provisioned(&self) -> u64 {
+        self.beside_disk.unwrap_or(self.capacity)
     }
 
     /// Enters bytes that are placed on it.

@@ -193,7 +193,8 @@ impl Membership {
             warn!("members do not answer this run, which a later one has fenced");
             return false;
         }
-        let removed = self.state().remove_silent(&there, &staying);
+        let class = |id| self.members.get(id).map(|it| it.class).unwrap_or_default();
+        let removed = self.state().remove_silent(&there, &staying, class);
         let removed = match removed {
             Ok(removed) => removed,
             Err(TooManyRemoved(too_many)) => {
@@ -365,6 +366,14 @@ pub(super) fn renew_lease(membership: &Membership) {
         }
     }
     membership.lease.renew(state.lease());
+}
+
+/// The members that grant the lease.
+pub(crate) fn voters(membership: &Membership) -> Vec<Arc<Member>> {
+    let mut members = membership.members.all();
+    let state = membership.state();
+    members.retain(|it| state.view.voters().contains(&it.instance));
+    members
 }
 
 /// This run leads no more, and never answers again.

@@ -5,7 +5,11 @@
 //! if its name comes back it is the same again.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -13,7 +17,7 @@ use hyper::Uri;
 use infinicache_discovery::Site;
 use infinicache_host::{random, watch};
 use infinicache_membership::Epoch;
-use infinicache_wire::control::NodeState;
+use infinicache_wire::{NodeClass, control::NodeState};
 
 use super::{
     lifecycle::{Lifecycle, LifecycleTimings},
@@ -37,6 +41,8 @@ pub(super) struct NodeEntryState {
     pub(super) lifecycle: Lifecycle,
     /// Where to POST its wakes.
     pub(super) url: Uri,
+    /// That of its next instance.
+    pub(super) class: NodeClass,
     /// Whether it is in the pool.
     pub(super) listed: bool,
     /// Whether its platform can serve it, as far as it says. What is linked needs no platform.
@@ -84,6 +90,7 @@ impl NodeEntry {
 #[derive(Debug)]
 pub(crate) struct NodeList {
     all: RwLock<Arc<Vec<Arc<NodeEntry>>>>,
+    has_classes: AtomicBool,
     timing: LifecycleTimings,
     epoch: Epoch,
 }
@@ -93,6 +100,7 @@ impl NodeList {
     pub(super) fn new(timing: LifecycleTimings, epoch: Epoch) -> Self {
         Self {
             all: RwLock::default(),
+            has_classes: AtomicBool::new(false),
             timing,
             epoch,
         }
@@ -119,9 +127,11 @@ impl NodeList {
     /// The name of a node, and where it is woken now.
     pub(crate) fn address(&self, index: usize) -> NodeAddress {
         let node = self.at(index);
+        let state = node.state();
         NodeAddress {
             name: node.name.to_string(),
-            url: node.state().url.clone(),
+            class: state.class,
+            url: state.url.clone(),
         }
     }
 
@@ -152,10 +162,32 @@ impl NodeList {
         self.all().iter().for_each(|node| node.tell());
     }
 
-    /// How many nodes take chunks, or may come to.
-    pub(crate) fn viable(&self) -> usize {
-        let all = self.all();
-        all.iter().filter(|node| node.state().is_viable()).count()
+    /// How many nodes of each class take chunks, or may come to.
+    pub(crate) fn viable(&self) -> BTreeMap<NodeClass, usize> {
+        self.count(NodeEntryState::is_viable)
+    }
+
+    /// How many nodes of each class are in the pool.
+    pub(crate) fn classes(&self) -> BTreeMap<NodeClass, usize> {
+        self.count(|state| state.listed)
+    }
+
+    fn count(&self, counts: impl Fn(&NodeEntryState) -> bool) -> BTreeMap<NodeClass, usize> {
+        let mut classes = BTreeMap::from([(NodeClass::Memory, 0)]);
+        for node in self.all().iter() {
+            let state = node.state();
+            *classes.entry(state.class).or_default() += usize::from(counts(&state));
+        }
+        classes
+    }
+
+    /// Whether there ever was another class than memory.
+    pub(crate) fn has_classes(&self) -> bool {
+        self.has_classes.load(Relaxed)
+    }
+
+    pub(super) fn note_class(&self, class: NodeClass) {
+        self.has_classes.fetch_or(!class.is_memory(), Relaxed);
     }
 
     /// How many nodes are in the pool.
@@ -172,11 +204,13 @@ impl NodeList {
         if all.len() >= MOST_NAMES {
             return false;
         }
+        self.note_class(address.class);
         let node = NodeEntry {
             name: address.name.into(),
             state: Mutex::new(NodeEntryState {
                 lifecycle: Lifecycle::new(self.timing, seed),
                 url: address.url,
+                class: address.class,
                 listed: true,
                 ready: true,
                 wake_sessions: WakeSessions::default(),

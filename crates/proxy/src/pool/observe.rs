@@ -46,7 +46,7 @@ impl PlatformObserver {
         }
         self.unlist_others(&seen.services);
         let listed = self.nodes.listed();
-        self.shortage.admit(listed);
+        self.shortage.admit(self.nodes.classes());
         let pods = pods_of_names(&seen, self.platform.fixed());
         self.prepare.set_expected(listed, pods);
         self.platform.set(seen, listed);
@@ -97,6 +97,8 @@ impl PlatformObserver {
         let node = self.nodes.at(index);
         {
             let mut state = node.state();
+            state.class = seen.class;
+            self.nodes.note_class(seen.class);
             if !state.listed {
                 info!(node = name, url = %seen.url, "node is in the pool again");
             } else if state.url != seen.url {
@@ -120,6 +122,7 @@ impl PlatformObserver {
     fn enlist(&self, name: &str, seen: &ServiceSeen) {
         let address = NodeAddress {
             name: name.to_owned(),
+            class: seen.class,
             url: seen.url.clone(),
         };
         if !self.nodes.add(address) {

@@ -55,13 +55,14 @@ impl Records {
         latencies: Arc<LatencyTracker>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let shortage = Arc::new(Shortage::new(addresses.len()));
         let names = addresses.iter().map(|address| address.name.clone());
         let platform = Arc::new(ObservedPlatform::new(names));
         let nodes = Arc::new(NodeList::new(settings.timing, settings.epoch.clone()));
         for address in addresses {
             nodes.add(address);
         }
+        let shortage = Arc::<Shortage>::default();
+        shortage.admit(nodes.classes());
         let (members, events) = (Arc::new(Members::new()), Arc::<PoolEvents>::default());
         let lease = Arc::new(AnswerLease::new(settings.lease, settings.witness.is_some()));
         let membership = Membership::new(&settings, &lease, &nodes, &members, &events, &metrics);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::Uri;
 use infinicache_membership::Epoch;
-use infinicache_wire::{RunId, Secret, wake::Lifetimes};
+use infinicache_wire::{NodeClass, RunId, Secret, wake::Lifetimes};
 use infinicache_witness::Witness;
 
 use super::lifecycle::LifecycleTimings;
@@ -15,6 +15,8 @@ use crate::pool_clock::PoolClock;
 pub struct NodeAddress {
     /// Its name.
     pub name: String,
+    /// Its class.
+    pub class: NodeClass,
     /// Where to POST its wakes.
     pub url: Uri,
 }

@@ -4,38 +4,45 @@
 //! is: between two attempts it may seem usable for a moment, which says nothing.
 
 use std::{
+    collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
+use infinicache_wire::NodeClass;
 
-/// Whether the pool has too few nodes, and for how long.
-#[derive(Debug)]
-pub(crate) struct Shortage(Mutex<NodeShortage>);
+/// Whether a class has too few nodes, and for how long.
+#[derive(Debug, Default)]
+pub(crate) struct Shortage(Mutex<BTreeMap<NodeClass, NodeShortage>>);
 
 impl Shortage {
-    /// A pool that may have `nodes` nodes.
-    pub(super) fn new(nodes: usize) -> Self {
-        Self(Mutex::new(NodeShortage::new(nodes, clock::now())))
-    }
-
-    /// The pool may have `nodes` nodes from now on.
-    pub(super) fn admit(&self, nodes: usize) {
-        self.state().admit(nodes, clock::now());
+    /// Each class may have so many nodes from now on.
+    pub(super) fn admit(&self, classes: BTreeMap<NodeClass, usize>) {
+        let (mut state, now) = (self.state(), clock::now());
+        for (class, nodes) in classes {
+            state
+                .entry(class)
+                .or_insert_with(|| NodeShortage::new(nodes, now))
+                .admit(nodes, now);
+        }
     }
 
     /// There are so many that take chunks, or may come to.
-    pub(crate) fn observe(&self, nodes: usize) {
-        self.state().observe(nodes, clock::now());
+    pub(crate) fn observe(&self, viable: &BTreeMap<NodeClass, usize>) {
+        for (class, shortage) in self.state().iter_mut() {
+            shortage.observe(viable.get(class).copied().unwrap_or(0), clock::now());
+        }
     }
 
-    /// For how long there have been fewer than `wanted` such nodes.
-    pub(crate) fn fewer_for(&self, wanted: usize) -> Duration {
-        self.state().fewer_for(wanted, clock::now())
+    /// For how long a class has had fewer than `wanted` such nodes.
+    pub(crate) fn fewer_for(&self, class: NodeClass, wanted: usize) -> Duration {
+        self.state()
+            .get(&class)
+            .map_or(Duration::MAX, |it| it.fewer_for(wanted, clock::now()))
     }
 
-    fn state(&self) -> MutexGuard<'_, NodeShortage> {
+    fn state(&self) -> MutexGuard<'_, BTreeMap<NodeClass, NodeShortage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,8 +15,8 @@ use hyper::Uri;
 use infinicache_membership::Epoch;
 use infinicache_socket::Keepalive;
 use infinicache_wire::{
-    ByeReason, Decoder, Frame, InstanceId, LaterFields, MemberId, Outbox, PROTOCOL_VERSION,
-    Protocols, Reply, Request, RunId, Secret, checksum,
+    ByeReason, Decoder, Frame, InstanceId, LaterFields, MemberId, NodeClass, Outbox,
+    PROTOCOL_VERSION, Protocols, Reply, Request, RunId, Secret, checksum,
     control::{NodeState, NodeStatus, WakeFailure},
     handshake::{Hello, Welcome},
     view::{MembershipView, PromiseInfo, ViewId, ViewMember},
@@ -75,6 +75,7 @@ impl Whims {
     /// To an earlier run it was the only member.
     fn promise(&self) -> PromiseInfo {
         let member = ViewMember {
+            learner: false,
             node: "n".into(),
             instance: self.instance(),
         };
@@ -149,6 +150,7 @@ impl Pool {
             .unwrap();
         let (latencies, metrics) = (Arc::default(), Arc::new(Metrics::new()));
         let address = NodeAddress {
+            class: NodeClass::Memory,
             name: "n".into(),
             url: url.clone(),
         };

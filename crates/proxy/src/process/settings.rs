@@ -111,7 +111,7 @@ pub(super) fn cache(
     metrics: &TierMetrics,
 ) -> anyhow::Result<cache::Settings> {
     Ok(cache::Settings {
-        policies: Policies::load(&config.tiers, metrics)?,
+        policies: Policies::load(&config.tiers, code, metrics)?,
         log: config
             .tiers
             .bucket()?

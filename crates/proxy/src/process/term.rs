@@ -10,7 +10,7 @@ use tokio::time;
 
 use crate::{
     cache::Cache,
-    pool::{NodeAddress, Nodes, StepDown},
+    pool::{NodeAddress, Nodes, StepDown, voters},
 };
 
 /// For how long a term goes on at least after a node has followed a later one: a replica that is cut
@@ -35,7 +35,7 @@ pub struct TermStatus {
     pub epoch: u64,
     /// Whether it leads: it knows what there is, and may answer.
     pub leads: bool,
-    /// Where its members are woken, which can tell whom they follow.
+    /// Where its voters are woken, which can tell whom they follow.
     pub members: Vec<NodeAddress>,
     /// The pages for operators.
     pub admin: Option<Router>,
@@ -46,9 +46,9 @@ impl Term {
     pub(super) fn report(&self, cache: &Cache) {
         let nodes = cache.nodes();
         let status = (cache.settings().epoch.get(), cache.is_open().is_ok());
-        let members = nodes.members().all();
-        let counting = members.iter().filter(|it| nodes.membership().counts(it));
-        let members = counting.map(|it| nodes.list().address(it.node));
+        let members = voters(nodes.membership())
+            .into_iter()
+            .map(|it| nodes.list().address(it.node));
         let members: Vec<NodeAddress> = members.collect();
         self.status.send_if_modified(|told| {
             let is_same = (told.epoch, told.leads) == status && told.members == members;

@@ -32,6 +32,11 @@ struct DueBackup {
     lag: Duration,
 }
 
+/// How often all objects are looked at.
+pub(super) fn round(cache: &Cache) -> Duration {
+    Duration::from_secs(1 + (cache.metadata().catalog.len() / OBJECTS_PER_SECOND) as u64)
+}
+
 /// Goes round for ever.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>) {
     let log = cache.metadata().log.clone();
@@ -42,8 +47,7 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>) {
         )
     });
     loop {
-        let seconds = 1 + cache.metadata().catalog.len() / OBJECTS_PER_SECOND;
-        let end = time::Instant::now() + Duration::from_secs(seconds as u64);
+        let end = time::Instant::now() + round(&cache);
         if cache.is_open().is_ok() {
             stall_point("park").await;
             // Every object is looked at: not on a thread that serves clients.

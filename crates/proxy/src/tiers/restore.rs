@@ -7,8 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Terms, upload};
-use infinicache_host::{fail_point, stall_point, task, watch};
+use infinicache_engine::{Error, upload};
+use infinicache_host::{task, watch};
 use infinicache_tiers::BlockCache;
 use infinicache_wire::WriteId;
 use tokio::{sync::Semaphore, time};
@@ -16,7 +16,7 @@ use tracing::{Instrument, debug_span, info};
 
 use super::read::ExternalReader;
 use crate::{
-    cache::{self, Cache},
+    cache::{self, Cache, migration::commit_in_place},
     metadata::catalog::{Object, ObjectRef},
 };
 
@@ -125,24 +125,7 @@ impl Restores {
         }
         let source = ExternalReader::new(cache, &self.blocks, parked, 0..size);
         let upload = upload(cache, &key, Some(size), source).await?;
-        cache
-            .writes()
-            .open()
-            .get(upload.write())
-            .ok_or(Error::NoWrite)?
-            .state()
-            .restores = true;
-        stall_point("commit_restored").await;
-        let replaces = Some(parked.version()).filter(|_| !fail_point("restore_if_current"));
-        // Between two attempts a later run could find the first: no delete may come then.
-        let upload = upload.through(cache.hold(&[key]).await);
-        if let CommitOutcome::Stored { .. } = upload
-            .commit(&Terms {
-                replaces,
-                ..Terms::default()
-            })
-            .await?
-        {
+        if commit_in_place(cache, upload, parked).await? {
             cache.metrics().tiers.restored.inc();
         }
         Ok(())

@@ -1,8 +1,11 @@
 //! Background loops: expiry, garbage collection, and the events of the pool.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::{
+    FutureExt,
+    stream::{FuturesUnordered, StreamExt},
+};
 use infinicache_engine::{NodeLink, Pool};
 use infinicache_host::{clock, fail_point, stall_point, task};
 use infinicache_wire::{ChunkId, MemberId, Reply, Request};
@@ -25,31 +28,35 @@ const IDLE_TICK: Duration = Duration::from_secs(2);
 /// How long a member that is gone may take to be off the view, before that is worth a warning.
 const LOSS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Chunks that may be freed at once.
-const PARALLEL_FREES: usize = 256;
+/// Chunks of one member that may be freed at once. One that is silent holds up no other.
+const PARALLEL_FREES: usize = 64;
 
 /// Does the tasks of the queue, for ever.
 pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
     let mut freeing = FuturesUnordered::new();
+    let mut asked = BTreeMap::<MemberId, usize>::new();
     loop {
-        tokio::select! {
+        let task = tokio::select! {
             biased;
-            Some(_) = freeing.next() => {}
-            task = cache.reclaimer().next(), if freeing.len() < PARALLEL_FREES => match task {
-                GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
-                GcTask::Evacuate(object) => repair_queue.add(&object, QueueKind::Draining),
-                GcTask::Free(chunk, member) => {
-                    let removed = cache.metadata().catalog.removals().own();
-                    let request = Request::Free { chunk, removed };
-                    freeing.push(let_go(&cache, request, chunk, member));
+            Some(member) = freeing.next() => {
+                if let Some(count @ 2..) = asked.remove(&member) {
+                    asked.insert(member, count - 1);
                 }
-                GcTask::Delete(chunk, member) => {
-                    let removed = cache.metadata().catalog.removals().own();
-                    let request = Request::Delete { chunk, removed };
-                    freeing.push(let_go(&cache, request, chunk, member));
-                }
-                GcTask::Reconcile(member) => reconcile(&cache, member),
-            },
+                continue;
+            }
+            task = cache.reclaimer().next(|it| asked.get(&it) >= Some(&PARALLEL_FREES)) => task,
+        };
+        let removed = cache.metadata().catalog.removals().own();
+        let mut ask = |request, chunk, member| {
+            *asked.entry(member).or_default() += 1;
+            freeing.push(let_go(&cache, request, chunk, member).map(move |()| member));
+        };
+        match task {
+            GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
+            GcTask::Evacuate(object) => repair_queue.add(&object, QueueKind::Draining),
+            GcTask::Free(chunk, member) => ask(Request::Free { chunk, removed }, chunk, member),
+            GcTask::Delete(chunk, member) => ask(Request::Delete { chunk, removed }, chunk, member),
+            GcTask::Reconcile(member) => reconcile(&cache, member),
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     capacity::Share,
     metadata::catalog::{Object, ObjectRef},
     pool::member::Member,
-    upkeep::repair::{holders, restore, settle, taken_nodes},
+    upkeep::repair::{holders, reencode, restore, settle, taken_nodes},
     upkeep::repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
 
@@ -71,6 +71,14 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
 
 /// Moves the chunks of an object off members that are about to go; how many bytes that were.
 async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
+    let class = cache.holders().class_of(object);
+    let listed = || cache.nodes().list().classes().get(&class).copied();
+    if !class.is_memory() && listed() < Some(object.code().width()) {
+        // Its class shrinks: no node is left for a chunk.
+        return Box::pin(reencode(cache, object))
+            .await
+            .map(|_| object.size());
+    }
     let mut moved = 0;
     for (index, source) in holders(cache, object).into_iter().enumerate() {
         let Some(source) = source.filter(|member| member.must_evacuate()) else {
@@ -126,7 +134,7 @@ async fn target(
     let placed = cache
         .writes()
         .placement
-        .place(1, object.code().parity(), &taken)
+        .place(source.class, 1, object.code().parity(), &taken)
         .await?;
     let target = placed.into_iter().next();
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))

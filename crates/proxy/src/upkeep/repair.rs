@@ -11,10 +11,11 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, Holders, rebuild::rebuild};
 use infinicache_host::clock;
+use infinicache_wire::NodeClass;
 use tracing::{Instrument, info, info_span};
 
 use crate::{
-    cache::{Cache, reencode},
+    cache::{Cache, migration::migrate},
     capacity::Share,
     metadata::catalog::{ChunkReclaimer, Object, ObjectRef},
     pool::member::Member,
@@ -70,18 +71,22 @@ pub(crate) async fn run(
 
 /// Whether the pool has become too small for an object's code, and there is one for it.
 fn is_too_wide(cache: &Cache, object: &Object, reencode_after: Duration) -> bool {
-    let nodes = cache.nodes();
-    let narrower = cache
-        .settings()
-        .code
-        .for_object(Some(object.size()), nodes.availability().usable().len());
-    nodes.shortage().fewer_for(object.code().width()) >= reencode_after
-        && narrower.is_some_and(|code| code.width() < object.code().width())
+    let (class, width) = (cache.holders().class_of(object), object.code().width());
+    let usable = cache.nodes().availability().usable_in(class).len();
+    cache.nodes().shortage().fewer_for(class, width) >= reencode_after
+        && usable < width
+        && (usable > 0 || !class.is_memory())
 }
 
 /// Whether there are nodes for more parity than an object has.
 fn gains_parity(cache: &Cache, object: &Object) -> bool {
-    let code = || cache.writes().placement.code_for(Some(object.size()));
+    let class = cache.holders().class_of(object);
+    let code = || {
+        cache
+            .writes()
+            .placement
+            .code_for(object.key(), class, Some(object.size()))
+    };
     cache.holders().lacks_parity(object)
         && code().is_ok_and(|code| code.parity() > object.code().parity())
 }
@@ -95,11 +100,26 @@ fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
 }
 
 /// Writes an object anew with the code that there are nodes for; it lacks no chunks then.
-async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
+///
+/// If its class has too few for any, it goes to memory; but a cold one drives no other out.
+pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     let (code, size) = (object.code(), object.size());
-    if reencode::reencode(cache, object).await? {
+    let (placement, mut class) = (&cache.writes().placement, cache.holders().class_of(object));
+    if placement.code_for(object.key(), class, Some(size)).is_err() {
+        class = NodeClass::Memory;
+        let there = placement.code_for(object.key(), class, Some(size))?;
+        let may_stay = object.reference_bit().is_set()
+            || placement.has_room(class, there.width(), size / there.data() as u64 + 1);
+        if !may_stay && (cache.deletes().park(object) || cache.deletes().discard(object, "evicted"))
+        {
+            return Ok(0);
+        }
+    }
+    if migrate(cache, object, class).await? {
         cache.metrics().upkeep().reencoded();
         info!(%code, size, "object written anew, as there are other nodes than for its code");
+    } else if !object.is_dead() {
+        return Err(Error::Unreachable("it has not moved".into()));
     }
     Ok(0)
 }
@@ -126,12 +146,12 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     if degraded.is_empty() {
         return Ok(0);
     }
-    let excluded = taken_nodes(&holders);
+    let (class, excluded) = (cache.holders().class_of(object), taken_nodes(&holders));
     // Some chunks now are better than all of them later.
     let mut targets = cache
         .writes()
         .placement
-        .place(degraded.len(), object.code().parity(), &excluded)
+        .place(class, degraded.len(), object.code().parity(), &excluded)
         .await;
     let mut count = degraded.len();
     while targets.is_err() && count > 1 {
@@ -139,7 +159,7 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
         targets = cache
             .writes()
             .placement
-            .place(count, object.code().parity(), &excluded)
+            .place(class, count, object.code().parity(), &excluded)
             .await;
     }
     let targets: Vec<(usize, Arc<Member>)> = degraded.iter().copied().zip(targets?).collect();

@@ -4,9 +4,13 @@
 //! filled node emptied when [`Consolidation`] says so, with the machinery of
 //! `upkeep::evacuation`.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use infinicache_host::{clock, task};
+use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::info;
 
@@ -25,36 +29,59 @@ const FLOOR_HOLDS: Duration = Duration::from_secs(10);
 pub(crate) async fn run(cache: Cache, policy: Policy) {
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
-    let mut consolidation = Consolidation::default();
+    let mut classes = BTreeMap::<NodeClass, ClassSize>::new();
     let mut last = clock::now();
-    let mut floor: Option<(Instant, usize)> = None;
     loop {
         ticks.tick().await;
-        let now = clock::now();
-        let nodes = cache.nodes();
-        nodes.shortage().observe(nodes.list().viable());
+        let (now, nodes) = (clock::now(), cache.nodes());
+        let viable = nodes.list().viable();
+        nodes.shortage().observe(&viable);
         let elapsed = now.duration_since(last).as_secs_f64();
-        let (members, all) = (nodes.members().all().len(), nodes.list().states().len());
-        cache.metrics().upkeep().awake(elapsed, members, all);
+        let (members, all) = (nodes.members().all(), nodes.list().states().len());
+        let memory = members.iter().map(|it| it.memory.provisioned()).sum();
+        cache
+            .metrics()
+            .upkeep()
+            .awake(elapsed, members.len(), all, memory);
         last = now;
-
-        let awake = awake(&cache);
-        if Consolidation::is_needless(&policy, &awake) || cache.is_open().is_err() {
-            continue;
+        for class in viable.into_keys() {
+            classes
+                .entry(class)
+                .or_default()
+                .adjust(&cache, class, &policy)
+                .await;
         }
-        let known = floor.filter(|(at, _)| now.duration_since(*at) < FLOOR_HOLDS.min(policy.calm));
+    }
+}
+
+/// What is known of how many nodes a class needs.
+#[derive(Default)]
+struct ClassSize {
+    consolidation: Consolidation,
+    floor: Option<(Instant, usize)>,
+}
+
+impl ClassSize {
+    async fn adjust(&mut self, cache: &Cache, class: NodeClass, policy: &Policy) {
+        let (now, awake) = (clock::now(), awake(cache, class));
+        if Consolidation::is_needless(policy, &awake) || cache.is_open().is_err() {
+            return;
+        }
+        let known = self
+            .floor
+            .filter(|(at, _)| now.duration_since(*at) < FLOOR_HOLDS.min(policy.calm));
         let widest = match known {
             Some((_, widest)) => widest,
             None => {
                 // Every object is looked at: not on a thread that serves clients.
                 let all = cache.clone();
-                let Ok(widest) = task::spawn_blocking(move || widest(&all)).await else {
+                let Ok(widest) = task::spawn_blocking(move || widest(&all, class)).await else {
                     return;
                 };
-                floor.insert((now, widest)).1
+                self.floor.insert((now, widest)).1
             }
         };
-        match consolidation.observe(now, &policy, &awake, widest) {
+        match self.consolidation.observe(now, policy, &awake, widest) {
             Decision::Nothing => {}
             Decision::Release(member) => {
                 info!(%member, awake = awake.len(), widest, "the pool needs fewer nodes: one is emptied");
@@ -70,18 +97,18 @@ pub(crate) async fn run(cache: Cache, policy: Policy) {
 }
 
 /// How many nodes the object of the widest code needs.
-fn widest(cache: &Cache) -> usize {
+fn widest(cache: &Cache, class: NodeClass) -> usize {
     let mut widest = 0;
     cache.metadata().catalog.for_each(|object| {
-        if !object.residence.is_parked() {
+        if !object.residence.is_parked() && object.residence.level() == class.level() {
             widest = widest.max(object.code().width());
         }
     });
     widest
 }
 
-fn awake(cache: &Cache) -> Vec<Awake> {
-    let usable = cache.nodes().availability().usable().into_iter();
+fn awake(cache: &Cache, class: NodeClass) -> Vec<Awake> {
+    let usable = cache.nodes().availability().usable_in(class).into_iter();
     let members = usable.filter_map(|node| node.member);
     members
         .map(|member| Awake {

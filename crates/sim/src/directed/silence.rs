@@ -5,7 +5,8 @@ use std::sync::Arc;
 use infinicache_host::simulation::Barrier;
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, part, pause, reached, rejoin, set, succeed, until_well,
+    DELETE, GET, ask, begin, holders, instances, part, pause, reached, rejoin, set, succeed,
+    until_well,
 };
 use crate::{clients::ask_of, draw::chance, history::Completion, world::World};
 
@@ -76,6 +77,25 @@ pub(super) async fn many_silent(world: &Arc<World>) {
     silent.iter().for_each(|it| it.process.thaw());
     until_well(world).await;
     ask(world, &run, GET).await;
+}
+
+/// A far class is silent as a whole. What is in memory is served on, by the next run too.
+pub(super) async fn silent_class(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let mut far = instances(world);
+    far.retain(|it| world.swarm.has_disk(it.name));
+    far.iter().for_each(|it| it.process.freeze());
+    pause(4_000, 5_000).await;
+    let written = ask(world, &run, set(0)).await;
+    let next = succeed(world, &run).await;
+    let read = ask(world, &next, GET).await;
+    if !matches!((&written, &read), (Completion::Done, Completion::Value(_))) {
+        world.violation(format!(
+            "{written:?} and {read:?}, though all nodes in memory are well"
+        ));
+    }
+    far.iter().for_each(|it| it.process.thaw());
 }
 
 /// The proxy freezes for longer than nodes may be silent.

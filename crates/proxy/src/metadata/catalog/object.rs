@@ -309,6 +309,10 @@ impl Holders for ObjectRef {
         self.0.geometry
     }
 
+    fn level(&self) -> u8 {
+        self.0.residence.level()
+    }
+
     fn holder(&self, index: usize) -> Option<MemberId> {
         Some(self.0.holders()[index]).filter(|&member| member != NOBODY)
     }

@@ -47,7 +47,7 @@ impl ReferenceBit {
     }
 
     /// The hand passes; whether it was set.
-    pub(super) fn clear(&self) -> bool {
+    pub(crate) fn clear(&self) -> bool {
         self.0.fetch_and(!BIT, Relaxed) & BIT != 0
     }
 }

@@ -1,8 +1,12 @@
 //! Where the bytes of an object are, besides or instead of the nodes.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU8, Ordering::Relaxed},
+};
 
 use infinicache_tiers::{Backup, ExternalCopy};
+use infinicache_wire::NodeClass;
 
 /// By default, on the nodes alone.
 ///
@@ -11,11 +15,12 @@ use infinicache_tiers::{Backup, ExternalCopy};
 ///                                     ▲─────────────── restore ──────┘
 /// ```
 ///
-/// Parking and restoring give the key another object, of the same version.
+/// Parking, restoring and migrating give the key another object, of the same version.
 #[derive(Debug, Default)]
 pub(crate) struct Residence {
     copy: OnceLock<Arc<ExternalCopy>>,
     is_parked: bool,
+    level: AtomicU8,
 }
 
 impl Residence {
@@ -24,12 +29,22 @@ impl Residence {
         Self {
             copy: copy.into(),
             is_parked: true,
+            level: AtomicU8::new(0),
         }
     }
 
     /// Whether the object has no chunks, and needs none.
     pub(crate) fn is_parked(&self) -> bool {
         self.is_parked
+    }
+
+    /// The [level](NodeClass::level) of the class that holds its chunks.
+    pub(crate) fn level(&self) -> u8 {
+        self.level.load(Relaxed)
+    }
+
+    pub(crate) fn set_class(&self, class: NodeClass) {
+        self.level.store(class.level(), Relaxed);
     }
 
     pub(crate) fn copy(&self) -> Option<&Arc<ExternalCopy>> {

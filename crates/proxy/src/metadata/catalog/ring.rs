@@ -10,6 +10,8 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use infinicache_wire::NodeClass;
+
 use super::{object::Object, slot_set::SlotSet, tally::Tally};
 use crate::{
     database::Database,
@@ -21,13 +23,19 @@ use crate::{
 pub(super) struct Ring {
     slots: Vec<Option<Arc<Object>>>,
     free: Vec<u32>,
-    /// The slots whose objects are not parked.
-    on_nodes: SlotSet,
-    hand: usize,
+    /// Each level of classes has a clock of its own.
+    clocks: [LevelClock; NodeClass::LEVELS],
     /// By time, then by slot.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
     tenants: PerTenant<Holding>,
+}
+
+/// The slots whose objects are on nodes of one level, and the hand that goes round them.
+#[derive(Debug, Default)]
+struct LevelClock {
+    slots: SlotSet,
+    hand: usize,
 }
 
 /// What a tenant has: its objects are found without a look at those of others.
@@ -87,7 +95,9 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
         }
-        self.on_nodes.set(slot, !object.residence.is_parked());
+        self.clocks[usize::from(object.residence.level())]
+            .slots
+            .set(slot, !object.residence.is_parked());
         self.tally.add(object);
         if let Some(tenant) = self.tenant_of(object) {
             tenant.slots.insert(slot);
@@ -100,7 +110,9 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.remove(&(at, slot));
         }
-        self.on_nodes.set(slot, false);
+        self.clocks[usize::from(object.residence.level())]
+            .slots
+            .set(slot, false);
         self.tally.subtract(object);
         if let Some(tenant) = self.tenant_of(object) {
             tenant.slots.remove(&slot);
@@ -146,7 +158,10 @@ impl Ring {
         may_go: impl Fn(&Arc<Object>) -> bool,
     ) -> Option<Arc<Object>> {
         if prefix.is_empty() {
-            return self.next(may_go);
+            // The coldest are farthest away.
+            return (0..NodeClass::LEVELS)
+                .rev()
+                .find_map(|level| self.next(level, &may_go));
         }
         let tenant = self.tenants.get_mut(prefix)?;
         // What was used is spared once, so the hand goes round twice at most.
@@ -161,10 +176,11 @@ impl Ring {
         None
     }
 
-    fn next(&mut self, may_go: impl Fn(&Arc<Object>) -> bool) -> Option<Arc<Object>> {
+    fn next(&mut self, level: usize, may_go: impl Fn(&Arc<Object>) -> bool) -> Option<Arc<Object>> {
         for _ in 0..2 * (self.tally.keys() - self.tally.parked) {
-            self.hand = self.on_nodes.after(self.hand).next()?;
-            let object = self.at(self.hand)?;
+            let LevelClock { slots, hand } = &mut self.clocks[level];
+            *hand = slots.after(*hand).next()?;
+            let object = self.slots[*hand].as_ref()?;
             if may_go(object) && !object.reference_bit().clear() {
                 return Some(object.clone());
             }
@@ -179,10 +195,11 @@ impl Ring {
         }
     }
 
-    /// The objects on nodes, in the order in which the hand comes to them.
-    pub(super) fn ahead(&self) -> impl Iterator<Item = (usize, &Arc<Object>)> {
-        self.on_nodes
-            .after(self.hand)
+    /// The objects of a level, in the order in which the hand comes to them.
+    pub(super) fn ahead(&self, level: u8) -> impl Iterator<Item = (usize, &Arc<Object>)> {
+        let LevelClock { slots, hand } = &self.clocks[usize::from(level)];
+        slots
+            .after(*hand)
             .filter_map(|slot| Some((slot, self.at(slot)?)))
     }
 
@@ -192,8 +209,8 @@ impl Ring {
     }
 
     /// The hand has come to a slot.
-    pub(super) fn turn_to(&mut self, slot: usize) {
-        self.hand = slot;
+    pub(super) fn turn_to(&mut self, level: u8, slot: usize) {
+        self.clocks[usize::from(level)].hand = slot;
     }
 
     pub(super) fn expired(&self, now_ms: u64, limit: usize) -> Vec<Arc<Object>> {

@@ -27,6 +27,8 @@ pub(crate) enum EvictionClass {
 /// The room that is to be made.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
+    /// That of the class in which it is.
+    pub(crate) level: u8,
     /// What is lacking at this moment.
     pub(crate) now: Shortfall,
     /// What will be lacking in the end: nothing is evicted for something that cannot fit.
@@ -76,7 +78,7 @@ impl Ring {
             let soon = candidates.at_best.is_met();
             return Err(NotEnough { on, soon });
         }
-        Ok(self.choose(wanted.now.clone(), &candidates))
+        Ok(self.choose(wanted, &candidates))
     }
 
     fn candidates(
@@ -94,7 +96,7 @@ impl Ring {
         };
         let mut in_all_unused = wanted.in_all.clone();
         let mut in_all_in_turn = wanted.in_all.clone();
-        for (step, (slot, object)) in self.ahead().enumerate() {
+        for (step, (slot, object)) in self.ahead(wanted.level).enumerate() {
             if in_all_unused.is_met() {
                 break;
             }
@@ -137,7 +139,8 @@ impl Ring {
     }
 
     /// Takes as many as it takes, and turns the hand.
-    fn choose(&mut self, mut short: Shortfall, candidates: &Candidates) -> Vec<Arc<Object>> {
+    fn choose(&mut self, wanted: &Wanted, candidates: &Candidates) -> Vec<Arc<Object>> {
+        let mut short = wanted.now.clone();
         let mut victims: Vec<Arc<Object>> = Vec::new();
         let mut add = |ring: &Self, slot: usize| {
             let victim = ring.at(slot).filter(|object| short.add(object));
@@ -167,7 +170,7 @@ impl Ring {
                     object.reference_bit().clear();
                 }
             }
-            self.turn_to(hand);
+            self.turn_to(wanted.level, hand);
         }
         // A large one that came late may make small ones before it unnecessary.
         let mut kept = Vec::with_capacity(victims.len());
@@ -206,6 +209,7 @@ mod tests {
     fn lacking(bytes: &[u64]) -> Wanted {
         let lacking = Shortfall::new((0..).map(MemberId).zip(bytes.iter().copied()));
         Wanted {
+            level: 0,
             now: lacking.clone(),
             in_all: lacking.clone(),
             at_best: lacking,
@@ -243,7 +247,7 @@ mod tests {
     fn the_hand_clears_the_marks_that_it_passes_and_no_others() {
         let objects = objects(&[(10, 1); 4]);
         let mut ring = ring(&objects);
-        ring.turn_to(3);
+        ring.turn_to(0, 3);
         for used in [0, 2] {
             objects[used].reference_bit().set();
         }

@@ -12,7 +12,10 @@ use infinicache_membership::{
     leader_lease::{LeaderLease, LeaseStatus},
     readmission::{Readmission, ReadmissionOutcome, TooManyRemoved},
 };
-use infinicache_wire::{InstanceId, MemberId, MembershipView, ViewId, view::ViewMember};
+use infinicache_wire::{
+    InstanceId, MemberId, MembershipView, NodeClass, ViewId,
+    view::{ViewMember, voters},
+};
 use infinicache_witness::Electorate;
 
 use crate::pool::member::Member;
@@ -106,7 +109,7 @@ impl ViewState {
 
     /// Until when the members let the proxy answer.
     pub(super) fn lease(&self) -> LeaseStatus {
-        match self.lease.status(self.view.members()) {
+        match self.lease.status(self.view.voters()) {
             // The witness says who leads.
             LeaseStatus::None if self.witness.is_some() && self.view.members().is_empty() => {
                 LeaseStatus::NotNeeded
@@ -132,6 +135,8 @@ impl ViewState {
         let instances = |entries: &[ViewMember]| entries.iter().map(|it| it.instance).collect();
         let (members, old_members) = (instances(&last.members), instances(&last.old_members));
         self.view.inherit(members, old_members);
+        self.view
+            .inherit_voters([&last.members, &last.old_members].map(|it| instances(&voters(it))));
         // That there are some was written before the first of them counted.
         self.witness = self.witness.map(|_| Electorate::Members);
         for entry in last.members.iter().chain(&last.old_members) {
@@ -154,6 +159,7 @@ impl ViewState {
         self.instances.insert(member.id, member.instance);
         self.lease.heard(member.instance, member.since);
         self.view.join(member.instance);
+        self.view.classify(member.instance, member.class);
     }
 
     /// The same of one that holds what is listed, and nothing else: what its instance held as
@@ -184,10 +190,11 @@ impl ViewState {
         &mut self,
         there: &[MemberId],
         staying: &[MemberId],
+        class: impl Fn(MemberId) -> NodeClass,
     ) -> Result<Vec<(MemberId, InstanceId)>, TooManyRemoved> {
-        let removed = match self.readmission.remove(there) {
+        let removed = match self.readmission.remove(there, &class) {
             Ok(()) => there,
-            Err(_) if self.readmission.remove(staying).is_ok() => staying,
+            Err(_) if self.readmission.remove(staying, &class).is_ok() => staying,
             Err(too_many) => return Err(too_many),
         };
         let instance = |member: &MemberId| Some((*member, *self.instances.get(member)?));
@@ -248,7 +255,11 @@ impl ViewState {
     pub(super) fn proposal(&self) -> Option<(u64, MembershipView, Vec<InstanceId>)> {
         let (proposal, to) = self.view.to_send()?;
         let number = proposal.number;
-        let document = self.document(number, &proposal.members, self.view.members());
+        let document = self.document(
+            number,
+            entries(&self.names, &proposal.members, &proposal.voters),
+            entries(&self.names, self.view.members(), self.view.voters()),
+        );
         Some((number, document, to))
     }
 
@@ -289,28 +300,42 @@ impl ViewState {
     /// The committed view, if no other is wanted.
     pub(super) fn settled(&self) -> Option<MembershipView> {
         let is_settled = self.view.to_send().is_none();
-        let members = self.view.members();
-        is_settled.then(|| self.document(self.view.number(), members, &BTreeSet::new()))
+        is_settled.then(|| {
+            self.document(
+                self.view.number(),
+                entries(&self.names, self.view.members(), self.view.voters()),
+                Vec::new(),
+            )
+        })
     }
 
     fn document(
         &self,
         number: u64,
-        members: &BTreeSet<InstanceId>,
-        old_members: &BTreeSet<InstanceId>,
+        members: Vec<ViewMember>,
+        old_members: Vec<ViewMember>,
     ) -> MembershipView {
-        let entry = |instance: &InstanceId| ViewMember {
-            node: self.names.get(instance).cloned().unwrap_or_default(),
-            instance: *instance,
-        };
         MembershipView {
             id: ViewId {
                 epoch: self.epoch.get(),
                 number,
             },
             parity: self.parity,
-            members: members.iter().map(entry).collect(),
-            old_members: old_members.iter().map(entry).collect(),
+            members,
+            old_members,
         }
     }
+}
+
+fn entries(
+    names: &BTreeMap<InstanceId, String>,
+    members: &BTreeSet<InstanceId>,
+    voters: &BTreeSet<InstanceId>,
+) -> Vec<ViewMember> {
+    let entry = |instance: &InstanceId| ViewMember {
+        node: names.get(instance).cloned().unwrap_or_default(),
+        instance: *instance,
+        learner: !voters.contains(instance),
+    };
+    members.iter().map(entry).collect()
 }

@@ -2,6 +2,7 @@
 
 use infinicache_discovery::{Observation, PodSeen, ServiceSeen, Site};
 use infinicache_membership::prepare::{Prepare, PrepareTimeouts};
+use infinicache_wire::NodeClass;
 use tracing::{
     Dispatch, Event as Record, Level, Metadata, Subscriber,
     span::{Attributes, Id, Record as Values},
@@ -41,6 +42,7 @@ impl Pool {
     /// The node, as its platform tells of it.
     fn service(&self) -> ServiceSeen {
         ServiceSeen {
+            class: NodeClass::Memory,
             url: self.url.clone(),
             ready: true,
         }
@@ -179,6 +181,7 @@ async fn a_wake_that_fails_before_the_platform_is_ready_alarms_nobody() {
     let _guard = tracing::subscriber::set_default(alarms.clone());
     let pool = Pool::found(TIMING, false).await;
     let nowhere = |ready| ServiceSeen {
+        class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready,
     };
@@ -267,6 +270,7 @@ async fn a_name_that_is_not_ready_can_be_used_once_a_wake_has_succeeded() {
 async fn wakes_go_to_the_url_that_was_seen_last() {
     let pool = Pool::found(TIMING, false).await;
     let elsewhere = ServiceSeen {
+        class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: true,
     };
@@ -285,6 +289,7 @@ async fn wakes_go_to_the_url_that_was_seen_last() {
 async fn what_is_configured_stays_whatever_is_observed() {
     let pool = Pool::new(TIMING).await;
     let elsewhere = ServiceSeen {
+        class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: false,
     };

@@ -1,0 +1,71 @@
+//! The nodes of a class besides memory, as `up --class` names them.
+
+use std::{fmt, path::PathBuf, str::FromStr};
+
+use anyhow::{Context, Result, ensure};
+use infinicache_daemon::ByteSize;
+use infinicache_node::config::memory_for_disk;
+use infinicache_wire::NodeClass;
+
+use crate::launcher::Launcher;
+
+/// `CLASS=NxSIZE` in memory, or `CLASS=NxSIZE:DIRECTORY` on a disk.
+#[derive(Clone, Debug)]
+pub struct ClassPlan {
+    /// Their class.
+    pub class: NodeClass,
+    /// How many nodes.
+    pub nodes: usize,
+    /// What each may hold.
+    pub size: ByteSize,
+    /// Where they all hold it.
+    pub directory: Option<PathBuf>,
+}
+
+impl ClassPlan {
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        (0..self.nodes).map(|number| format!("{}-{number}", self.class))
+    }
+
+    /// How one of them is started, by how any node is. Makes its directory.
+    pub(super) fn launcher(&self, node: Launcher) -> Result<Launcher> {
+        let Some(directory) = &self.directory else {
+            return Ok(node.env("INFINICACHE_NODE_MEMORY", self.size.0));
+        };
+        std::fs::create_dir_all(directory)
+            .and_then(|()| tempfile::tempfile_in(directory))
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
+        Ok(node
+            .env("INFINICACHE_NODE_MEMORY", memory_for_disk(self.size).0)
+            .env("INFINICACHE_NODE_DISK", self.size.0)
+            .env("INFINICACHE_NODE_DIRECTORY", directory.display()))
+    }
+}
+
+impl FromStr for ClassPlan {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        const FORM: &str = "not of the form disk=4x2GiB:DIRECTORY, or remote=4x1GiB";
+        let (class, rest) = text.split_once('=').context(FORM)?;
+        let (nodes, rest) = rest.split_once('x').context(FORM)?;
+        let (size, directory) = rest.split_once(':').unwrap_or((rest, ""));
+        ensure!(
+            !["memory", "node"].contains(&class),
+            "--nodes and --memory are about these"
+        );
+        ensure!(class != "disk" || !directory.is_empty(), FORM);
+        Ok(Self {
+            class: class.parse()?,
+            nodes: nodes.parse::<u16>().context(FORM)?.into(),
+            size: size.parse()?,
+            directory: (!directory.is_empty()).then(|| directory.into()),
+        })
+    }
+}
+
+impl fmt::Display for ClassPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} nodes of {}", self.nodes, self.class, self.size)
+    }
+}

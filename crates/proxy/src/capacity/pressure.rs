@@ -1,0 +1,107 @@
+//! Back-pressure: a write that finds its class full waits for cold values to move to the next one.
+//!
+//! It does so only while that class keeps up. Otherwise it evicts, as if there were none.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use infinicache_host::clock;
+use infinicache_wire::NodeClass;
+use tokio::{sync::Notify, time};
+use tracing::warn;
+
+use crate::pool::member::Member;
+
+/// For how long no write waits after one has in vain.
+const DISTRUST: Duration = Duration::from_secs(30);
+
+/// How often a write that waits looks whether that is still of use.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// That of each class.
+#[derive(Debug, Default)]
+pub(crate) struct Pressures(Mutex<BTreeMap<NodeClass, Arc<Pressure>>>);
+
+/// Where the writes of a class and its demotion meet.
+#[derive(Debug, Default)]
+pub(crate) struct Pressure {
+    state: Mutex<PressureState>,
+    /// A write waits for room.
+    pub(crate) waiting: Notify,
+    /// A write finds nothing to evict: migrations are to let go of the values that they read.
+    pub(crate) blocked: Notify,
+}
+
+#[derive(Debug, Default)]
+struct PressureState {
+    patience: Duration,
+    distrusted_until: Option<Instant>,
+    wanted: u64,
+}
+
+impl Pressures {
+    pub(crate) fn of(&self, class: NodeClass) -> Arc<Pressure> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.entry(class).or_default().clone()
+    }
+}
+
+impl Pressure {
+    /// From now on a write waits so long at most; at first it does not.
+    pub(crate) fn set_patience(&self, patience: Duration) {
+        self.state().patience = patience;
+    }
+
+    /// The most bytes that a write has wanted of a member since this was asked last.
+    pub(crate) fn take_wanted(&self) -> u64 {
+        std::mem::take(&mut self.state().wanted)
+    }
+
+    /// Waits a moment for `bytes` on a member, for a write that has waited `since`; whether it did.
+    pub(crate) async fn wait_for_room(&self, member: &Member, bytes: u64, since: Instant) -> bool {
+        let waits = self.state().admit(bytes, since, clock::now());
+        if waits {
+            self.waiting.notify_one();
+            let _ = time::timeout(LOOK, member.memory.freed()).await;
+        }
+        waits
+    }
+
+    fn state(&self) -> MutexGuard<'_, PressureState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PressureState {
+    fn admit(&mut self, bytes: u64, since: Instant, now: Instant) -> bool {
+        if self.patience.is_zero() || self.distrusted_until > Some(now) {
+            return false;
+        }
+        if now - since >= self.patience {
+            warn!("the next class of nodes does not keep up: values are evicted instead");
+            self.distrusted_until = Some(now + DISTRUST);
+            return false;
+        }
+        self.wanted = self.wanted.max(bytes);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_one_write_has_waited_in_vain_none_does_for_a_while() {
+        let (mut state, start) = (PressureState::default(), Instant::now());
+        assert!(!state.admit(1, start, start), "there is no next class");
+        state.patience = Duration::from_secs(2);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
+            .map(|(since, now)| state.admit(1, at(since), at(now)));
+        assert_eq!(waits, [true, false, false, true]);
+    }
+}

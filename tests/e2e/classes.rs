@@ -1,0 +1,220 @@
+//! Values move between the classes of nodes.
+
+use std::fs;
+
+use redis::AsyncCommands;
+
+use crate::{
+    cluster::{Cluster, Node, Options, until},
+    scratch::Scratch,
+    stored::Stored,
+    values::Value,
+};
+
+/// Memory for 10 MB of values, and disks for ten times that.
+fn with_disks(up: Options, scratch: &Scratch) -> Options {
+    let classes = format!("disk=5x32MiB:{}", scratch.0.display());
+    let up = up.nodes(4).code(2, 1).memory("4MiB");
+    up.env("INFINICACHE_CLASSES", classes)
+        .env("INFINICACHE_DEMOTION_WAIT", "20s")
+}
+
+fn with_policies(up: Options, scratch: &Scratch, policies: &str) -> Options {
+    let file = scratch.0.join("policies");
+    fs::write(&file, policies).unwrap();
+    with_disks(up, scratch).env("INFINICACHE_POLICY_FILE", file.display())
+}
+
+/// The first node of a value, and its code.
+async fn place(cluster: &Cluster, key: &str) -> (String, String) {
+    let stat = cluster.proxies().await.stat(key).await.unwrap();
+    (
+        stat.chunks[0].node.clone().unwrap_or_default(),
+        stat.code.to_string(),
+    )
+}
+
+async fn until_on(cluster: &Cluster, key: &str, nodes: &str) {
+    until(nodes, async || {
+        place(cluster, key).await.0.starts_with(nodes).then_some(())
+    })
+    .await;
+}
+
+async fn add(stored: &mut Stored, count: u32) {
+    for number in 0..count {
+        stored.add(Value::new(100 + number, 500_000)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_than_memory_holds_is_kept_and_found_by_the_next_proxy() {
+    let scratch = Scratch::new("demoted");
+    let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
+    let mut stored = Stored::new(&cluster, 1).await;
+    add(&mut stored, 50).await;
+    cluster.restart_proxy().await;
+    stored.reconnect(&cluster).await;
+    stored.assert_all().await;
+    assert_eq!(
+        fs::read_dir(&scratch.0).unwrap().count(),
+        0,
+        "nothing could outlive a node"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_that_is_read_returns_to_memory_and_no_client_notices_either_move() {
+    let scratch = Scratch::new("promoted");
+    let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
+    let (mut watching, mut raw) = (cluster.raw().await, cluster.raw().await);
+    raw.set("cold", &Value::new(1, 500_000)).await;
+    raw.ask("EXPIREAT cold 9000000000").await;
+    watching.ask("WATCH cold").await;
+    let mut stored = Stored::new(&cluster, 0).await;
+    until("it is demoted", async || {
+        add(&mut stored, 1).await;
+        place(&cluster, "cold")
+            .await
+            .0
+            .starts_with("disk")
+            .then_some(())
+    })
+    .await;
+    until("it is promoted", async || {
+        let length = raw.begin_get("cold").await.unwrap();
+        assert_eq!(
+            raw.end_get(length, async || ()).await,
+            Value::new(1, 500_000)
+        );
+        place(&cluster, "cold")
+            .await
+            .0
+            .starts_with("node")
+            .then_some(())
+    })
+    .await;
+    assert_eq!(raw.ask("EXPIRETIME cold").await, ":9000000000");
+    watching.ask("MULTI").await;
+    assert_eq!(watching.ask("EXEC").await, "*0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_fits_no_nearer_class_overflows_to_the_last() {
+    let scratch = Scratch::new("overflow");
+    let classes = format!("remote=3x32MiB,disk=3x8MiB:{}", scratch.0.display());
+    let cluster =
+        Cluster::start(|up| with_disks(up, &scratch).env("INFINICACHE_CLASSES", &classes)).await;
+    let mut stored = Stored::new(&cluster, 0).await;
+    for (number, (megabytes, nodes)) in [(1, "node"), (10, "disk"), (20, "remote")]
+        .into_iter()
+        .enumerate()
+    {
+        stored.add(Value::new(1, megabytes << 20)).await;
+        until_on(&cluster, &format!("stored-{number}"), nodes).await;
+    }
+    stored.assert_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that_goes() {
+    let scratch = Scratch::new("failing");
+    let cluster = Cluster::start(|up| with_policies(up, &scratch, "* class=disk")).await;
+    let mut stored = Stored::new(&cluster, 1).await;
+    let holder = async || cluster.node(&place(&cluster, "stored-6").await.0).await;
+    for end in [Node::terminate, Node::kill] {
+        let node = holder().await;
+        let member = cluster
+            .pool()
+            .await
+            .nodes
+            .iter()
+            .find(|it| it.name == node.name)
+            .unwrap()
+            .member;
+        end(&node);
+        until("it is gone", async || {
+            cluster
+                .pool()
+                .await
+                .nodes
+                .iter()
+                .all(|it| it.member != member)
+                .then_some(())
+        })
+        .await;
+        cluster.until_whole(stored.keys()).await;
+    }
+    for open in fs::read_dir(format!("/proc/{}/fd", holder().await.pids[0])).unwrap() {
+        let open = open.unwrap().path();
+        if fs::read_link(&open).is_ok_and(|it| it.starts_with(&scratch.0)) {
+            fs::write(open, "").unwrap();
+        }
+    }
+    until("the node tells", async || {
+        stored.assert_all().await;
+        (cluster
+            .metrics()
+            .await
+            .total("infinicache_node_disk_errors_total")
+            > 0.0)
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_serves_and_evicts_while_a_larger_class_is_frozen() {
+    let scratch = Scratch::new("far");
+    let cluster = Cluster::start(|up| {
+        with_policies(up, &scratch, "stored* class=disk")
+            .code(4, 1)
+            .env("INFINICACHE_DEMOTION_WAIT", "1s")
+    })
+    .await;
+    let mut stored = Stored::new(&cluster, 1).await;
+    let mut redis = cluster.redis().await;
+    let mut write_and_read = async |number: u32| {
+        let value = Value::new(number, 500_000);
+        let () = redis.set(number, value.bytes()).await.unwrap();
+        value.assert_is(&redis.get::<_, Vec<u8>>(number).await.unwrap());
+    };
+    write_and_read(0).await;
+    let mut far = cluster.awake().await;
+    far.retain(|it| it.name.starts_with("disk"));
+    far.iter().for_each(Node::freeze);
+    let mut number = 0;
+    until("their leases have long ended", async || {
+        number += 1;
+        write_and_read(number).await;
+        let silent = cluster
+            .pool()
+            .await
+            .nodes
+            .into_iter()
+            .filter(|it| it.heard_ms > Some(6_000));
+        (number > 40 && silent.count() == 5).then_some(())
+    })
+    .await;
+    far.iter().for_each(Node::thaw);
+    stored.assert_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_policy_gives_the_values_that_there_are_its_class_and_its_code() {
+    let scratch = Scratch::new("placed");
+    let cluster = Cluster::start(|up| with_policies(up, &scratch, "")).await;
+    let mut stored = Stored::new(&cluster, 0).await;
+    add(&mut stored, 2).await;
+    fs::write(
+        scratch.0.join("policies"),
+        "stored-0* class=disk\nstored-1* code=1+2",
+    )
+    .unwrap();
+    until_on(&cluster, "stored-0", "disk").await;
+    until("the code", async || {
+        (place(&cluster, "stored-1").await.1 == "1+2").then_some(())
+    })
+    .await;
+    stored.assert_all().await;
+}
