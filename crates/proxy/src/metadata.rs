@@ -16,7 +16,10 @@ pub(crate) mod read_leases;
 pub(crate) mod removals;
 pub(crate) mod tombstones;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
@@ -26,7 +29,7 @@ use infinicache_tiers::Log;
 use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
     key_locks::{HeldKeys, KeyLocks},
-    quotas::Quotas,
+    quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
     tombstones::Tombstones,
 };
@@ -87,6 +90,11 @@ impl Metadata {
         self.clock.unix_ms()
     }
 
+    /// The same as policies tell it.
+    pub(crate) fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.now_ms())
+    }
+
     /// When a value of `key` expires that is stored now without a time to live.
     pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
         let ttl = self.policies.of(key, |policy| policy.ttl)?;
@@ -106,8 +114,16 @@ impl Metadata {
 
     /// There are these tenants from now on, with these quotas.
     pub(crate) fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
-        self.catalog.set_tenants(&tenants);
-        self.quotas.set(tenants);
+        self.quotas.set(QuotaOwner::Tenant, tenants, |all| {
+            self.catalog.set_tenants(&all);
+        });
+    }
+
+    /// The same of the prefixes that policies count.
+    pub(crate) fn set_policy_quotas(&self, quotas: PerTenant<Option<u64>>) {
+        self.quotas.set(QuotaOwner::Policy, quotas, |all| {
+            self.catalog.set_tenants(&all);
+        });
     }
 
     /// How much each tenant has, and may have.

@@ -4,7 +4,7 @@ use std::{
     fs,
     path::PathBuf,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, ensure};
@@ -17,6 +17,7 @@ use infinicache_wire::NodeClass;
 
 use crate::{
     database::Database,
+    tenant::Prefix,
     tier_options::{LastPolicies, TierOptions},
 };
 
@@ -88,6 +89,11 @@ impl Policies {
                     policy.prefix
                 );
             }
+            ensure!(
+                !policy.is_counted() || Prefix::new(policy.prefix.as_bytes()).is_some(),
+                "{}*: quota, warm and until take a prefix that a tenant could have",
+                policy.prefix
+            );
             let origin = policy
                 .origin
                 .as_ref()
@@ -119,6 +125,16 @@ impl Policies {
         setting: impl FnOnce(&KeyPolicy) -> Option<T>,
     ) -> Option<T> {
         self.look_up(key, |policy, _| setting(policy))
+    }
+
+    /// Whether a stored key has the prefix of a policy that has ended.
+    pub(crate) fn has_ended(&self, key: &[u8], now: impl Fn() -> SystemTime) -> bool {
+        let ends_it = |it: &KeyPolicy| {
+            it.until.is_some()
+                && Database::key(key).starts_with(it.prefix.as_bytes())
+                && it.has_ended(now())
+        };
+        self.file.is_some() && self.table().iter().any(|(it, _)| ends_it(it))
     }
 
     /// Whether the policy of a stored key says where its values go.

@@ -326,12 +326,18 @@ fn run_tiers(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) {
         ));
     }
     if options.policy_file.is_some() {
-        let (policies, stale) = (
-            cache.metadata().policies.clone(),
-            cache.metrics().tiers.policies_stale.clone(),
-        );
+        tiers::jobs::set_quotas(cache);
+        tasks.spawn(tiers::jobs::run(cache.clone()));
+        let (cache, stale) = (cache.clone(), cache.metrics().tiers.policies_stale.clone());
         let told = move |is_followed: bool| _ = stale.set((!is_followed).into());
-        tasks.spawn(follow("policies", move || policies.refresh(), told));
+        let refresh = move || {
+            cache
+                .metadata()
+                .policies
+                .refresh()
+                .inspect(|_| tiers::jobs::set_quotas(&cache))
+        };
+        tasks.spawn(follow("policies", refresh, told));
     }
 }
 

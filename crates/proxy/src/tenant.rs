@@ -123,14 +123,41 @@ impl<T> PerTenant<T> {
         last.filter(|(prefix, _)| prefix.own(full).is_some())
     }
 
-    /// The same, to be changed.
-    pub(crate) fn whose_mut(&mut self, full: &[u8]) -> Option<&mut T> {
-        let last = self
-            .0
-            .range_mut::<[u8], _>((Unbounded, Included(full)))
-            .next_back();
-        let own = last.filter(|(prefix, _)| prefix.own(full).is_some());
-        own.map(|(_, of_tenant)| of_tenant)
+    /// All whose prefixes a name begins with, the longest first: those of policies may lie within others.
+    pub(crate) fn all_of(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
+        std::iter::from_fn(move || {
+            while !full.is_empty() {
+                let last = self
+                    .0
+                    .range::<[u8], _>((Unbounded, Included(full)))
+                    .next_back()?;
+                let common = full
+                    .iter()
+                    .zip(&last.0.0)
+                    .take_while(|(one, other)| one == other)
+                    .count();
+                if common == last.0.len() {
+                    full = &full[..common.saturating_sub(1)];
+                    return Some(last);
+                }
+                full = &full[..common];
+            }
+            None
+        })
+    }
+
+    /// Changes the same.
+    pub(crate) fn change_all_of(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
+        loop {
+            let Some(length) = self.all_of(full).next().map(|it| it.0.len()) else {
+                return;
+            };
+            self.0
+                .get_mut(&full[..length])
+                .into_iter()
+                .for_each(&mut change);
+            full = &full[..length.saturating_sub(1)];
+        }
     }
 }
 
@@ -178,10 +205,23 @@ mod tests {
                 }
             }
             let expected = apart.iter().find(|it| name.starts_with(it.as_str())).cloned();
-            let mut tenants: PerTenant<()> = apart.into_iter().map(|it| (it, ())).collect();
-            prop_assert_eq!(tenants.whose_mut(name.as_bytes()).is_some(), expected.is_some());
+            let tenants: PerTenant<()> = apart.into_iter().map(|it| (it, ())).collect();
+            prop_assert_eq!(tenants.all_of(name.as_bytes()).count(), expected.iter().count());
             let whose = tenants.whose(name.as_bytes()).map(|(prefix, ())| prefix.clone());
             prop_assert_eq!(whose, expected);
         }
+    }
+
+    #[test]
+    fn a_name_counts_for_each_prefix_that_it_begins_with() {
+        let prefixes = ["a", "aa", "ab", "aba", "abc", "abcd", "b"];
+        let mut all: PerTenant<u8> = prefixes
+            .iter()
+            .map(|it| (Prefix::new(it.as_bytes()).unwrap(), 0))
+            .collect();
+        for name in ["abc", "abz", "", "c"] {
+            all.change_all_of(name.as_bytes(), |count| *count += 1);
+        }
+        assert!(all.iter().map(|it| *it.1).eq([2, 0, 2, 0, 1, 0, 0]));
     }
 }

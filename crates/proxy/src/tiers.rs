@@ -1,6 +1,7 @@
 //! Tiers: values that are behind memory: on other nodes, in a backing store or at their origin.
 //!
 //! - [`demotion`], [`promotion`]: values move between the classes of nodes;
+//! - [`jobs`]: quotas and ends of policies;
 //! - [`load`]: a new run reads the log of the store;
 //! - [`parking`]: which values go to the store, leave the nodes, and leave the store; `backup`: one
 //!   goes there;
@@ -10,6 +11,7 @@
 mod backup;
 pub(crate) mod demotion;
 mod fill;
+pub(crate) mod jobs;
 pub(crate) mod load;
 pub(crate) mod parking;
 pub(crate) mod promotion;
@@ -99,9 +101,13 @@ impl Tiers {
     }
 }
 
-/// Whether a client may set `key`: an evicted value would be followed by the origin's older one.
+/// Whether a client may set `key`. At an origin, an evicted value would be followed by an older one.
 pub(crate) fn check_writable(cache: &Cache, key: &[u8]) -> Result<(), Error> {
-    match cache.metadata().policies.origin(key) {
+    let metadata = cache.metadata();
+    if metadata.policies.has_ended(key, || metadata.now()) {
+        return Err(Error::Refused("the job of this key has ended".into()));
+    }
+    match metadata.policies.origin(key) {
         Some(_) => Err(Error::Refused(
             "the key belongs to an origin: change it there, then DEL it".into(),
         )),

@@ -25,6 +25,7 @@ mod bucket;
 mod compaction;
 mod error;
 mod http;
+pub mod job;
 mod log;
 mod metrics;
 mod origin;

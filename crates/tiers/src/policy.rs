@@ -8,12 +8,16 @@
 //! ```
 //!
 //! The line with the longest prefix counts for a key, and no other; of two as long, the one that names
-//! the key's database.
+//! the key's database. But a `quota` and an `until` are about all keys with their prefix.
 
-use std::{cmp::Reverse, fmt, time::Duration};
+use std::{
+    cmp::Reverse,
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use anyhow::{Context, bail, ensure};
-use infinicache_daemon::{ParseUnitError, parse_duration};
+use infinicache_daemon::{ByteSize, ParseUnitError, parse_duration};
 use infinicache_erasure::Code;
 use infinicache_wire::NodeClass;
 
@@ -39,6 +43,12 @@ pub struct KeyPolicy {
     pub class: Option<NodeClass>,
     /// Their widest code.
     pub code: Option<CodeChoice>,
+    /// Bytes of values that they may have on nodes.
+    pub quota: Option<ByteSize>,
+    /// For so many bytes of values nodes are woken ahead, once.
+    pub warm: Option<ByteSize>,
+    /// When their values are dropped, and no others taken: the end of a [job](crate::job).
+    pub until: Option<SystemTime>,
 }
 
 /// The code that a policy asks for.
@@ -78,6 +88,16 @@ impl KeyPolicy {
         self.database.is_none_or(|it| it == database) && key.starts_with(self.prefix.as_bytes())
     }
 
+    /// Whether it depends on how much its keys have.
+    pub fn is_counted(&self) -> bool {
+        self.quota.is_some() || self.warm.is_some() || self.until.is_some()
+    }
+
+    /// Whether its end has come.
+    pub fn has_ended(&self, now: SystemTime) -> bool {
+        self.until.is_some_and(|until| until <= now)
+    }
+
     /// Whether it sends values to a backing store.
     pub fn needs_store(&self) -> bool {
         [self.backup_after, self.park_after]
@@ -86,7 +106,7 @@ impl KeyPolicy {
             .any(|it| *it != Duration::MAX)
     }
 
-    fn parse(line: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse(line: &str) -> anyhow::Result<Self> {
         let mut words = line.split_whitespace();
         let prefix = words.next().and_then(|it| it.strip_suffix('*'));
         let prefix = prefix
@@ -100,6 +120,15 @@ impl KeyPolicy {
             let (name, value) = word.split_once('=').context("a setting is NAME=VALUE")?;
             policy.set(name, value).context(name.to_owned())?;
         }
+        let is_whole_prefix = !policy.prefix.is_empty() && policy.database.is_none();
+        ensure!(
+            is_whole_prefix || !policy.is_counted(),
+            "quota, warm and until take a prefix, and no db"
+        );
+        ensure!(
+            policy.until.is_none() || policy.origin.is_none(),
+            "an origin has no until"
+        );
         Ok(policy)
     }
 
@@ -121,7 +150,12 @@ impl KeyPolicy {
             "class" => self.class = Some(value.parse()?),
             "code" if value == "copies" => self.code = Some(CodeChoice::Copies),
             "code" => self.code = Some(CodeChoice::Exactly(value.parse()?)),
-            _ => bail!("none of db, ttl, backup-after, park-after, origin, class and code"),
+            "quota" => self.quota = Some(value.parse()?),
+            "warm" => self.warm = Some(value.parse()?),
+            "until" => self.until = Some(humantime::parse_rfc3339(value)?),
+            _ => bail!(
+                "none of db, ttl, backup-after, park-after, origin, class, code, quota, warm and until"
+            ),
         }
         ensure!(self.ttl != Some(Duration::ZERO), "no time");
         Ok(())
@@ -140,6 +174,13 @@ impl fmt::Display for KeyPolicy {
             ("origin", self.origin.clone()),
             ("class", self.class.map(|it| it.to_string())),
             ("code", self.code.map(|it| it.to_string())),
+            ("quota", self.quota.map(|it| it.to_string())),
+            ("warm", self.warm.map(|it| it.to_string())),
+            (
+                "until",
+                self.until
+                    .map(|it| humantime::format_rfc3339(it).to_string()),
+            ),
         ];
         let mut set = settings
             .into_iter()
@@ -227,6 +268,12 @@ mod tests {
             ("* ttl=0", "line 1: ttl: no time"),
             ("* db=16", "line 1: db: not 0 to 15"),
             ("* park=1s", "line 1: park: none of"),
+            (
+                "* quota=1GiB",
+                "line 1: quota, warm and until take a prefix",
+            ),
+            ("a* until=soon", "line 1: until: "),
+            ("* code=0+1", "line 1: code: "),
             ("a*\na*", "line 2: these keys have a policy"),
         ] {
             let told = format!("{:#}", parse(text).unwrap_err());

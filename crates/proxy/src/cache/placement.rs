@@ -189,6 +189,25 @@ impl Placement {
         Ok(members)
     }
 
+    /// Wakes as many nodes as `bytes` of values of `key` would take; how many these are.
+    pub(crate) async fn warm(&self, key: &[u8], bytes: u64) -> Result<usize, Error> {
+        let class = self.classes_for(key)[0];
+        let code = self.code_for(key, class, None)?;
+        let mut usable = self.nodes.availability().usable_in(class);
+        usable.sort_by_key(|it| self.candidate(it).rank);
+        let mut left = (bytes / code.data() as u64).saturating_mul(code.width() as u64);
+        let needed = usable.iter().enumerate().take_while(|(at, it)| {
+            let is_needed = left > 0 || *at < code.width();
+            left = left.saturating_sub(self.candidate(it).free / 100 * WATERMARK_PERCENT);
+            is_needed
+        });
+        let until = clock::now() + self.policy.deadline;
+        let waking: Vec<_> = needed
+            .map(|(_, it)| self.nodes.availability().ensure(it.node, until))
+            .collect();
+        Ok(join_all(waking).await.iter().flatten().count())
+    }
+
     /// Whether members lack `bytes` each without eviction, and as many nodes do not.
     pub(super) fn is_roomier_elsewhere(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         if members.iter().all(|member| member.memory.free() >= bytes) {

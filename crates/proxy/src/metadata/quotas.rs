@@ -1,4 +1,4 @@
-//! Quotas: how many bytes of values each tenant may have, in all databases, and how many there may
+//! Quotas: how many bytes of values each tenant, or the keys of a policy, may have, in all databases, and how many there may
 //! be at all.
 //!
 //! What is being written counts from the moment it is there, so that a tenant makes room for it
@@ -34,6 +34,14 @@ pub(crate) struct Quotas {
 struct Limits {
     of_all: Option<Arc<Quota>>,
     of_tenants: PerTenant<Arc<Quota>>,
+    of_policies: PerTenant<Arc<Quota>>,
+}
+
+/// Whose a quota of a prefix is.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum QuotaOwner {
+    Tenant,
+    Policy,
 }
 
 /// What a tenant may have, or all together.
@@ -55,14 +63,29 @@ pub(crate) struct Incoming {
 }
 
 impl Quotas {
-    /// There are these tenants from now on.
-    pub(super) fn set(&self, tenants: PerTenant<Option<u64>>) {
+    /// There are these quotas of one kind from now on. `count` hears of the prefixes of both kinds.
+    pub(super) fn set(
+        &self,
+        of: QuotaOwner,
+        quotas: PerTenant<Option<u64>>,
+        count: impl FnOnce(PerTenant<()>),
+    ) {
         let mut limits = self.write();
-        let quotas = tenants.iter().map(|(prefix, most)| {
-            let before = limits.of_tenants.get(prefix);
-            (prefix.clone(), Quota::after(before, prefix, *most))
-        });
-        limits.of_tenants = quotas.collect();
+        let table = match of {
+            QuotaOwner::Tenant => &mut limits.of_tenants,
+            QuotaOwner::Policy => &mut limits.of_policies,
+        };
+        *table = quotas
+            .iter()
+            .map(|(prefix, most)| {
+                (
+                    prefix.clone(),
+                    Quota::after(table.get(prefix), prefix, *most),
+                )
+            })
+            .collect();
+        let all = limits.of_tenants.iter().chain(limits.of_policies.iter());
+        count(all.map(|(prefix, _)| (prefix.clone(), ())).collect());
         self.are_some.store(limits.are_some(), Release);
     }
 
@@ -87,17 +110,24 @@ impl Quotas {
         self.limit().is_some_and(|limit| limit < LEAST_LIMIT)
     }
 
-    /// Those that count for a key, as it is stored: that of all, and that of the tenant whose it is.
+    /// Those that count for a key, as it is stored: of policies, of its tenant, and of all. The narrowest makes
+    /// room first.
     pub(crate) fn of(&self, stored: &[u8]) -> impl Iterator<Item = Arc<Quota>> + use<> {
-        let quotas = if self.are_some.load(Acquire) {
-            let limits = self.read();
-            let of_tenant = limits.of_tenants.whose(Database::key(stored));
-            let of_tenant = of_tenant.map(|(_, quota)| quota.clone());
-            [limits.of_all.clone(), of_tenant]
-        } else {
-            [None, None]
-        };
-        quotas.into_iter().flatten()
+        let mut quotas = Vec::new();
+        if self.are_some.load(Acquire) {
+            let (limits, key) = (self.read(), Database::key(stored));
+            let of_prefixes = limits
+                .of_policies
+                .all_of(key)
+                .chain(limits.of_tenants.whose(key));
+            quotas.extend(
+                of_prefixes
+                    .map(|(_, quota)| quota)
+                    .chain(&limits.of_all)
+                    .cloned(),
+            );
+        }
+        quotas.into_iter()
     }
 
     /// Each tenant, and the bytes that it may have.
@@ -120,7 +150,7 @@ impl Quotas {
 
 impl Limits {
     fn are_some(&self) -> bool {
-        self.of_all.is_some() || self.of_tenants.iter().next().is_some()
+        self.of_all.is_some() || !self.of_tenants.is_empty() || !self.of_policies.is_empty()
     }
 }
 

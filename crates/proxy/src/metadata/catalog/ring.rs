@@ -99,10 +99,10 @@ impl Ring {
             .slots
             .set(slot, !object.residence.is_parked());
         self.tally.add(object);
-        if let Some(tenant) = self.tenant_of(object) {
+        self.change_tenants(object, |tenant| {
             tenant.slots.insert(slot);
             tenant.tally.add(object);
-        }
+        });
     }
 
     /// The same object does not count any more.
@@ -114,17 +114,17 @@ impl Ring {
             .slots
             .set(slot, false);
         self.tally.subtract(object);
-        if let Some(tenant) = self.tenant_of(object) {
+        self.change_tenants(object, |tenant| {
             tenant.slots.remove(&slot);
             tenant.tally.subtract(object);
-        }
+        });
     }
 
-    fn tenant_of(&mut self, object: &Object) -> Option<&mut Holding> {
-        if self.tenants.is_empty() {
-            return None;
+    fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut Holding)) {
+        if !self.tenants.is_empty() {
+            self.tenants
+                .change_all_of(Database::key(object.key()), change);
         }
-        self.tenants.whose_mut(Database::key(object.key()))
     }
 
     /// There are these tenants from now on, and no others.
@@ -142,12 +142,12 @@ impl Ring {
         }
         for (slot, object) in (0..).zip(&self.slots) {
             let Some(object) = object else { continue };
-            let tenant = self.tenants.whose_mut(Database::key(object.key()));
-            if let Some(tenant) = tenant
-                && tenant.slots.insert(slot)
-            {
-                tenant.tally.add(object);
-            }
+            self.tenants
+                .change_all_of(Database::key(object.key()), |tenant| {
+                    if tenant.slots.insert(slot) {
+                        tenant.tally.add(object);
+                    }
+                });
         }
     }
 
@@ -190,9 +190,9 @@ impl Ring {
 
     /// An object was evicted.
     pub(super) fn count_eviction(&mut self, object: &Object) {
-        if let Some(tenant) = self.tenant_of(object) {
+        self.change_tenants(object, |tenant| {
             tenant.tally.evicted += 1;
-        }
+        });
     }
 
     /// The objects of a level, in the order in which the hand comes to them.
