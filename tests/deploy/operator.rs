@@ -7,6 +7,7 @@ use infinicache_operator::{
     install::{self, Installation},
     kinds::Kind,
 };
+use infinicache_wire::NodeClass;
 use serde_json::{Value, json};
 
 use crate::{
@@ -84,7 +85,7 @@ fn knative_takes_every_node_that_the_operator_makes() {
     for cache in caches() {
         let desired = Desired::new(&cache, &settings).unwrap();
         for number in [0, 499] {
-            let mut node = json!(desired.node(number).object);
+            let mut node = json!(desired.node(NodeClass::Memory, number).object);
             // They say whose it is, and are of the cache rather than of Knative.
             let metadata = node["metadata"].as_object_mut().unwrap();
             metadata.retain(|field, _| !["ownerReferences", "annotations"].contains(&&**field));

@@ -10,15 +10,19 @@
 //! | `timeoutSeconds: 600` | it is the pod's grace too: the longest that Knative takes unless its configuration is changed |
 //! | a readiness probe only | a liveness probe could kill a node that is busy, and all that it holds |
 //! | memory requested as limited | no other container can make the kernel kill it |
+//! | a disk is an `emptyDir`, and requested | Knative takes that without a feature flag, and chunks must not outlive their pod |
 //! | no limit on CPU | a node that is throttled is a slow node |
 //! | secrets of the pool only | the password of clients is none of its business |
+
+use infinicache_daemon::ByteSize;
+use infinicache_wire::class::CLASS_LABEL;
 
 use crate::{
     pool::{PoolManifest, quantity},
     service::{
         Capabilities, Container, HttpGet, Item, Map, Metadata, Mount, Name, Port, Probe, Projected,
         Resources, RevisionSpec, SeccompProfile, SecretItems, SecurityContext, Selector, Service,
-        Source, Spread, Template, Variable, Volume, map,
+        Source, Spread, Template, Variable, Volume, VolumeSource, map,
     },
 };
 
@@ -36,6 +40,9 @@ const DRAIN_MARGIN: u32 = 30 + 10;
 
 /// Where the secret is mounted.
 const SECRET: &str = "/etc/infinicache/secret";
+
+/// Where a disk is mounted.
+const DISK: &str = "/var/cache/infinicache";
 
 /// The user that images run as.
 pub(crate) const NON_ROOT: u32 = 65532;
@@ -69,7 +76,33 @@ pub fn service(pool: &PoolManifest, number: usize) -> Service {
         labels,
         annotations: Map::new(),
     };
-    Service::new(metadata, template(pool, number))
+    let mut template = template(pool, number);
+    if let Some(size) = pool.disk {
+        add_disk(&mut template.spec, size);
+    }
+    Service::new(metadata, template)
+}
+
+fn add_disk(pod: &mut RevisionSpec, size: ByteSize) {
+    let (name, [node]) = ("disk", &mut pod.containers);
+    pod.volumes.push(Volume {
+        name,
+        source: VolumeSource::EmptyDir(Map::new()),
+    });
+    node.volume_mounts.push(Mount {
+        name,
+        mount_path: DISK,
+        read_only: false,
+    });
+    node.resources
+        .requests
+        .insert("ephemeral-storage".into(), quantity(size));
+    let variables = [
+        ("INFINICACHE_NODE_DIRECTORY", DISK.into()),
+        ("INFINICACHE_NODE_DISK", size.to_string()),
+    ];
+    node.env
+        .extend(variables.map(|(name, value)| Variable { name, value }));
 }
 
 fn template(pool: &PoolManifest, number: usize) -> Template {
@@ -96,7 +129,7 @@ fn template(pool: &PoolManifest, number: usize) -> Template {
                 .into_iter()
                 .collect(),
             containers: [container(pool)],
-            volumes: [secret(pool)],
+            volumes: vec![secret(pool)],
         },
     }
 }
@@ -108,6 +141,9 @@ fn labels(pool: &PoolManifest) -> Map {
         ("app.kubernetes.io/component", "node"),
         (POOL_LABEL, &pool.pool),
     ]);
+    if !pool.class.is_memory() {
+        labels.insert(CLASS_LABEL.into(), pool.class.into());
+    }
     labels.extend(pool.labels.clone());
     labels
 }
@@ -166,7 +202,7 @@ fn container(pool: &PoolManifest) -> Container {
                 kind: "RuntimeDefault",
             },
         },
-        volume_mounts: [Mount {
+        volume_mounts: vec![Mount {
             name: "secret",
             mount_path: SECRET,
             read_only: true,
@@ -203,7 +239,7 @@ fn secret(pool: &PoolManifest) -> Volume {
     ];
     Volume {
         name: "secret",
-        projected: Projected { sources },
+        source: VolumeSource::Projected(Projected { sources }),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use infinicache_daemon::ByteSize;
-use infinicache_node::config::capacity_within;
+use infinicache_node::config::{capacity_within, memory_for_disk};
+use infinicache_wire::NodeClass;
 
 use crate::{pod_lifetime::PodLifetime, service::Map};
 
@@ -20,7 +21,7 @@ const MAX_NAME: usize = 63;
 pub struct PoolManifest {
     /// How many nodes.
     pub nodes: usize,
-    /// What their names begin with; a dash and a number follow.
+    /// What their names begin with; a class other than memory, and a number follow.
     pub prefix: String,
     /// Where they live.
     pub namespace: String,
@@ -34,6 +35,10 @@ pub struct PoolManifest {
     pub image: String,
     /// The Secrets that it takes to pull it.
     pub pull_secrets: Vec<String>,
+    /// Their class.
+    pub class: NodeClass,
+    /// What each holds on its host's disk, if not in memory.
+    pub disk: Option<ByteSize>,
     /// Memory of a node's container.
     pub memory: ByteSize,
     /// CPU that is requested for it.
@@ -55,7 +60,10 @@ pub struct PoolManifest {
 impl PoolManifest {
     /// The name of the node with this number.
     pub fn name(&self, number: usize) -> String {
-        format!("{}-{number}", self.prefix)
+        match self.class {
+            NodeClass::Memory => format!("{}-{number}", self.prefix),
+            class => format!("{}-{class}-{number}", self.prefix),
+        }
     }
 
     /// Whether there can be such nodes.
@@ -73,6 +81,7 @@ impl PoolManifest {
             !self.image.trim().is_empty(),
             "--image is empty, the node's image needed"
         );
+        self.check_disk()?;
         for (flag, name) in [
             ("--name-prefix", &self.name(nodes - 1)),
             ("--namespace", &self.namespace),
@@ -83,9 +92,36 @@ impl PoolManifest {
         Ok(())
     }
 
+    /// Whether class, disk and memory go together.
+    ///
+    /// # Errors
+    ///
+    /// If they do not.
+    pub fn check_disk(&self) -> Result<()> {
+        let Some(disk) = self.disk else {
+            ensure!(
+                self.class != NodeClass::Disk,
+                "the class disk needs the size of its disks"
+            );
+            return Ok(());
+        };
+        ensure!(!self.class.is_memory(), "the class memory has no disks");
+        let (has, needs) = (
+            capacity_within(self.memory.0) >> 20,
+            memory_for_disk(disk).0 >> 20,
+        );
+        ensure!(
+            has >= needs,
+            "a disk of {disk} needs {needs}MiB, and a memory of {} leaves {has}MiB",
+            self.memory
+        );
+        Ok(())
+    }
+
     /// Bytes that each node holds.
     pub fn capacity(&self) -> ByteSize {
-        ByteSize(capacity_within(self.memory.0))
+        self.disk
+            .unwrap_or(ByteSize(capacity_within(self.memory.0)))
     }
 }
 
@@ -121,6 +157,8 @@ mod tests {
 
     fn pool() -> PoolManifest {
         PoolManifest {
+            class: NodeClass::Memory,
+            disk: None,
             nodes: 14,
             prefix: "infinicache-node".into(),
             namespace: "infinicache".into(),

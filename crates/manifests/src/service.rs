@@ -81,7 +81,7 @@ pub struct RevisionSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<Spread>,
     pub containers: [Container; 1],
-    pub volumes: [Volume; 1],
+    pub volumes: Vec<Volume>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -114,7 +114,7 @@ pub struct Container {
     pub readiness_probe: Probe,
     pub resources: Resources,
     pub security_context: SecurityContext,
-    pub volume_mounts: [Mount; 1],
+    pub volume_mounts: Vec<Mount>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -174,13 +174,22 @@ pub struct SeccompProfile {
 pub struct Mount {
     pub name: &'static str,
     pub mount_path: &'static str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Volume {
     pub name: &'static str,
-    pub projected: Projected,
+    #[serde(flatten)]
+    pub source: VolumeSource,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum VolumeSource {
+    Projected(Projected),
+    EmptyDir(Map),
 }
 
 #[derive(Clone, Debug, Serialize)]

@@ -5,6 +5,8 @@
 
 pub mod organisation;
 
+use std::time::Duration;
+
 use kube::{
     Api, Client, Error,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
@@ -15,7 +17,7 @@ use crate::{
     desired::secrets::entry,
     kinds::Kind,
     quantity,
-    resource::{Cache, CacheSpec},
+    resource::{Cache, CacheSpec, tiers::PrefixPolicy},
 };
 
 /// Which cache is meant: `NAMESPACE/NAME`.
@@ -136,6 +138,43 @@ pub async fn scale(client: &Client, name: &CacheName, nodes: i32) -> Result<(), 
         .patch_scale(&name.name, &params, &patch)
         .await?;
     Ok(())
+}
+
+/// Changes the policies of a cache as the lines of a file; anew, if another writer was first.
+///
+/// # Errors
+///
+/// If `edit` fails, or the API refuses.
+pub async fn edit_policies<T>(
+    client: &Client,
+    name: &CacheName,
+    edit: impl Fn(&str) -> anyhow::Result<(String, T)>,
+) -> anyhow::Result<T> {
+    for attempt in 0..8 {
+        let cache = get(client, name).await?;
+        let lines = cache
+            .spec
+            .policies
+            .into_iter()
+            .flatten()
+            .map(PrefixPolicy::into_line);
+        let (text, outcome) = edit(&lines.collect::<String>())?;
+        let policies: Vec<_> = text.lines().map(PrefixPolicy::of_line).collect();
+        let patch = Patch::Merge(json!({
+            "metadata": { "resourceVersion": cache.metadata.resource_version },
+            "spec": { "policies": policies },
+        }));
+        match api(client, name)
+            .patch(&name.name, &PatchParams::default(), &patch)
+            .await
+        {
+            Err(Error::Api(status)) if status.code == 409 => {
+                tokio::time::sleep(Duration::from_millis(20 << attempt)).await;
+            }
+            patched => return Ok(patched.map(|_| outcome)?),
+        }
+    }
+    anyhow::bail!("{name} keeps changing")
 }
 
 /// How applications connect to a cache. There is a password in it, so it cannot be printed by mistake.

@@ -84,7 +84,7 @@ impl<'a> Desired<'a> {
         let hibernate_after = idle
             .map(|text| quantity::duration(text).ok_or_else(|| no("idle.hibernateAfter", text)));
         let owner = cache.controller_owner_ref(&());
-        Ok(Self {
+        let desired = Self {
             cache,
             settings,
             names: Names::of(cache),
@@ -94,7 +94,14 @@ impl<'a> Desired<'a> {
             rotation: cache.annotations().get(ROTATE).map(String::as_str),
             node_memory: memory("nodes.memory", &spec.nodes.memory)?,
             proxy_memory: memory("proxies.memory", &spec.proxies.memory)?,
-        })
+        };
+        for class in desired.classes() {
+            desired
+                .pool(class)
+                .check_disk()
+                .map_err(|error| Unusable(format!("classes: {error}")))?;
+        }
+        Ok(desired)
     }
 
     /// All but the nodes and the Secrets, in the order in which they are needed.
@@ -108,11 +115,6 @@ impl<'a> Desired<'a> {
         parts.extend(["proxy", "node"].map(|component| self.budget(component)));
         parts.push(self.deployment(&proxy));
         parts
-    }
-
-    /// How many nodes there may be.
-    pub fn most_nodes(&self) -> usize {
-        self.cache.spec.nodes.max.max(0) as usize
     }
 
     /// Over how many nodes one value is spread.

@@ -9,9 +9,10 @@
 //! | `NAME-peers` | the Service that nodes dial, and by which proxies find each other |
 //! | `NAME-pool` | the Secret that proxy and nodes share |
 //! | `NAME-node` | budget and policy of the nodes |
-//! | `NAME-node-N` | the Knative Service of a node |
+//! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service of a node |
 
 use infinicache_manifests::{Map, map, node::POOL_LABEL};
+use infinicache_wire::NodeClass;
 
 use crate::resource::Cache;
 
@@ -75,12 +76,19 @@ impl Names {
         format!("{}-node", self.cache)
     }
 
-    /// The number of a node by its name.
-    pub fn node_number(&self, name: &str) -> Option<usize> {
+    /// The class and the number of a node by its name.
+    pub fn node_number(&self, name: &str) -> Option<(NodeClass, usize)> {
         let number = name.strip_prefix(&self.nodes())?.strip_prefix('-')?;
+        let (class, number) = match number.split_once('-') {
+            Some((class, number)) => (
+                class.parse().ok().filter(|it| *it != NodeClass::Memory)?,
+                number,
+            ),
+            None => (NodeClass::Memory, number),
+        };
         let parsed = number.parse().ok()?;
         // `007` would be another name of 7.
-        (number == usize::to_string(&parsed)).then_some(parsed)
+        (number == usize::to_string(&parsed)).then_some((class, parsed))
     }
 
     /// Where clients connect.
@@ -127,7 +135,14 @@ mod tests {
             cache: "media".into(),
             namespace: "acme".into(),
         };
-        assert_eq!(names.node_number("media-node-13"), Some(13));
+        assert_eq!(
+            names.node_number("media-node-13"),
+            Some((NodeClass::Memory, 13))
+        );
+        assert_eq!(
+            names.node_number("media-node-disk-2"),
+            Some((NodeClass::Disk, 2))
+        );
         for other in [
             "media-node-013",
             "media-node-",

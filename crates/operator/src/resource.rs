@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     access::{CacheAccess, ClientService, Network},
     idle::Idle,
-    nodes::{Code, Nodes},
+    nodes::{ClassNodes, Code, Nodes},
     proxies::{Images, Proxies},
     schema::rules,
     status::CacheStatus,
@@ -109,6 +109,10 @@ use self::{
         "has(self.store) || !has(self.policies) || self.policies.all(it, !has(it.backupAfter) && !has(it.parkAfter))",
         "policies: backupAfter and parkAfter take a store",
     ),
+    (
+        "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
+        "classes: max is more than code.parity",
+    ),
 ])))]
 pub struct CacheSpec {
     /// Which version of infinicache runs; that of the operator at the cache's creation, if not given
@@ -121,6 +125,11 @@ pub struct CacheSpec {
 
     /// The nodes, which hold the values
     pub nodes: Nodes,
+
+    /// More nodes, to which cold values move
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    pub classes: Option<Vec<ClassNodes>>,
 
     /// The proxies, which clients connect to
     pub proxies: Proxies,

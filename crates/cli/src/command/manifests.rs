@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_manifests::{Map, PodLifetime, PoolManifest};
+use infinicache_wire::NodeClass;
 
 use crate::exit;
 
@@ -14,6 +15,7 @@ const IMAGE: &str = concat!("dev.local/infinicache-node:", env!("CARGO_PKG_VERSI
 
 const EXAMPLES: &str = "  \
   infinicache manifests --nodes 20 --memory 4GiB --image registry.example.com/infinicache-node:1 > nodes.yaml
+  infinicache manifests --class disk --nodes 6 --disk 100GiB > disks.yaml
   infinicache manifests --survive-outage 30m --pull-secret registry | kubectl apply -f -";
 
 #[derive(Args)]
@@ -26,6 +28,14 @@ pub struct Manifests {
     /// Memory of a node's container; about 85 % of it holds chunks
     #[arg(long, default_value = "1GiB", value_name = "SIZE")]
     memory: ByteSize,
+
+    /// Their class: cold values move from memory to disk, and on to any other
+    #[arg(long, default_value = "memory")]
+    class: NodeClass,
+
+    /// What a node holds on its host's disk, instead of in memory
+    #[arg(long, value_name = "SIZE")]
+    disk: Option<ByteSize>,
 
     /// The node's image
     #[arg(long, default_value = IMAGE)]
@@ -93,6 +103,8 @@ impl Manifests {
             secret: "infinicache".into(),
             image: self.image,
             pull_secrets: self.pull_secret.into_iter().collect(),
+            class: self.class,
+            disk: self.disk,
             memory: self.memory,
             cpu: self.cpu,
             sidecar_cpu: self.sidecar_cpu,

@@ -35,23 +35,16 @@ pub(super) fn equip(spec: &CacheSpec, pod: &mut Value) {
     let Some(policies) = &spec.policies else {
         return;
     };
-    pod["metadata"]["annotations"][POLICIES] = json!(policies.iter().map(line).collect::<String>());
+    pod["metadata"]["annotations"][POLICIES] = json!(
+        policies
+            .iter()
+            .cloned()
+            .map(PrefixPolicy::into_line)
+            .collect::<String>()
+    );
     let field =
         json!({ "apiVersion": "v1", "fieldPath": format!("metadata.annotations['{POLICIES}']") });
     let file = json!({ "downwardAPI": { "items": [{ "path": "policies", "fieldRef": field }] } });
     let sources = pod["spec"]["volumes"][0]["projected"]["sources"].as_array_mut();
     sources.expect("it is a list").push(file);
-}
-
-fn line(policy: &PrefixPolicy) -> String {
-    let settings = [
-        ("ttl", &policy.ttl),
-        ("backup-after", &policy.backup_after),
-        ("park-after", &policy.park_after),
-        ("origin", &policy.origin),
-    ];
-    let set = settings
-        .iter()
-        .filter_map(|(name, value)| Some(format!(" {name}={}", value.as_ref()?)));
-    format!("{}*{}\n", policy.prefix, set.collect::<String>())
 }

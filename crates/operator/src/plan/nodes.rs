@@ -4,13 +4,14 @@
 //!   that a value needs come at once, and the others ahead of need, a few at a time.
 //! - A node that changes has two pods for a while. So as many change at a time as may be lost, and
 //!   the next when the pods before them are gone.
+//! - Each class goes by itself: no value is on two.
 //! - Proxies change first, and nodes wait for that: a new leader asks them what they hold.
 //! - A node that is one too many leaves the pool first: its proxy empties it, and does not wake it
 //!   any more. It is deleted once the proxy says that it holds nothing.
 
 use std::collections::BTreeSet;
 
-use infinicache_wire::{cache_report::CacheReport, control::NodeState};
+use infinicache_wire::{NodeClass, cache_report::CacheReport, control::NodeState};
 use kube::{ResourceExt, api::DynamicObject};
 
 use super::step::{PlanStep, SeenObject, own};
@@ -67,6 +68,7 @@ pub(super) struct NodePlan {
 
 /// A node that there is.
 struct PlannedNode<'a> {
+    class: NodeClass,
     number: usize,
     name: String,
     live: &'a DynamicObject,
@@ -83,11 +85,34 @@ pub(super) fn plan(
     are_proxies_changing: bool,
 ) -> NodePlan {
     let nodes = nodes(desired, observed);
-    let max = desired.most_nodes();
-    let (wanted, superfluous): (Vec<&PlannedNode<'_>>, Vec<_>) =
-        nodes.iter().partition(|node| node.number < max);
+    let classes: BTreeSet<_> = nodes
+        .iter()
+        .map(|it| it.class)
+        .chain(desired.classes())
+        .collect();
+    let mut all = NodePlan::default();
+    for class in classes {
+        let plan = of_class(desired, observed, class, &nodes, are_proxies_changing);
+        all.steps.extend(plan.steps);
+        all.work = all.work.or(plan.work);
+    }
+    all
+}
+
+fn of_class(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    class: NodeClass,
+    nodes: &[PlannedNode<'_>],
+    are_proxies_changing: bool,
+) -> NodePlan {
+    let max = desired.pool(class).nodes;
+    let (wanted, superfluous): (Vec<&PlannedNode<'_>>, Vec<_>) = nodes
+        .iter()
+        .filter(|node| node.class == class)
+        .partition(|node| node.number < max);
     let (mut steps, outdated) = change(desired, observed, &wanted, are_proxies_changing);
-    let missing = create(desired, observed, &wanted);
+    let missing = create(desired, observed, class, &wanted);
     let work = if !superfluous.is_empty() {
         Some(Work::Shrinking {
             superfluous: superfluous.len(),
@@ -113,7 +138,7 @@ pub(super) fn plan(
 fn nodes<'a>(desired: &Desired<'_>, observed: &'a Observed) -> Vec<PlannedNode<'a>> {
     let node = |live: &'a DynamicObject| {
         let name = live.name_any();
-        let number = desired.names.node_number(&name)?;
+        let (class, number) = desired.names.node_number(&name)?;
         let is_leaving = live.metadata.deletion_timestamp.is_some();
         let latest = live.data.pointer("/status/latestCreatedRevisionName");
         let latest = latest.and_then(|name| name.as_str());
@@ -122,6 +147,7 @@ fn nodes<'a>(desired: &Desired<'_>, observed: &'a Observed) -> Vec<PlannedNode<'
         let is_latest = |pod: &PodSeen| Some(&*pod.revision) == latest;
         let settled = is_ready && is_observed(live) && observed.pods_of(&name).all(is_latest);
         (!is_leaving).then(|| PlannedNode {
+            class,
             number,
             in_pool: is_in_pool(live.labels()),
             live,
@@ -144,7 +170,7 @@ fn change(
 ) -> (Vec<PlanStep>, usize) {
     let apply = |node: &PlannedNode<'_>| {
         let uid = node.live.uid().unwrap_or_default();
-        PlanStep::Apply(desired.node(node.number), uid)
+        PlanStep::Apply(desired.node(node.class, node.number), uid)
     };
     let mut steps = Vec::new();
     let mut outdated = Vec::new();
@@ -154,7 +180,7 @@ fn change(
             steps.push(owned);
             continue;
         }
-        match desired.node(node.number).difference(node.live) {
+        match desired.node(node.class, node.number).difference(node.live) {
             Difference::None => in_flight += usize::from(!node.settled),
             Difference::Metadata => steps.push(apply(node)),
             Difference::Content => outdated.push(*node),
@@ -178,18 +204,24 @@ fn change(
 }
 
 /// Makes nodes that are missing, as many as may come now.
-fn create(desired: &Desired<'_>, observed: &Observed, nodes: &[&PlannedNode<'_>]) -> Vec<PlanStep> {
+fn create(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    class: NodeClass,
+    nodes: &[&PlannedNode<'_>],
+) -> Vec<PlanStep> {
+    let pool = desired.pool(class);
     let there: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
     // One that is being deleted has to be gone before it can be made anew.
     let is_free = |number: &usize| {
-        let name = format!("{}-{number}", desired.names.nodes());
+        let name = pool.name(*number);
         !there.contains(number) && observed.part(Kind::NODE, &name).is_none()
     };
-    let missing = (0..desired.most_nodes()).filter(is_free);
+    let missing = (0..pool.nodes).filter(is_free);
     let first = (desired.width() + SPARE).saturating_sub(nodes.len());
     let room = first.max(ahead(desired, observed, nodes));
     let new = missing.take(room);
-    new.map(|number| PlanStep::Create(desired.node(number)))
+    new.map(|number| PlanStep::Create(desired.node(class, number)))
         .collect()
 }
 
@@ -201,7 +233,10 @@ fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&PlannedNode<'_>])
         return 0;
     }
     let are_all_used = |report: &CacheReport| {
-        let used = report.nodes.iter().filter(|node| node.used > 0);
+        let used = report
+            .nodes
+            .iter()
+            .filter(|node| node.used > 0 && nodes.iter().any(|it| it.class == node.class));
         used.count() >= nodes.len()
     };
     if observed.leader().is_some_and(are_all_used) {

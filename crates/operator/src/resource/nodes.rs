@@ -99,3 +99,35 @@ impl Default for Nodes {
         }
     }
 }
+
+/// More nodes, to which cold values move.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = rules(&[
+    ("self.name != 'memory'", "classes: spec.nodes is about the class memory"),
+    ("self.name != 'disk' || has(self.disk)", "classes: the class disk needs the size of its disks"),
+])))]
+pub struct ClassNodes {
+    /// Their class: disk comes after memory, then the others in the order of their names
+    #[schemars(length(max = 10), regex(pattern = r"^[a-z0-9]+$"))]
+    pub name: String,
+
+    /// Most nodes of the class
+    #[schemars(range(min = 1, max = 500))]
+    pub max: i32,
+
+    /// What a node holds on its host's disk instead of in memory, such as 100Gi
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,5}(Mi|Gi|Ti)$"))]
+    pub disk: Option<String>,
+
+    /// In the place of nodes.memory; 1Gi is enough for a disk of 200Gi
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^([1-9][0-9]{2,5}Mi|[1-9][0-9]{0,3}Gi)$"))]
+    pub memory: Option<String>,
+
+    /// Merged into the template after nodes.podTemplate
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
+    pub pod_template: Option<Map<String, Value>>,
+}

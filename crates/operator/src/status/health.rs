@@ -1,7 +1,7 @@
 //! Whether values are whole, and have room.
 
-use infinicache_node::config::capacity_within;
 use infinicache_wire::{
+    NodeClass,
     cache_report::CacheReport,
     control::{NodeState, NodeStatus},
 };
@@ -73,7 +73,12 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
     let lost = report.nodes.iter().filter(|it| it.state == NodeState::Lost);
     let lost: Vec<&str> = lost.map(|node| &*node.name).collect();
     let may_serve = |node: &&NodeStatus| node.wake_failure.is_none() || node.member.is_some();
-    let usable = report.nodes.iter().filter(may_serve).count();
+    let usable = report
+        .nodes
+        .iter()
+        .filter(|it| it.class.is_memory())
+        .filter(may_serve)
+        .count();
     let width = spec.code.width();
     if report.objects > 0 && spec.code.parity > 0 && report.losses_survivable == 0 {
         let message = "the next node that is lost takes values with it: they are being repaired";
@@ -95,18 +100,29 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
 }
 
 fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
-    let memory = crate::quantity::bytes(&view.cache.spec.nodes.memory).unwrap_or(0);
-    let most = capacity_within(memory) * view.desired.most_nodes() as u64;
+    // Nearer classes evict nothing: their cold values move on.
+    let last = view
+        .desired
+        .pool(view.desired.classes().max().unwrap_or_default());
+    let most = last.capacity().0.saturating_mul(last.nodes as u64);
+    let on_last = report.nodes.iter().filter(|it| it.class == last.class);
+    let (used, field) = match last.class {
+        NodeClass::Memory => (report.used_bytes, "spec.nodes.max".into()),
+        class => (
+            on_last.map(|it| it.used).sum(),
+            format!("max of the class {class}"),
+        ),
+    };
     let told = view.cache.status.as_ref().map(|status| &status.conditions);
     let was_full = told
         .and_then(|told| told.iter().find(|it| it.type_ == FULL))
         .is_some_and(|it| it.status == "True");
     let bound = if was_full { FULL_AT.1 } else { FULL_AT.0 };
-    if report.used_bytes * 100 >= most * bound {
+    if used * 100 >= most.saturating_mul(bound) {
         Verdict::so(
             FULL,
             "Evicting",
-            "values that are not used go for new ones: raise spec.nodes.max to keep more",
+            format!("values that are not used go for new ones: raise {field} to keep more"),
         )
     } else {
         Verdict::not(FULL, "Fits", "there is room")

@@ -1,6 +1,6 @@
 //! A cache is changed: grown, shrunk, upgraded, edited by others.
 
-use infinicache_operator::{desired::secrets::entry, kinds::Kind};
+use infinicache_operator::{caches, desired::secrets::entry, kinds::Kind};
 use serde_json::{Value, json};
 
 use crate::world::{World, key};
@@ -282,4 +282,23 @@ async fn proxies_get_the_store_and_the_policies_of_the_spec() {
     assert!(variables.contains(&json!({ "name": "INFINICACHE_PARK_AFTER", "value": "5m" })));
     let policies = &pod["metadata"]["annotations"]["infinicache.io/policies"];
     assert_eq!(policies, "layers/* ttl=24h origin=s3://layers/{key}\n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_line_that_is_added_to_the_policies_reaches_the_proxies_with_the_others() {
+    const JOB: &str = "jobs/a/1/* ttl=604800s class=disk code=copies quota=1GiB warm=1000 until=2027-01-31T12:00:00Z\n";
+    let mut spec = small(3);
+    spec["policies"] = json!([{ "prefix": "", "ttl": "1h" }]);
+    let world = served(spec).await;
+    let add = |text: &str| Ok((format!("{text}{JOB}"), ()));
+    caches::edit_policies(&world.api.client(), &"acme/media".parse().unwrap(), add)
+        .await
+        .unwrap();
+    world.settle("media").await;
+    let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
+    let annotations = &proxy["spec"]["template"]["metadata"]["annotations"];
+    assert_eq!(
+        annotations["infinicache.io/policies"],
+        format!("* ttl=1h\n{JOB}")
+    );
 }

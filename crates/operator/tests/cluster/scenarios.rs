@@ -38,6 +38,7 @@ macro_rules! scenarios {
 scenarios![
     a_cache_serves_with_a_password_of_its_own,
     a_cache_grows_and_shrinks_and_loses_nothing,
+    a_class_of_nodes_comes_and_goes_and_loses_nothing,
     nodes_are_replaced_and_their_revisions_go,
     what_a_spec_does_not_say_any_more_leaves_the_objects,
     what_others_change_is_put_right_and_what_is_theirs_stays,
@@ -102,6 +103,23 @@ async fn a_cache_grows_and_shrinks_and_loses_nothing(world: World) {
     have(&world, 4, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 4);
     assert_eq!(world.pools().of("media").held.values().sum::<u64>(), 800);
+}
+
+async fn a_class_of_nodes_comes_and_goes_and_loses_nothing(world: World) {
+    let classes = json!([{ "name": "disk", "max": 3, "disk": "100Gi" }]);
+    have(&world, 4, json!({ "classes": classes })).await;
+    let node = world.object(Kind::NODE, "media-node-disk-2").unwrap();
+    assert_eq!(node["metadata"]["labels"]["infinicache.io/class"], "disk");
+    let pod = &node["spec"]["template"]["spec"];
+    assert_eq!(pod["volumes"][1], json!({ "name": "disk", "emptyDir": {} }));
+    assert_eq!(
+        pod["containers"][0]["resources"]["requests"]["ephemeral-storage"],
+        "100Gi"
+    );
+    world.fill("media", 100);
+    have(&world, 4, json!({})).await;
+    assert_eq!(world.names(Kind::NODE).len(), 4);
+    assert_eq!(world.pools().of("media").held.values().sum::<u64>(), 700);
 }
 
 async fn nodes_are_replaced_and_their_revisions_go(world: World) {
