@@ -31,7 +31,7 @@
 //! - `survival`, `frozen`, `half_written`: nodes and clients that fail;
 //! - `evacuation`: nodes that are told to go;
 //! - `restart`: the proxy fails;
-//! - `classes`, `backing_store`, `origin`: what is behind memory;
+//! - `classes`, `backing_store`, `origin`: what is behind memory; `jobs`: policies with an end;
 //! - `shrunken`: nodes that are gone for good;
 //! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
 //! - `hibernation`: proxies that end while the cache is idle;
@@ -75,6 +75,7 @@ mod fronts;
 mod frozen;
 mod half_written;
 mod hibernation;
+mod jobs;
 mod kubernetes;
 mod measured;
 mod mixing;

@@ -89,7 +89,7 @@ impl Drop for Scratch {
 }
 
 /// Runs `infinicache` to its end, with words as arguments and some as they are.
-async fn infinicache(words: &str, more: &[&str]) -> Output {
+pub(crate) async fn infinicache(words: &str, more: &[&str]) -> Output {
     let running = Command::new(env!("CARGO_BIN_EXE_infinicache"))
         .args(words.split_ascii_whitespace())
         .args(more)
@@ -99,7 +99,7 @@ async fn infinicache(words: &str, more: &[&str]) -> Output {
     time::timeout(PATIENCE * 2, running).await.unwrap().unwrap()
 }
 
-fn assert_succeeded(output: &Output) -> String {
+pub(crate) fn assert_succeeded(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(
         output.status.success(),

@@ -8,10 +8,12 @@ mod del;
 mod doctor;
 mod front;
 mod get;
+mod job;
 mod manifests;
 #[cfg(not(feature = "kubernetes"))]
 mod no_kubernetes;
 mod node;
+mod policy;
 mod pool;
 mod proxy;
 mod put;
@@ -78,6 +80,12 @@ pub enum Command {
     /// Show the nodes, and how full they are
     Pool(pool::Pool),
 
+    /// Show the policies that a cache follows
+    Policy(policy::ShowPolicies),
+
+    /// Start or end a job: keys with a quota and an end
+    Job(job::JobCommand),
+
     /// Measure how fast a cache is, alone or against another
     ///
     /// Keys of its own are set, asked for, and deleted; stopped early, it leaves
@@ -133,6 +141,8 @@ impl Cli {
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),
             Command::Pool(pool) => pool.run(),
+            Command::Policy(policy) => policy.run(),
+            Command::Job(job) => job.run(),
             Command::Bench(bench) => bench.run(),
             Command::Replay(replay) => replay.run(),
             Command::Manifests(manifests) => manifests.run(),

@@ -38,6 +38,17 @@ impl Control {
         number(self.request(Never, request).await?)
     }
 
+    /// A section of `INFO`.
+    pub(crate) async fn info(&self, section: &'static str) -> Result<String, Error> {
+        match self
+            .request(Harmless, vec![word("INFO"), word(section)])
+            .await?
+        {
+            BytesFrame::BulkString(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Whether a key has a value.
     ///
     /// # Errors

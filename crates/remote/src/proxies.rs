@@ -85,6 +85,19 @@ impl ProxySet {
         join_all(self.0.proxies.iter().map(view)).await
     }
 
+    /// A section of the `INFO` of each, beside its address.
+    ///
+    /// # Errors
+    ///
+    /// What kept one of them from answering.
+    pub async fn info(&self, section: &'static str) -> Result<Vec<(&str, String)>, Error> {
+        let mut all = Vec::new();
+        for proxy in &self.0.proxies {
+            all.push((proxy.address(), proxy.control().info(section).await?));
+        }
+        Ok(all)
+    }
+
     /// Waits until all have heard which reads have ended and which writes were given up.
     pub async fn told(&self) {
         join_all(self.0.proxies.iter().map(Proxy::told)).await;
