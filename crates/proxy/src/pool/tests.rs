@@ -581,3 +581,17 @@ async fn an_instance_that_answers_in_a_members_place_comes_with_a_session_of_its
     let joined = "infinicache_proxy_nodes_joined_total";
     assert_eq!(pool.counted(joined), 2, "over one link each");
 }
+
+#[tokio::test]
+async fn a_member_that_is_asked_to_dial_anew_and_does_not_is_woken() {
+    let preflight_freshness = Duration::from_millis(500);
+    let pool = Pool::new(LifecycleTimings {
+        preflight_freshness,
+        ..TIMING
+    })
+    .await;
+    let member = pool.awake().await;
+    pool.nodes.prepare_phase().restart();
+    pool.until("it is linked again", |_| member.link().is_some())
+        .await;
+}

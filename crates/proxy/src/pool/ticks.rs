@@ -151,8 +151,14 @@ impl Ticker {
         let actions = {
             let mut state = node.state();
             let member = self.members.current_of(&mut state);
-            let holds_data = member.is_some_and(|member| member.memory.used() > 0);
-            state.lifecycle.tick(now, holds_data)
+            let holds_data = member
+                .as_ref()
+                .is_some_and(|member| member.memory.used() > 0);
+            let mut actions = state.lifecycle.tick(now, holds_data);
+            // It has not dialled again since this run cut its link: it may have the session of another.
+            let cut = member.filter(|it| it.link().is_none() && !state.lifecycle.is_fresh(now));
+            actions.extend(cut.and_then(|it| state.lifecycle.doubted(it.id, now)));
+            actions
         };
         if !actions.is_empty() {
             node.tell();
