@@ -218,3 +218,29 @@ async fn a_new_policy_gives_the_values_that_there_are_its_class_and_its_code() {
     .await;
     stored.assert_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_would_not_fit_into_memory_together_are_all_taken() {
+    let scratch = Scratch::new("overbooked");
+    let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
+    let (value, mut writers) = (Value::new(1, 6_000_000), Vec::new());
+    for open in 1..=4 {
+        let mut raw = cluster.raw().await;
+        raw.begin_set(&open.to_string(), 6_000_000).await;
+        raw.send_part(&value, 0, 5_000_000).await;
+        until("nodes have it", async || {
+            let pending = cluster
+                .metrics()
+                .await
+                .total("infinicache_node_pending_bytes");
+            (pending > f64::from(open) * 6e6).then_some(())
+        })
+        .await;
+        writers.push(raw);
+    }
+    for mut raw in writers {
+        raw.send_part(&value, 5_000_000, 6_000_000).await;
+        raw.end_set().await;
+    }
+    assert_eq!(cluster.raw().await.ask("DBSIZE").await, ":4");
+}

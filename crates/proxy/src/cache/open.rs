@@ -68,9 +68,13 @@ impl Writes {
         proposal: &[MemberId],
     ) -> Result<Opened, Error> {
         self.check_length(size.unwrap_or(0))?;
+        let mut classes = self.placement.classes_for(&key);
+        if classes.len() > 1 && size.is_some_and(|size| self.is_overbooked(classes[0], size)) {
+            classes.rotate_left(1);
+        }
         let mut refusal = None;
         // What a class cannot take overflows to the next.
-        for class in self.placement.classes_for(&key) {
+        for class in classes {
             let opening = async {
                 let (code, members) = self.place(&key, size, class, proposal).await?;
                 let write =
@@ -83,6 +87,17 @@ impl Writes {
             }
         }
         Err(refusal.expect("there always is memory"))
+    }
+
+    /// Whether a long value and those that are on their way would fill half of a class. None of them can
+    /// change its class when it finds no room later, and none can be demoted before it is whole.
+    fn is_overbooked(&self, class: NodeClass, size: u64) -> bool {
+        let half = self.placement.planned_bytes(class) / 2;
+        size > infinicache_erasure::UNIT_MAX as u64
+            && self
+                .open
+                .announced(class)
+                .is_some_and(|others| others.saturating_add(size) > half)
     }
 
     /// Opens the write by which the value of `key` migrates to nodes of `class`.

@@ -282,6 +282,14 @@ impl OpenWrites {
         others.map(|write| write.taken_in_all.load(Relaxed)).sum()
     }
 
+    /// Bytes that the writes of a class are going to take, with their parity; `None` if none tells.
+    pub(crate) fn announced(&self, class: NodeClass) -> Option<u64> {
+        let writes = self.open.iter().filter(|it| it.class == class);
+        let bytes =
+            writes.filter_map(|it| Some(it.share(it.size?).saturating_mul(it.code.width() as u64)));
+        bytes.reduce(u64::saturating_add)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.open.len()
     }
