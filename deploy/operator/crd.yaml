@@ -251,6 +251,48 @@ spec:
                   rule: self.authentication != 'None' || !has(self.passwordSecretRef)
                 - message: "access: the users have passwords of their own, so none can be given beside them"
                   rule: "!has(self.usersSecretRef) || !has(self.passwordSecretRef)"
+              classes:
+                description: More nodes, to which cold values move
+                items:
+                  description: More nodes, to which cold values move.
+                  properties:
+                    disk:
+                      description: What a node holds on its host's disk instead of in memory, such as 100Gi
+                      pattern: ^[1-9][0-9]{0,5}(Mi|Gi|Ti)$
+                      type: string
+                    max:
+                      description: Most nodes of the class
+                      format: int32
+                      maximum: 500.0
+                      minimum: 1.0
+                      type: integer
+                    memory:
+                      description: In the place of nodes.memory; 1Gi is enough for a disk of 200Gi
+                      pattern: ^([1-9][0-9]{2,5}Mi|[1-9][0-9]{0,3}Gi)$
+                      type: string
+                    name:
+                      description: "Their class: disk comes after memory, then the others in the order of their names"
+                      maxLength: 10
+                      pattern: ^[a-z0-9]+$
+                      type: string
+                    podTemplate:
+                      description: Merged into the template after nodes.podTemplate
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                  required:
+                  - max
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "classes: spec.nodes is about the class memory"
+                    rule: self.name != 'memory'
+                  - message: "classes: the class disk needs the size of its disks"
+                    rule: self.name != 'disk' || has(self.disk)
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               code:
                 default:
                   data: 10
@@ -403,6 +445,14 @@ spec:
                       description: In the place of store.backupAfter
                       pattern: ^(never|[0-9]{1,5}(s|m|h))$
                       type: string
+                    class:
+                      description: The class of nodes that values go to first
+                      pattern: ^[a-z0-9]{1,10}$
+                      type: string
+                    code:
+                      description: "Their code, such as 4+2, or copies: no less parity and no more chunks than spec.code"
+                      pattern: ^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$
+                      type: string
                     origin:
                       description: "Where a key that misses is fetched, such as s3://BUCKET/{key}: {key} is what follows the prefix"
                       maxLength: 1024
@@ -417,9 +467,21 @@ spec:
                       maxLength: 256
                       pattern: ^([!$-~][!-~]*)?$
                       type: string
+                    quota:
+                      description: Bytes of values that all keys with the prefix may have on nodes, such as 10Gi
+                      pattern: ^([0-9]{1,18}|[0-9]{1,7}[KMGT]iB?)$
+                      type: string
                     ttl:
                       description: The time to live of a value that is stored without one
-                      pattern: ^[1-9][0-9]{0,4}(s|m|h)$
+                      pattern: ^[1-9][0-9]{0,7}(s|m|h)$
+                      type: string
+                    until:
+                      description: When all values with the prefix are dropped, such as 2027-01-31T12:00:00Z
+                      pattern: ^[0-9]{4}(-[0-9]{2}){2}T[0-9]{2}(:[0-9]{2}){2}Z$
+                      type: string
+                    warm:
+                      description: For so many bytes of values nodes are woken ahead, once
+                      pattern: ^([0-9]{1,18}|[0-9]{1,7}[KMGT]iB?)$
                       type: string
                   required:
                   - prefix
@@ -545,6 +607,8 @@ spec:
               rule: >-
                 has(self.store) || !has(self.policies) || self.policies.all(it,
                 !has(it.backupAfter) && !has(it.parkAfter))
+            - message: "classes: max is more than code.parity"
+              rule: "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)"
           status:
             description: How a cache is.
             properties:
