@@ -163,7 +163,13 @@ impl Membership {
     /// The chunks of an instance that has none shall count.
     pub(super) fn join(self: &Arc<Self>, member: &Member) {
         let name = self.nodes.name(member.node);
-        self.state().enter_alone(member, &name);
+        {
+            let mut state = self.state();
+            // Nothing would ever remove one that has gone since it answered.
+            if self.members.get(member.id).is_some() {
+                state.enter_alone(member, &name);
+            }
+        }
         self.advance();
     }
 
@@ -171,7 +177,10 @@ impl Membership {
     /// meanwhile.
     pub(crate) fn readmit(self: &Arc<Self>, member: &Member, fits: bool) -> ReadmissionOutcome {
         let name = self.nodes.name(member.node);
-        let outcome = self.state().readmit(member, &name, fits);
+        let outcome = {
+            let mut state = self.state();
+            state.readmit(member, &name, fits && self.members.get(member.id).is_some())
+        };
         self.advance();
         outcome
     }

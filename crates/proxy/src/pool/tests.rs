@@ -452,7 +452,8 @@ async fn who_waits_for_the_right_to_answer_has_it_once_a_majority_vouches_for_th
 async fn an_instance_that_joins_anew_counts_as_the_member_that_it_is_now_alone() {
     let pool = Pool::new(TIMING).await;
     let before = pool.awake().await.id;
-    let now = Member::of(MemberId(before.0 + 1));
+    let now = Arc::new(Member::of(MemberId(before.0 + 1)));
+    pool.nodes.members().insert(&now);
     pool.nodes.membership().join(&now);
     assert!(
         pool.nodes.membership().may_be_member(now.id)
@@ -594,4 +595,15 @@ async fn a_member_that_is_asked_to_dial_anew_and_does_not_is_woken() {
     pool.nodes.prepare_phase().restart();
     pool.until("it is linked again", |_| member.link().is_some())
         .await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_gone_before_it_joins_stays_out_of_the_view() {
+    let pool = Pool::new(TIMING).await;
+    let (membership, gone) = (pool.nodes.membership(), Arc::new(Member::of(MemberId(9))));
+    membership.join(&gone);
+    assert!(!membership.may_be_member(gone.id));
+    membership.returned(&gone);
+    membership.readmit(&gone, true);
+    assert!(!membership.may_be_member(gone.id));
 }
