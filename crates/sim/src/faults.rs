@@ -192,7 +192,13 @@ fn cut_off_from_peers(world: &Arc<World>, run: &Run) {
 fn split(world: &Arc<World>) {
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     let [first] = &runs[..] else { return };
-    if world.history().hits == 0 {
+    // One that goes, and finds no node for its chunks, is a loss beside those that are cut off.
+    let is_losing = world
+        .state()
+        .instances
+        .values()
+        .any(|it| it.term.is_cancelled());
+    if world.history().hits == 0 || world.faults == Faults::Within && is_losing {
         return;
     }
     let second = start_run(world).id;
