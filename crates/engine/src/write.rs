@@ -131,6 +131,8 @@ pub struct Upload<P: Pool> {
     reserved: u64,
     /// For how many of the next stripes memory was reserved already, and it.
     ahead: Option<(usize, Reservation)>,
+    /// Whether members have completed enough chunks for a later run of the proxy to find the value.
+    may_be_found: bool,
     settled: bool,
 }
 
@@ -257,6 +259,7 @@ impl<P: Pool> Upload<P> {
             unsent: Arc::default(),
             reserved: opened.reserved,
             ahead: None,
+            may_be_found: false,
             settled: false,
         };
         if upload.chunks.len() == code.width() {

@@ -504,6 +504,19 @@ async fn a_chunk_that_cannot_be_completed_is_rebuilt_and_the_commit_tried_again(
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_fails_when_enough_chunks_are_complete_has_an_unknown_outcome() {
+    let pool = FakePool::new("4+2", 0);
+    let whole = upload(&pool, b"key", None, value(stripe(4))).await.unwrap();
+    let (write, index) = (whole.write(), 0);
+    pool.nodes()[0].lose_unit(infinicache_wire::ChunkId { write, index }, 0);
+    let error = commit(whole).await.unwrap_err();
+    assert!(
+        error.to_string().ends_with("the outcome is unknown"),
+        "{error}"
+    );
+}
+
 #[tokio::test]
 async fn a_commit_that_lacks_too_many_chunks_leaves_nothing() {
     let pool = FakePool::new("4+2", 6);

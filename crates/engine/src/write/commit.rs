@@ -12,6 +12,7 @@ use futures_util::stream::StreamExt;
 use infinicache_host::clock;
 use infinicache_wire::Terms;
 use tokio::time;
+use tracing::debug;
 
 use super::{Chunk, STRAGGLER_TIMEOUT, Upload};
 use crate::{
@@ -28,38 +29,49 @@ impl<P: Pool> Upload<P> {
     /// # Errors
     ///
     /// The old value is still there, except after [`Error::TimedOut`] or
-    /// [`Error::Unreachable`] of a remote pool: then it is not known which one is.
+    /// [`Error::Unreachable`]: then it is not known which one is.
     pub async fn commit(
         mut self,
         terms: &Terms,
     ) -> Result<CommitOutcome<P::Value, Infallible>, Error> {
-        for _ in 0..COMMIT_ATTEMPTS {
-            let began = clock::now();
-            let unheard: Vec<bool> = self.chunks.iter().map(Chunk::is_late).collect();
-            let incomplete = match self.request_commit(terms).await?.decided() {
-                Ok(outcome) => {
-                    self.settled = true;
-                    return Ok(outcome);
-                }
-                Err(incomplete) => incomplete,
-            };
-            // Units may have come too late for this attempt, and be there for the next: but not
-            // of a member that was waited for and is silent still.
-            let waited = clock::now() - began >= STRAGGLER_TIMEOUT;
-            for index in incomplete.into_iter().map(usize::from) {
-                let Some(&was_unheard) = unheard.get(index) else {
-                    continue;
+        let attempts = async {
+            for _ in 0..COMMIT_ATTEMPTS {
+                let began = clock::now();
+                let unheard: Vec<bool> = self.chunks.iter().map(Chunk::is_late).collect();
+                let incomplete = match self.request_commit(terms).await?.decided() {
+                    Ok(outcome) => {
+                        self.settled = true;
+                        return Ok(outcome);
+                    }
+                    Err(incomplete) => incomplete,
                 };
-                let is_unheard = self.chunks[index].is_late();
-                if !was_unheard || waited && is_unheard {
-                    self.take_down(index)?;
+                // Units may have come too late for this attempt, and be there for the next: but not
+                // of a member that was waited for and is silent still.
+                let waited = clock::now() - began >= STRAGGLER_TIMEOUT;
+                for index in incomplete.into_iter().map(usize::from) {
+                    let Some(&was_unheard) = unheard.get(index) else {
+                        continue;
+                    };
+                    let is_unheard = self.chunks[index].is_late();
+                    if !was_unheard || waited && is_unheard {
+                        self.take_down(index)?;
+                    }
                 }
+                self.make_whole().await?;
             }
-            self.make_whole().await?;
+            Err(Error::Unreachable(
+                "nodes kept failing to complete the write".into(),
+            ))
+        };
+        match attempts.await {
+            Err(error) if self.may_be_found => {
+                debug!(write = %self.write, %error, "write not completed");
+                Err(Error::Unreachable(
+                    "not all members completed the write: the outcome is unknown".into(),
+                ))
+            }
+            outcome => outcome,
         }
-        Err(Error::Unreachable(
-            "nodes kept failing to complete the write".into(),
-        ))
     }
 
     /// Has the pool decide. What is heard of units meanwhile has consequences only afterwards:
@@ -76,6 +88,7 @@ impl<P: Pool> Upload<P> {
             }
         };
         if let CommitOutcome::Incomplete(incomplete) = &committed {
+            self.may_be_found |= incomplete.len() <= self.geometry.code().parity();
             let is_open = |index: usize| incomplete.iter().any(|it| usize::from(*it) == index);
             // A member that completed its chunk has all units, whatever becomes of their
             // acknowledgements, and keeps it: no list would name the chunk if it were replaced.

@@ -38,6 +38,7 @@ pub fn take_over<P: Pool>(
         unsent: Arc::default(),
         reserved: size,
         ahead: None,
+        may_be_found: false,
         settled: false,
     }
 }
