@@ -53,7 +53,7 @@ pub(crate) struct DiskUnit {
 
 /// Bytes that count for the read buffers until they are sent.
 struct ReadBuffer {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     _counted: OwnedSemaphorePermit,
 }
 
@@ -82,6 +82,18 @@ impl Disk {
             .clone()
             .try_acquire_many_owned(weight)
             .ok()
+    }
+
+    /// Waits for memory for an answer of `length` bytes; what makes its bytes hold that until they are sent.
+    /// Transfers take none: they have a window, and would wait for each other.
+    pub(crate) async fn reserve_answer(&self, length: u32) -> impl FnOnce(Bytes) -> Bytes + use<> {
+        let _counted = self
+            .read_buffers
+            .clone()
+            .acquire_many_owned(length)
+            .await
+            .expect("never closed");
+        |bytes| Bytes::from_owner(ReadBuffer { bytes, _counted })
     }
 
     pub(crate) async fn write(self: Arc<Self>, bytes: Bytes) -> io::Result<DiskUnit> {
@@ -129,14 +141,9 @@ impl Disk {
 impl DiskUnit {
     pub(crate) async fn read(self: Arc<Self>) -> io::Result<Bytes> {
         let disk = self.disk.clone();
-        let counted = disk
-            .read_buffers
-            .clone()
-            .acquire_many_owned(self.length as u32)
-            .await;
-        let _counted = counted.map_err(io::Error::other)?;
-        let bytes = disk.on_thread(move || self.read_blocking()).await?;
-        Ok(Bytes::from_owner(ReadBuffer { bytes, _counted }))
+        disk.on_thread(move || self.read_blocking())
+            .await
+            .map(Bytes::from)
     }
 
     pub(crate) fn read_blocking(&self) -> io::Result<Vec<u8>> {

@@ -10,7 +10,7 @@ use futures_util::{
     future::{BoxFuture, ready},
 };
 use infinicache_host::{clock, task};
-use infinicache_wire::{ChunkId, Reply, Request, checksum};
+use infinicache_wire::{ChunkId, MAX_PAYLOAD, Reply, Request, checksum};
 use tracing::error;
 
 use crate::{
@@ -52,7 +52,15 @@ pub(crate) fn answer(
         Request::Get { chunk, unit, want } => {
             stale::touch(&mut instance.service.store(), clock::now(), chunk);
             let reading = read(&instance, chunk, unit);
-            return async move { instance.service.give(reading.await, want) }.boxed();
+            return async move {
+                let counted = disk.reserve_answer(want.min(MAX_PAYLOAD as u32)).await;
+                let unit = reading.await.map(|it| StoredUnit {
+                    bytes: counted(it.bytes),
+                    ..it
+                });
+                instance.service.give(unit, want)
+            }
+            .boxed();
         }
         // It duplicates nothing: the proxy reads the value, and sends it again.
         _ => return ready(Reply::NotFound).boxed(),
@@ -261,5 +269,14 @@ mod tests {
         file.set_len(1_500).unwrap();
         assert_eq!([node.get(1).await, node.get(2).await], [None, None]);
         assert_eq!(node.0.service.counters.disk_errors.get(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_transfer_reads_while_answers_hold_all_buffers() {
+        let node = DiskNode::on(&tempfile::tempfile().unwrap());
+        node.put(1, 200_000).await;
+        let unsent = node.get(1).await;
+        let read = tokio::time::timeout(Duration::from_secs(60), read(&node.0, chunk(1), 0));
+        assert_eq!(read.await.unwrap().map(|it| it.bytes), unsent);
     }
 }
