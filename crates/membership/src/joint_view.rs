@@ -332,8 +332,14 @@ fn is_stored<M: Copy + Ord>(
         return !proposal.stored.is_empty() || proposal.members.is_empty();
     }
     all.all(|(members, voters)| {
+        // Learners are waited for only where no voter is left.
+        let needed = if voters.is_subset(gone) {
+            members
+        } else {
+            voters
+        };
         stored(proposal, voters) >= write_quorum(voters.len(), parity)
-            || members
+            || needed
                 .difference(gone)
                 .all(|it| proposal.stored.contains(it))
     })
@@ -613,5 +619,19 @@ mod tests {
         (0..3).for_each(|member| view.stored(member, 2));
         view.advance();
         assert!(!view.contains(3));
+    }
+
+    #[test]
+    fn the_voters_that_are_left_do_not_wait_for_a_learner() {
+        let mut view = JointView::new(1);
+        view.inherit((0..8).collect(), Members::new());
+        view.inherit_voters([(0..4).collect(), Members::new()]);
+        (4..8).for_each(|it| view.classify(it, NodeClass::Disk));
+        (2..4).for_each(|it| view.lost(it));
+        view.advance();
+        (0..2).for_each(|it| view.stored(it, view.number()));
+        view.advance();
+        assert!(view.is_stable());
+        assert_eq!(view.voters(), &[0, 1, 4].into());
     }
 }
