@@ -197,6 +197,16 @@ async fn memory_serves_and_evicts_while_a_larger_class_is_frozen() {
     })
     .await;
     far.iter().for_each(Node::thaw);
+    until("they answer", async || {
+        cluster
+            .pool()
+            .await
+            .nodes
+            .iter()
+            .all(|it| !it.slow)
+            .then_some(())
+    })
+    .await;
     stored.assert_all().await;
 }
 

@@ -110,6 +110,18 @@ impl Writes {
         let (code, members) = self.place(&key, size, class, &[]).await?;
         let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
         write.migrates = true;
+        let from = self
+            .deletes
+            .metadata
+            .catalog
+            .peek(&write.key)
+            .map(|it| it.residence.level());
+        write.promotes = from > Some(class.level())
+            && self
+                .placement
+                .classes()
+                .iter()
+                .any(|it| Some(it.level()) == from);
         self.open_write(write).await
     }
 
@@ -198,7 +210,13 @@ impl Writes {
                 )
             };
             let Some(full) = full else { break };
-            if !pressure.wait_for_room(&full, needed, since).await {
+            if !pressure
+                .wait_for_room(&full, needed, since, !write.promotes)
+                .await
+            {
+                if write.promotes {
+                    return Err(Error::OutOfMemory("a promotion evicts nothing".into()));
+                }
                 break;
             }
         }

@@ -111,15 +111,21 @@ impl Placement {
         self.narrowed(chosen.unwrap_or(self.policy.code), class, size)
     }
 
-    /// Only memory does with less parity than the pool's: there is no other place left then.
+    /// Only memory is waited for, or does with less parity than the pool's: there is no other place then.
     fn narrowed(&self, widest: Code, class: NodeClass, size: Option<u64>) -> Result<Code, Error> {
         let usable = self.nodes.availability().usable_in(class);
         let sound = usable.iter().filter(|node| !node.doubtful).count();
         let code = |nodes| widest.for_object(size, nodes);
         let full = code(sound).filter(|it| it.parity() == widest.parity());
-        full.or_else(|| code(usable.len()))
-            .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
-            .ok_or_else(|| Error::Unreachable("no node can be used".into()))
+        full.or_else(|| {
+            code(if class.is_memory() {
+                usable.len()
+            } else {
+                sound
+            })
+        })
+        .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
+        .ok_or_else(|| Error::Unreachable("no node can be used".into()))
     }
 
     /// A placement that a client proposed, if each of its members can take chunks.

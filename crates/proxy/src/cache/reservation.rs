@@ -287,10 +287,13 @@ impl Reservations {
                 }
                 _ if self.metadata.read_leases.relieve() => {}
                 Outlook::Uncertain if !is_late => {
-                    self.pressures
-                        .of(insufficient.member.class)
-                        .blocked
-                        .notify_waiters();
+                    // A quota is no reason.
+                    if insufficient.lacking() > 0 {
+                        self.pressures
+                            .of(insufficient.member.class)
+                            .blocked
+                            .notify_waiters();
+                    }
                     time::sleep(pause).await;
                     pause *= 2;
                 }

@@ -47,6 +47,8 @@ pub(crate) struct OpenWrite {
     pub(crate) class: NodeClass,
     /// Whether its value is on other nodes already, and counts for its quotas there.
     pub(crate) migrates: bool,
+    /// Whether that value could stay where it is, farther away: no other is lost for it.
+    pub(crate) promotes: bool,
     /// Length of the value, if it is known.
     pub(crate) size: Option<u64>,
     /// Its terms will not depend on the value that the key has: that may go to make room.
@@ -120,6 +122,7 @@ impl OpenWrite {
             code,
             class,
             migrates: false,
+            promotes: false,
             size,
             blind,
             room_for: RoomFor::Arrived,

@@ -61,8 +61,15 @@ impl Pressure {
     }
 
     /// Waits a moment for `bytes` on a member, for a write that has waited `since`; whether it did.
-    pub(crate) async fn wait_for_room(&self, member: &Member, bytes: u64, since: Instant) -> bool {
-        let waits = self.state().admit(bytes, since, clock::now());
+    /// If it `evicts` when its time is over, so do the next ones.
+    pub(crate) async fn wait_for_room(
+        &self,
+        member: &Member,
+        bytes: u64,
+        since: Instant,
+        evicts: bool,
+    ) -> bool {
+        let waits = self.state().admit(bytes, since, clock::now(), evicts);
         if waits {
             self.waiting.notify_one();
             let _ = time::timeout(LOOK, member.memory.freed()).await;
@@ -76,13 +83,15 @@ impl Pressure {
 }
 
 impl PressureState {
-    fn admit(&mut self, bytes: u64, since: Instant, now: Instant) -> bool {
+    fn admit(&mut self, bytes: u64, since: Instant, now: Instant, evicts: bool) -> bool {
         if self.patience.is_zero() || self.distrusted_until > Some(now) {
             return false;
         }
         if now - since >= self.patience {
-            warn!("the next class of nodes does not keep up: values are evicted instead");
-            self.distrusted_until = Some(now + DISTRUST);
+            if evicts {
+                warn!("the next class of nodes does not keep up: values are evicted instead");
+                self.distrusted_until = Some(now + DISTRUST);
+            }
             return false;
         }
         self.wanted = self.wanted.max(bytes);
@@ -97,11 +106,18 @@ mod tests {
     #[test]
     fn after_one_write_has_waited_in_vain_none_does_for_a_while() {
         let (mut state, start) = (PressureState::default(), Instant::now());
-        assert!(!state.admit(1, start, start), "there is no next class");
+        assert!(
+            !state.admit(1, start, start, true),
+            "there is no next class"
+        );
         state.patience = Duration::from_secs(2);
         let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(
+            !state.admit(1, at(0), at(2), false),
+            "a promotion gives up alone"
+        );
         let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
-            .map(|(since, now)| state.admit(1, at(since), at(now)));
+            .map(|(since, now)| state.admit(1, at(since), at(now), true));
         assert_eq!(waits, [true, false, false, true]);
     }
 }

@@ -147,6 +147,13 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
         return Ok(0);
     }
     let (class, excluded) = (cache.holders().class_of(object), taken_nodes(&holders));
+    if !class.is_memory() {
+        // A class that is silent must not keep this worker from values in memory.
+        cache
+            .writes()
+            .placement
+            .code_for(object.key(), class, None)?;
+    }
     // Some chunks now are better than all of them later.
     let mut targets = cache
         .writes()
