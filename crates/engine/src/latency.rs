@@ -12,7 +12,7 @@ use std::{
 };
 
 use infinicache_backoff::Backoff;
-use infinicache_host::hash::HashMap;
+use infinicache_host::hash::IdMap;
 use infinicache_wire::{MemberId, NodeClass};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
@@ -41,7 +41,7 @@ pub struct LatencyTracker(Mutex<LatencyState>);
 #[derive(Debug)]
 struct LatencyState {
     levels: [Patience; NodeClass::LEVELS],
-    late: HashMap<MemberId, Lateness>,
+    late: IdMap<MemberId, Lateness>,
 }
 
 impl LatencyState {
@@ -73,7 +73,7 @@ impl Default for LatencyTracker {
                 since: 0,
                 hedge_delay: PATIENCE.first,
             }),
-            late: HashMap::default(),
+            late: IdMap::default(),
         }))
     }
 }

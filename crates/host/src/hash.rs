@@ -4,6 +4,10 @@
 //! own, against peers who choose what collides. A simulation has fixed ones, so that a map is
 //! walked in the same order again.
 
+use std::hash::{BuildHasher, Hash};
+
+use foldhash::fast::FixedState;
+
 /// The hasher of all maps of the simulated crates.
 #[cfg(not(feature = "simulation"))]
 pub type HashState = std::hash::RandomState;
@@ -21,14 +25,21 @@ pub type HashSet<K> = std::collections::HashSet<K, HashState>;
 /// A hash map that many threads change at once.
 pub type DashMap<K, V> = dashmap::DashMap<K, V, HashState>;
 
-/// An empty [`DashMap`].
-pub fn dash_map<K: Eq + std::hash::Hash, V>() -> DashMap<K, V> {
+/// A hash map by numbers that the proxy or this process gives out. No client chooses them, so a
+/// cheap hash does.
+pub type IdMap<K, V> = std::collections::HashMap<K, V, FixedState>;
+
+/// An [`IdMap`] that many threads change at once.
+pub type IdDashMap<K, V> = dashmap::DashMap<K, V, FixedState>;
+
+/// An empty [`DashMap`] or [`IdDashMap`].
+pub fn dash_map<K: Eq + Hash, V, S: BuildHasher + Clone + Default>() -> dashmap::DashMap<K, V, S> {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {
         // As many parts as the machine has cores would be another order on another machine.
-        return DashMap::with_hasher_and_shard_amount(HashState::default(), 4);
+        return dashmap::DashMap::with_hasher_and_shard_amount(S::default(), 4);
     }
-    DashMap::default()
+    dashmap::DashMap::default()
 }
 
 #[cfg(feature = "simulation")]

@@ -39,7 +39,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_host::hash::HashMap;
+use infinicache_host::hash::IdMap;
 use infinicache_wire::{
     ChunkId, LabelledUnit,
     footprint::{CHUNK_OVERHEAD, SHARED_PAGES_MAX, label_weight, unit_weight},
@@ -124,7 +124,7 @@ pub struct Expired {
 #[derive(Debug)]
 pub struct Store {
     limits: Limits,
-    chunks: HashMap<ChunkId, Chunk>,
+    chunks: IdMap<ChunkId, Chunk>,
     /// Labels and short units.
     slabs: Slabs<Owner>,
     usage: Usage,
@@ -140,7 +140,7 @@ impl Store {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
-            chunks: HashMap::default(),
+            chunks: IdMap::default(),
             slabs: Slabs::default(),
             usage: Usage::default(),
             pending: Deadlines::default(),

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{
     clock,
-    hash::{DashMap, dash_map},
+    hash::{IdDashMap, dash_map},
 };
 use infinicache_membership::{Epoch, label};
 use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
@@ -205,7 +205,7 @@ impl OpenWrite {
 pub(crate) struct OpenWrites {
     epoch: Epoch,
     last: AtomicU64,
-    open: DashMap<WriteId, Arc<OpenWrite>>,
+    open: IdDashMap<WriteId, Arc<OpenWrite>>,
     is_handing_over: AtomicBool,
 }
 

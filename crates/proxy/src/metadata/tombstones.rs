@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{fail_point, hash::DashMap};
+use infinicache_host::{
+    fail_point,
+    hash::{DashMap, IdDashMap},
+};
 use infinicache_membership::delete_quorum::DeleteQuorum;
 use infinicache_wire::{ChunkId, MemberId, WriteId};
 use tokio::sync::Notify;
@@ -20,8 +23,8 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct Tombstones {
     keys: DashMap<Box<[u8]>, Arc<KeyTombstones>>,
-    writes: DashMap<WriteId, Arc<KeyTombstones>>,
-    orphans: DashMap<WriteId, Vec<(u8, MemberId)>>,
+    writes: IdDashMap<WriteId, Arc<KeyTombstones>>,
+    orphans: IdDashMap<WriteId, Vec<(u8, MemberId)>>,
 }
 
 /// The tombstones of one key.

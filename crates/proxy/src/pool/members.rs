@@ -11,7 +11,7 @@ use std::{
 use infinicache_engine::{MuxLink, NodeLink};
 use infinicache_host::{
     clock,
-    hash::{DashMap, dash_map},
+    hash::{IdDashMap, dash_map},
 };
 use infinicache_wire::{InstanceId, MemberId, Reply, Request};
 use tokio::time;
@@ -27,7 +27,7 @@ const AT_ONCE: Duration = Duration::from_millis(250);
 /// The instances that joined and are not lost. A number is given once.
 #[derive(Debug)]
 pub(crate) struct Members {
-    all: DashMap<MemberId, Arc<Member>>,
+    all: IdDashMap<MemberId, Arc<Member>>,
     last: AtomicU32,
 }
 
