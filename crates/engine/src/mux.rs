@@ -1,51 +1,40 @@
 //! One connection, many requests: frames out, frames in, answers to their callers.
 //!
-//! A reader and a writer task own the two halves of the connection. A caller
-//! leaves a ticket for its answer and queues its frame; the writer takes all
-//! that is queued into one vectored write; the reader hands each reply to the
-//! holder of its ticket. Answers may come in any order, and a caller that has
-//! left does not disturb the others.
+//! A caller takes a slot for its answer and queues its frame (`slots`). The `driver` takes what is
+//! queued into one vectored write, and puts each reply into its slot. Requests leave in the order
+//! in which they were queued. Answers may come in any order, and a caller that has left does not
+//! disturb the others.
 //!
 //! Payload in flight to each member is bounded by credit: a member that does
 //! not answer delays its own callers and no others.
-//!
-//! `gather` asks several members at once.
 
-pub mod gather;
-mod gather_slot;
+mod driver;
+mod slots;
 
 use std::{
-    io,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
-use infinicache_host::{clock, hash::HashMap, task};
-use infinicache_wire::{
-    Decoder, Frame, FrameError, Kind, MAX_PAYLOAD, MemberId, Outbox, Reply, Request,
-};
+use futures_util::future::BoxFuture;
+use infinicache_host::{clock, task};
+use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    sync::{Semaphore, mpsc, oneshot},
+    io::{AsyncRead, AsyncWrite},
+    sync::Semaphore,
     time,
 };
-use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
-use self::gather_slot::GatherSlot;
+use self::{
+    driver::{Driver, Shared},
+    slots::Slots,
+};
 use crate::link::NodeLink;
 
 /// Payload that may be on its way to one member: 8 units.
 pub const MEMBER_CREDIT: usize = 8 * MAX_PAYLOAD;
-
-/// Frames that may wait for the writer.
-const QUEUE: usize = 64;
-
-/// Payload of a frame that is written as soon as it comes; smaller ones are gathered.
-const WORTH_A_WRITE: usize = 32 * 1024;
 
 /// How long a member may take to answer before it counts as late.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -54,7 +43,7 @@ pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Mux(Arc<Handle>);
 
-/// What the callers share. The tasks do not: they end when it is dropped.
+/// What the callers share. The driver does not: it ends when this is dropped.
 #[derive(Debug)]
 struct Handle(Arc<Shared>);
 
@@ -64,88 +53,38 @@ impl Drop for Handle {
     }
 }
 
-#[derive(Debug)]
-struct Shared {
-    queue: mpsc::Sender<Frame>,
-    tickets: Mutex<PendingCalls>,
-    closed: CancellationToken,
-    started: Instant,
-    /// When something was read last, in microseconds since the start.
-    heard: AtomicU64,
-    /// When the last request was made that was answered, by the clock of leases.
-    vouched: Mutex<Option<Instant>>,
-}
-
-#[derive(Debug, Default)]
-struct PendingCalls {
-    /// With the time of each, by the clock of leases.
-    waiting: HashMap<u32, (CallWaiter, Instant)>,
-    last: u32,
-    closed: bool,
-}
-
-/// Who waits for an answer.
-#[derive(Debug)]
-enum CallWaiter {
-    Alone(oneshot::Sender<Reply>),
-    Slot(GatherSlot),
-}
-
-impl CallWaiter {
-    fn answer(self, reply: Reply) {
-        match self {
-            // The caller may have left in the meantime.
-            Self::Alone(sender) => drop(sender.send(reply)),
-            Self::Slot(seat) => seat.answer(reply),
-        }
-    }
-}
-
 impl Mux {
-    /// Starts the two tasks. `decoder` may hold bytes that were read already;
-    /// `unsolicited` is given each frame that answers nothing.
-    pub fn start<R, W>(
-        reader: R,
-        writer: W,
+    /// A connection, and its driver for the caller to run. `decoder` may hold bytes that were read
+    /// already; `unsolicited` is given each frame that answers nothing.
+    pub fn new(
+        reader: impl AsyncRead + Send + 'static,
+        writer: impl AsyncWrite + Send + 'static,
         decoder: Decoder,
         unsolicited: impl FnMut(Frame) + Send + 'static,
-    ) -> Self
-    where
-        R: AsyncRead + Unpin + Send + 'static,
-        W: AsyncWrite + Unpin + Send + 'static,
-    {
-        let (queue, queued) = mpsc::channel(QUEUE);
-        let shared = Arc::new(Shared {
-            queue,
-            tickets: Mutex::default(),
-            closed: CancellationToken::new(),
-            started: clock::now(),
-            heard: AtomicU64::new(0),
-            vouched: Mutex::default(),
-        });
+    ) -> (Self, BoxFuture<'static, ()>) {
+        let shared = Arc::new(Shared::new());
+        let driver = Driver {
+            shared: shared.clone(),
+            reader: Box::pin(reader),
+            decoder,
+            unsolicited: Box::new(unsolicited),
+        };
+        (
+            Self(Arc::new(Handle(shared))),
+            Box::pin(driver.run(Box::pin(writer))),
+        )
+    }
 
-        let (reading, writing) = (shared.clone(), shared.closed.clone());
-        task::spawn(async move {
-            let ended = tokio::select! {
-                biased;
-                ended = read_frames(reader, decoder, &reading, unsolicited) => ended,
-                () = reading.closed.cancelled() => Ok(()),
-            };
-            debug!(?ended, "link ended");
-            reading.close();
-        });
-        task::spawn(async move {
-            let ended = tokio::select! {
-                biased;
-                ended = write_frames(writer, queued) => ended,
-                () = writing.cancelled() => Ok(()),
-            };
-            if let Err(error) = ended {
-                debug!(%error, "link cannot be written to");
-            }
-            writing.cancel();
-        });
-        Self(Arc::new(Handle(shared)))
+    /// The same, with the driver on a task of its own.
+    pub fn start(
+        reader: impl AsyncRead + Send + 'static,
+        writer: impl AsyncWrite + Send + 'static,
+        decoder: Decoder,
+        unsolicited: impl FnMut(Frame) + Send + 'static,
+    ) -> Self {
+        let (mux, driver) = Self::new(reader, writer, decoder, unsolicited);
+        task::spawn(driver);
+        mux
     }
 
     /// The route to one member over this connection.
@@ -169,14 +108,13 @@ impl Mux {
 
     /// When anything last came over the connection; at first, when it began.
     pub fn heard(&self) -> Instant {
-        let shared = self.shared();
-        shared.started + Duration::from_micros(shared.heard.load(Relaxed))
+        self.shared().heard()
     }
 
     /// When the last request was made that was answered, by the [clock of leases](clock::boottime):
     /// whoever answered it took the caller for the one to be answered since.
     pub fn vouched(&self) -> Option<Instant> {
-        *self.shared().vouched()
+        self.shared().slots().vouched
     }
 
     /// Ends the connection: every caller that waits for an answer gets [`Reply::Unreachable`].
@@ -184,138 +122,42 @@ impl Mux {
         self.shared().close();
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &Arc<Shared> {
         &self.0.0
     }
 
     /// Queues a frame that nothing is answered to; whether there was room.
     pub fn post(&self, frame: Frame) -> bool {
-        self.shared().queue.try_send(frame).is_ok()
-    }
-
-    async fn exchange(
-        &self,
-        member: MemberId,
-        request: Request,
-        sent: impl FnOnce() + Send,
-    ) -> Reply {
-        let (sender, answer) = oneshot::channel();
-        let Some(ticket) = PendingCall::take(self.shared(), CallWaiter::Alone(sender)) else {
-            return Reply::Unreachable;
-        };
-        let frame = request.into_frame(ticket.id, member);
-        if self.shared().queue.send(frame).await.is_err() {
-            return Reply::Unreachable;
-        }
-        sent();
-        answer.await.unwrap_or(Reply::Unreachable)
+        self.shared().slots().post(frame)
     }
 }
 
-impl Shared {
-    fn tickets(&self) -> MutexGuard<'_, PendingCalls> {
-        // A map of senders is whole between any two statements.
-        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn vouched(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.vouched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn close(&self) {
-        self.closed.cancel();
-        let waiting = {
-            let mut tickets = self.tickets();
-            tickets.closed = true;
-            std::mem::take(&mut tickets.waiting)
-        };
-        drop(waiting);
-    }
-}
-
-/// A caller's place in the queue for answers; given up when dropped.
-struct PendingCall<'a> {
-    shared: &'a Shared,
+/// The answer to a request that has been queued. Once it is dropped, the request may not be sent.
+#[derive(Debug)]
+#[must_use]
+pub struct PendingCall {
+    /// None once the answer was taken.
+    mux: Option<Mux>,
     id: u32,
 }
 
-impl<'a> PendingCall<'a> {
-    /// Enters a caller that waits for an answer; `None` if the link has ended.
-    fn take(shared: &'a Shared, asker: CallWaiter) -> Option<Self> {
-        let made = clock::boottime();
-        let mut tickets = shared.tickets();
-        if tickets.closed {
-            return None;
-        }
-        let id = loop {
-            tickets.last = tickets.last.wrapping_add(1);
-            if !tickets.waiting.contains_key(&tickets.last) {
-                break tickets.last;
-            }
-        };
-        tickets.waiting.insert(id, (asker, made));
-        Some(Self { shared, id })
+impl Future for PendingCall {
+    type Output = Reply;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
+        let mux = self.mux.as_ref().expect("a call has one answer");
+        let reply = ready!(mux.shared().slots().poll(self.id, context.waker()));
+        self.mux = None;
+        Poll::Ready(reply)
     }
 }
 
-impl Drop for PendingCall<'_> {
+impl Drop for PendingCall {
     fn drop(&mut self) {
-        let abandoned = self.shared.tickets().waiting.remove(&self.id);
-        drop(abandoned);
+        if let Some(mux) = &self.mux {
+            mux.shared().slots().leave(self.id);
+        }
     }
-}
-
-async fn read_frames(
-    mut reader: impl AsyncRead + Unpin,
-    mut decoder: Decoder,
-    shared: &Shared,
-    mut unsolicited: impl FnMut(Frame),
-) -> io::Result<()> {
-    let broken = |error: FrameError| io::Error::new(io::ErrorKind::InvalidData, error);
-    loop {
-        let mut vouched = None;
-        while let Some(frame) = decoder.decode().map_err(broken)? {
-            if frame.header.kind != Kind::Reply {
-                unsolicited(frame);
-                continue;
-            }
-            let asker = shared.tickets().waiting.remove(&frame.header.id);
-            let reply = Reply::from_frame(frame).map_err(broken)?;
-            if let Some((asker, made)) = asker {
-                vouched = vouched.max(Some(made));
-                asker.answer(reply);
-            }
-        }
-        if vouched.is_some() {
-            let mut last = shared.vouched();
-            *last = vouched.max(*last);
-        }
-        if reader.read_buf(&mut decoder.buffer()).await? == 0 {
-            return Ok(());
-        }
-        let heard = (clock::now() - shared.started).as_micros() as u64;
-        shared.heard.store(heard, Relaxed);
-    }
-}
-
-async fn write_frames(
-    mut writer: impl AsyncWrite + Unpin,
-    mut queue: mpsc::Receiver<Frame>,
-) -> io::Result<()> {
-    let mut outbox = Outbox::new();
-    while let Some(frame) = queue.recv().await {
-        if frame.payload.len() < WORTH_A_WRITE {
-            // Those who are about to queue theirs do so before this task is run again.
-            tokio::task::yield_now().await;
-        }
-        outbox.push(frame);
-        while let Ok(frame) = queue.try_recv() {
-            outbox.push(frame);
-        }
-        writer.write_all_buf(&mut outbox).await?;
-        writer.flush().await?;
-    }
-    Ok(())
 }
 
 /// The route to one member over a shared connection.
@@ -338,39 +180,91 @@ impl MuxLink {
         self.within(request, deadline, || ()).await
     }
 
+    /// Queues a request that leaves ahead of the next one, in the same write, and alone at `latest`.
+    /// Its answer has no deadline.
+    pub fn piggyback(&self, request: Request, latest: Instant) -> PendingCall {
+        self.queue(request, None, |slots| slots.flush_by(latest))
+    }
+
+    fn queue(
+        &self,
+        request: Request,
+        deadline: Option<Instant>,
+        then: impl FnOnce(&mut Slots),
+    ) -> PendingCall {
+        let (frame, made) = (request.into_frame(0, self.member), clock::boottime());
+        let mut slots = self.mux.shared().slots();
+        let id = slots.begin(frame, made, deadline);
+        then(&mut slots);
+        PendingCall {
+            mux: Some(self.mux.clone()),
+            id,
+        }
+    }
+
     async fn within(
         &self,
         request: Request,
         deadline: Duration,
         sent: impl FnOnce() + Send,
     ) -> Reply {
-        time::timeout(deadline, self.exchange(request, sent))
-            .await
-            .unwrap_or(Reply::Late)
-    }
-
-    async fn exchange(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
+        let deadline = clock::now() + deadline;
         // What decides something must not queue up behind the units that wait for credit.
         let weight = match &request {
             Request::Put { bytes, .. } => bytes.len(),
             _ => 0,
         };
         let credit = u32::try_from(weight).expect("a payload is at most one unit");
-        let _credit = self
-            .credit
-            .acquire_many(credit)
+        let _credit = match self.credit.try_acquire_many(credit) {
+            Ok(credit) => credit,
+            Err(_) => match Box::pin(time::timeout_at(
+                deadline.into(),
+                self.credit.acquire_many(credit),
+            ))
             .await
-            .expect("never closed");
-        self.mux.exchange(self.member, request, sent).await
+            {
+                Ok(credit) => credit.expect("never closed"),
+                Err(_) => return Reply::Late,
+            },
+        };
+        let call = self.queue(request, Some(deadline), Slots::flush);
+        sent();
+        call.await
     }
 }
 
 impl NodeLink for MuxLink {
-    async fn call(&self, request: Request) -> Reply {
-        self.call_within(request, CALL_DEADLINE).await
+    fn call(&self, request: Request) -> impl Future<Output = Reply> + Send {
+        self.within(request, CALL_DEADLINE, || ())
     }
 
-    async fn call_noting(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
-        self.within(request, CALL_DEADLINE, sent).await
+    fn call_noting(
+        &self,
+        request: Request,
+        sent: impl FnOnce() + Send,
+    ) -> impl Future<Output = Reply> + Send {
+        self.within(request, CALL_DEADLINE, sent)
     }
+}
+
+/// Asks each member what is asked of it; the answers, in the same order.
+///
+/// Members that have not answered by `deadline` are [`Reply::Late`]; they may have done what they
+/// were asked nevertheless. Payload is not bounded by credit here: it has to be small.
+///
+/// # Cancellation
+///
+/// Safe: no caller waits for the answers any more.
+pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
+    let mut calls = Vec::with_capacity(asked.len());
+    for (link, request) in asked {
+        calls.push(link.queue(request, Some(deadline), Slots::flush));
+    }
+    let mut replies = Vec::with_capacity(calls.len());
+    // The last is likely to answer last, and then wakes the caller for all.
+    while let Some(call) = calls.pop() {
+        replies.push(call.await);
+    }
+    replies.reverse();
+    replies
 }

@@ -16,6 +16,7 @@ pub mod random;
 pub mod simulation;
 mod sync;
 pub mod task;
+pub mod task_group;
 pub mod watch;
 
 pub use failpoint::{fail_point, stall_point, sync_point};

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use infinicache_engine::Mux;
-use infinicache_host::{sync_point, task};
+use infinicache_host::{sync_point, task, task_group::TaskGroup};
 use infinicache_socket::{Listener, Stream};
 use infinicache_wire::{ByeReason, Decoder, Frame, Outbox, handshake::Hello};
 use tokio::{
@@ -24,12 +24,13 @@ const HANDSHAKES: usize = 256;
 /// Accepts nodes for ever.
 pub(crate) async fn open(listener: Listener, admission: Arc<Admission>) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
+    let drivers = Arc::new(TaskGroup::start());
     loop {
         let slot = slots.clone().acquire_owned().await.expect("never closed");
         let (stream, peer) = infinicache_socket::accept(&listener).await;
-        let admission = admission.clone();
+        let (admission, drivers) = (admission.clone(), drivers.clone());
         task::spawn(async move {
-            match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission)).await {
+            match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission, &drivers)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(%peer, %error, "node not admitted"),
                 Err(_) => warn!(%peer, "node not admitted: no hello in time"),
@@ -39,7 +40,11 @@ pub(crate) async fn open(listener: Listener, admission: Arc<Admission>) {
     }
 }
 
-async fn admit(mut stream: Stream, admission: &Arc<Admission>) -> io::Result<()> {
+async fn admit(
+    mut stream: Stream,
+    admission: &Arc<Admission>,
+    drivers: &TaskGroup,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut decoder = Decoder::new().off_pages();
     let frame = read_frame(&mut stream, &mut decoder).await?;
@@ -61,15 +66,16 @@ async fn admit(mut stream: Stream, admission: &Arc<Admission>) -> io::Result<()>
 
     let (reader, writer) = stream.into_split();
     let (leaver, leaving) = (admission.clone(), member.clone());
-    let mux = Mux::start(
-        reader,
-        writer,
-        decoder,
-        move |frame: Frame| match ByeReason::from_frame(&frame) {
-            Some(reason) => leaver.goodbye(&leaving, &reason),
-            None => debug!(kind = ?frame.header.kind, "frame that answers nothing"),
-        },
-    );
+    let (mux, driver) =
+        Mux::new(
+            reader,
+            writer,
+            decoder,
+            move |frame: Frame| match ByeReason::from_frame(&frame) {
+                Some(reason) => leaver.goodbye(&leaving, &reason),
+                None => debug!(kind = ?frame.header.kind, "frame that answers nothing"),
+            },
+        );
     admission.linked(&admitted, &hello, &mux);
 
     let (admission, member) = (admission.clone(), admitted.member);
@@ -77,6 +83,7 @@ async fn admit(mut stream: Stream, admission: &Arc<Admission>) -> io::Result<()>
         mux.closed().await;
         admission.unlinked(&member);
     });
+    drivers.add(driver).await;
     Ok(())
 }
 

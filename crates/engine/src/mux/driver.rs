@@ -1,0 +1,168 @@
+//! The driver of a connection: one future that writes its queue, reads its answers and keeps its
+//! deadlines.
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io::{self, IoSlice},
+    pin::{Pin, pin},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use bytes::Buf;
+use infinicache_host::clock;
+use infinicache_wire::{Decoder, Frame, FrameError, Kind, Outbox, Reply};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    task::yield_now,
+    time::sleep_until,
+};
+use tokio_util::{io::poll_read_buf, sync::CancellationToken};
+use tracing::debug;
+
+use super::slots::{BATCH, Slots};
+
+/// Reads after which other work has its turn.
+const TURN: usize = 32;
+
+/// What the driver shares with callers.
+#[derive(Debug)]
+pub(super) struct Shared {
+    slots: Mutex<Slots>,
+    pub(super) closed: CancellationToken,
+    started: Instant,
+    /// When something was read last, in microseconds since the start.
+    heard: AtomicU64,
+}
+
+impl Shared {
+    pub(super) fn new() -> Self {
+        Self {
+            slots: Mutex::default(),
+            closed: CancellationToken::new(),
+            started: clock::now(),
+            heard: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn slots(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn heard(&self) -> Instant {
+        self.started + Duration::from_micros(self.heard.load(Relaxed))
+    }
+
+    pub(super) fn close(&self) {
+        self.closed.cancel();
+        self.slots().close();
+    }
+}
+
+/// The connection ends when this is dropped.
+pub(super) struct Driver {
+    pub(super) shared: Arc<Shared>,
+    pub(super) reader: Pin<Box<dyn AsyncRead + Send>>,
+    pub(super) decoder: Decoder,
+    pub(super) unsolicited: Box<dyn FnMut(Frame) + Send>,
+}
+
+impl Driver {
+    pub(super) async fn run(mut self, writer: Pin<Box<dyn AsyncWrite + Send>>) {
+        let shared = self.shared.clone();
+        let mut writing = pin!(write(&shared, writer));
+        let mut timer = pin!(sleep_until(shared.started.into()));
+        let ended = poll_fn(|context| {
+            loop {
+                let alarm = {
+                    let mut slots = shared.slots();
+                    if slots.is_closed {
+                        return Poll::Ready(Ok(()));
+                    }
+                    slots.driver = Some(context.waker().clone());
+                    slots.alarm
+                };
+                // What the peer has sent counts, though it takes nothing any more or time is up.
+                match (writing.as_mut().poll(context), self.poll_read(context)) {
+                    (_, Poll::Ready(ended)) => return Poll::Ready(ended),
+                    (Poll::Ready(Err(error)), _) => return Poll::Ready(Err(error)),
+                    _ => {}
+                }
+                let Some(alarm) = alarm else {
+                    return Poll::Pending;
+                };
+                if timer.deadline() != alarm.into() {
+                    timer.as_mut().reset(alarm.into());
+                }
+                ready!(timer.as_mut().poll(context));
+                shared.slots().tick(clock::now());
+            }
+        })
+        .await;
+        debug!(?ended, "link ended");
+    }
+
+    /// Ready once the peer has closed.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let broken = |error: FrameError| io::Error::new(io::ErrorKind::InvalidData, error);
+        for _ in 0..TURN {
+            while let Some(frame) = self.decoder.decode().map_err(broken)? {
+                if frame.header.kind == Kind::Reply {
+                    let (id, reply) = (frame.header.id, Reply::from_frame(frame).map_err(broken)?);
+                    self.shared.slots().answered(id, reply);
+                } else {
+                    (self.unsolicited)(frame);
+                }
+            }
+            if ready!(poll_read_buf(
+                self.reader.as_mut(),
+                context,
+                &mut self.decoder.buffer()
+            ))? == 0
+            {
+                return Poll::Ready(Ok(()));
+            }
+            let heard = (clock::now() - self.shared.started).as_micros() as u64;
+            self.shared.heard.store(heard, Relaxed);
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+/// Writes what is due. The slots wake the driver for that.
+async fn write(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
+    let mut outbox = Outbox::new();
+    loop {
+        let is_busy = poll_fn(|_| match shared.slots() {
+            slots if slots.is_due => Poll::Ready(slots.has_in_flight()),
+            _ => Poll::Pending,
+        });
+        // As Nagle has it: an idle link writes at once. A busy one lets all callers queue first that
+        // are ready to.
+        if is_busy.await {
+            yield_now().await;
+        }
+        shared.slots().fill(&mut outbox);
+        while outbox.has_remaining() {
+            let mut slices = [IoSlice::new(&[]); 2 * BATCH];
+            let count = outbox.chunks_vectored(&mut slices);
+            match writer.write_vectored(&slices[..count]).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => outbox.advance(written),
+            }
+        }
+        writer.flush().await?;
+    }
+}

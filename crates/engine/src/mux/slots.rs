@@ -1,0 +1,275 @@
+//! Slots: the requests of one connection that wait to be written, or for their answers.
+//!
+//! No I/O and no clock: callers, the driver and the time come in. The slots wake who has to go on.
+
+use std::{
+    collections::VecDeque,
+    task::{Poll, Waker},
+    time::Instant,
+};
+
+use infinicache_host::hash::IdMap;
+use infinicache_wire::{Frame, Outbox, Reply};
+
+/// Frames that are written at once, and that stay in the queue though their callers have left.
+pub(super) const BATCH: usize = 64;
+
+/// The id of frames that have no slot.
+const UNANSWERED: u32 = 0;
+
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    slots: IdMap<u32, Slot>,
+    last: u32,
+    /// How many have no answer yet.
+    waiting: usize,
+    queue: VecDeque<Frame>,
+    /// Whether the queue is to be written now.
+    pub(super) is_due: bool,
+    /// When the queue is due, if nothing makes it so before.
+    due_at: Option<Instant>,
+    /// No deadline is before this. An answer does not put it off: so the timer is seldom set.
+    pub(super) alarm: Option<Instant>,
+    /// When the last request was made that was answered, by the clock of leases.
+    pub(super) vouched: Option<Instant>,
+    pub(super) is_closed: bool,
+    /// Of the driver, unless it has been woken.
+    pub(super) driver: Option<Waker>,
+}
+
+#[derive(Debug)]
+enum Slot {
+    Waiting {
+        made: Instant,
+        deadline: Option<Instant>,
+        caller: Option<Waker>,
+    },
+    Answered(Reply),
+}
+
+impl Slot {
+    fn deadline(&self) -> Option<Instant> {
+        match self {
+            Self::Waiting { deadline, .. } => *deadline,
+            Self::Answered(_) => None,
+        }
+    }
+
+    /// Takes the first answer; when its request was made.
+    fn answer(&mut self, reply: Reply) -> Option<Instant> {
+        let Self::Waiting { made, caller, .. } = self else {
+            return None;
+        };
+        let (made, caller) = (*made, caller.take());
+        *self = Self::Answered(reply);
+        caller.into_iter().for_each(Waker::wake);
+        Some(made)
+    }
+}
+
+impl Slots {
+    /// Queues a request that was `made` by the clock of leases; its id.
+    pub(super) fn begin(
+        &mut self,
+        mut frame: Frame,
+        made: Instant,
+        deadline: Option<Instant>,
+    ) -> u32 {
+        if self.is_closed {
+            return UNANSWERED;
+        }
+        self.last = self.last.wrapping_add(1);
+        while self.last == UNANSWERED || self.slots.contains_key(&self.last) {
+            self.last = self.last.wrapping_add(1);
+        }
+        frame.header.id = self.last;
+        self.queue.push_back(frame);
+        self.slots.insert(
+            self.last,
+            Slot::Waiting {
+                made,
+                deadline,
+                caller: None,
+            },
+        );
+        self.waiting += 1;
+        if let Some(deadline) = deadline {
+            self.ring_by(deadline);
+        }
+        self.last
+    }
+
+    /// Queues a frame that nothing is answered to; whether there was room.
+    pub(super) fn post(&mut self, frame: Frame) -> bool {
+        let has_room = !self.is_closed && self.queue.len() < BATCH;
+        if has_room {
+            self.queue.push_back(frame);
+            self.flush();
+        }
+        has_room
+    }
+
+    /// Has the driver write the queue.
+    pub(super) fn flush(&mut self) {
+        self.is_due = true;
+        self.wake_driver();
+    }
+
+    /// The same, at some time at the latest.
+    pub(super) fn flush_by(&mut self, at: Instant) {
+        self.due_at = Some(self.due_at.map_or(at, |before| before.min(at)));
+        self.ring_by(at);
+    }
+
+    /// Whether requests were written that have no answer yet.
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.waiting > self.queue.len()
+    }
+
+    /// Moves the next frames to an outbox.
+    pub(super) fn fill(&mut self, outbox: &mut Outbox) {
+        let count = self.queue.len().min(BATCH);
+        self.queue
+            .drain(..count)
+            .for_each(|frame| outbox.push(frame));
+        (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
+    }
+
+    /// The peer has answered. The caller may have left.
+    pub(super) fn answered(&mut self, id: u32, reply: Reply) {
+        if let Some(made) = self.slots.get_mut(&id).and_then(|slot| slot.answer(reply)) {
+            self.waiting -= 1;
+            self.vouched = self.vouched.max(Some(made));
+        }
+    }
+
+    /// Takes the answer to a request, which frees its slot.
+    pub(super) fn poll(&mut self, id: u32, waker: &Waker) -> Poll<Reply> {
+        if let Some(Slot::Waiting { caller, .. }) = self.slots.get_mut(&id) {
+            caller
+                .get_or_insert_with(|| waker.clone())
+                .clone_from(waker);
+            return Poll::Pending;
+        }
+        Poll::Ready(self.leave(id).unwrap_or(Reply::Unreachable))
+    }
+
+    /// Frees a slot; the answer in it. A long queue forgets the request, and so is no longer than a
+    /// batch and the callers that wait.
+    pub(super) fn leave(&mut self, id: u32) -> Option<Reply> {
+        let reply = match self.slots.remove(&id)? {
+            Slot::Answered(reply) => Some(reply),
+            Slot::Waiting { .. } => None,
+        };
+        self.waiting -= usize::from(reply.is_none());
+        if matches!(reply, None | Some(Reply::Late))
+            && let Some(at) = self
+                .queue
+                .iter()
+                .skip(BATCH)
+                .position(|it| it.header.id == id)
+        {
+            self.queue.remove(BATCH + at);
+        }
+        reply
+    }
+
+    /// The alarm has rung.
+    pub(super) fn tick(&mut self, now: Instant) {
+        for slot in self.slots.values_mut() {
+            if slot.deadline().is_some_and(|deadline| deadline <= now) {
+                slot.answer(Reply::Late);
+                self.waiting -= 1;
+            }
+        }
+        self.is_due |= self.due_at.take_if(|at| *at <= now).is_some();
+        self.alarm = self
+            .slots
+            .values()
+            .filter_map(Slot::deadline)
+            .chain(self.due_at)
+            .min();
+    }
+
+    /// No more answers come.
+    pub(super) fn close(&mut self) {
+        for slot in self.slots.values_mut() {
+            slot.answer(Reply::Unreachable);
+        }
+        (self.is_closed, self.waiting) = (true, 0);
+        self.queue.clear();
+        self.wake_driver();
+    }
+
+    fn ring_by(&mut self, at: Instant) {
+        if self.alarm.is_none_or(|alarm| at < alarm) {
+            self.alarm = Some(at);
+            self.wake_driver();
+        }
+    }
+
+    fn wake_driver(&mut self) {
+        self.driver.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use infinicache_wire::{MemberId, Request};
+
+    use super::*;
+
+    fn begin(slots: &mut Slots, deadline: Instant) -> u32 {
+        slots.begin(
+            Request::ReadState.into_frame(0, MemberId(1)),
+            deadline,
+            Some(deadline),
+        )
+    }
+
+    #[test]
+    fn callers_that_leave_or_are_late_leave_a_batch_behind_at_most() {
+        let (mut slots, now) = (Slots::default(), Instant::now());
+        for _ in 0..10 * BATCH {
+            let (left, late) = (begin(&mut slots, now), begin(&mut slots, now));
+            slots.leave(left);
+            slots.tick(now);
+            assert_eq!(slots.poll(late, Waker::noop()), Poll::Ready(Reply::Late));
+        }
+        assert_eq!(
+            (slots.queue.len(), slots.slots.len(), slots.waiting),
+            (BATCH, 0, 0)
+        );
+        assert_eq!(slots.vouched, None);
+    }
+
+    #[test]
+    fn one_alarm_rings_for_each_deadline_in_turn() {
+        let (mut slots, now) = (Slots::default(), Instant::now());
+        let at = |seconds| now + Duration::from_secs(seconds);
+        let [last, first, answered] = [3, 1, 2].map(|it| begin(&mut slots, at(it)));
+        slots.answered(answered, Reply::DONE);
+        assert_eq!(slots.alarm, Some(at(1)));
+        slots.tick(at(1));
+        assert_eq!(slots.poll(first, Waker::noop()), Poll::Ready(Reply::Late));
+        assert_eq!(
+            (slots.poll(last, Waker::noop()), slots.alarm),
+            (Poll::Pending, Some(at(3)))
+        );
+        slots.tick(at(3));
+        assert_eq!(
+            (slots.leave(answered), slots.alarm),
+            (Some(Reply::DONE), None)
+        );
+    }
+
+    #[test]
+    fn ids_that_wrap_around_pass_those_in_use() {
+        let (mut slots, now) = (Slots::default(), Instant::now());
+        assert_eq!(begin(&mut slots, now), 1);
+        slots.last = u32::MAX;
+        assert_eq!(begin(&mut slots, now), 2);
+    }
+}
