@@ -22,6 +22,7 @@
 pub mod adaptive_timeout;
 pub mod budget;
 pub mod error;
+mod in_flight;
 pub mod latency;
 pub mod link;
 pub mod mux;

@@ -1,6 +1,6 @@
 //! Writing: a value is cut, coded and sent on while it arrives.
 //!
-//! Each data unit leaves as soon as it has been read, each stripe's parity as
+//! Data units leave as soon as they have been read, each stripe's parity as
 //! soon as the stripe is whole, and at most a few stripes wait to be
 //! acknowledged. Where the pool has to evict other values for a stripe, the
 //! stripe waits until all of it has been read. A member that fails, or that alone delays the write, is
@@ -28,7 +28,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::StreamExt;
 use infinicache_erasure::{Code, Coder, Geometry, UNIT_MAX};
 use infinicache_host::clock;
 use infinicache_wire::{MAX_PAYLOAD, MemberId, Reply, WriteId};
@@ -38,6 +38,7 @@ use tracing::debug;
 use crate::{
     budget::Reservation,
     error::Error,
+    in_flight::InFlight,
     pool::{Holders, Pool},
     read::{reserve, stripe_memory, window},
     rebuild::rebuild,
@@ -124,7 +125,7 @@ pub struct Upload<P: Pool> {
     write: WriteId,
     geometry: Geometry,
     chunks: Vec<Chunk>,
-    steps: FuturesUnordered<Pending>,
+    steps: InFlight<Pending>,
     /// Held by each unit that is not on its way to its member yet.
     unsent: Arc<()>,
     /// Bytes of value that there is room for.
@@ -255,7 +256,7 @@ impl<P: Pool> Upload<P> {
             write: opened.write,
             geometry: size.map_or(Geometry::unbounded(code), |size| Geometry::new(size, code)),
             chunks: opened.members.into_iter().map(Chunk::new).collect(),
-            steps: FuturesUnordered::new(),
+            steps: InFlight::with_capacity(code.width()),
             unsent: Arc::default(),
             reserved: opened.reserved,
             ahead: None,
@@ -297,19 +298,25 @@ impl<P: Pool> Upload<P> {
             let mut memory = self.stripe_memory().await?;
             let mut units = Vec::with_capacity(geometry.code().data());
             let mut sent = 0;
-            for index in 0..geometry.code().data() {
-                let length = geometry.unit_len(stripe, index);
-                let unit = match length {
+            // Short units are read together.
+            let together = UNIT_MAX / geometry.unit_len(stripe, 0);
+            for first in (0..geometry.code().data()).step_by(together) {
+                let indexes = first..geometry.code().data().min(first + together);
+                let lengths = indexes.map(|index| geometry.unit_len(stripe, index));
+                let length = lengths.clone().sum();
+                let piece = match length {
                     0 => Bytes::new(),
                     _ => self.while_sending(source.read(length)).await??,
                 };
-                if unit.len() < length {
+                if piece.len() < length {
                     return Err(ended_early(size).into());
                 }
-                units.push(memory.split(length).hold(unit));
+                let mut piece = memory.split(length).hold(piece);
+                units.extend(lengths.map(|length| piece.split_to(length)));
                 if self.reserve(end, false).await? {
-                    (sent..=index).for_each(|index| self.send(index, stripe, units[index].clone()));
-                    sent = index + 1;
+                    (sent..units.len())
+                        .for_each(|index| self.send(index, stripe, units[index].clone()));
+                    sent = units.len();
                 }
             }
             self.reserve(end, true).await?;
@@ -578,10 +585,8 @@ impl<P: Pool> Upload<P> {
 
     /// What becomes of the units of some chunks that are on their way is of no interest any more.
     fn stop_waiting(&mut self, is_of: impl Fn(usize) -> bool) {
-        let steps = std::mem::take(&mut self.steps).into_iter();
-        self.steps = steps
-            .filter(|pending| !pending.unit_of.is_some_and(&is_of))
-            .collect();
+        self.steps
+            .retain(|pending| !pending.unit_of.is_some_and(&is_of));
     }
 
     /// Waits for everything that is on its way and rebuilds what replaced chunks lack.

@@ -233,6 +233,8 @@ impl<R: Input> Value<'_, R> {
         if reader.failure.is_some() {
             return Err(io::ErrorKind::NotConnected.into());
         }
+        // Its end is not more of a flood, and the units wait for the commit that follows it.
+        reader.may_have_more = false;
         let left = usize::try_from(reader.parser.large()).unwrap_or(usize::MAX);
         match reader.piece(length.min(left)).await {
             Ok(piece) => Ok(piece),

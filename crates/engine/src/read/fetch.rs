@@ -2,12 +2,12 @@
 
 use std::{
     future::Future,
-    pin::Pin,
+    pin::{Pin, pin},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::StreamExt;
 use infinicache_erasure::{Coder, Geometry};
 use infinicache_host::clock;
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, checksum};
@@ -16,6 +16,7 @@ use tokio::time;
 use crate::{
     budget::Reservation,
     error::Error,
+    in_flight::InFlight,
     link::NodeLink,
     pool::{Holders, Incident, Pool},
     stripe::{FetchPlan, FetchStatus, Holder},
@@ -56,7 +57,7 @@ pub(super) struct Fetch<P: Pool, F: Holders> {
     stripe: u32,
     members: Vec<Option<MemberId>>,
     plan: FetchPlan,
-    asked: FuturesUnordered<Asked>,
+    asked: InFlight<Asked>,
     wanted: Vec<usize>,
     /// How many of those wanted were given.
     given: usize,
@@ -93,7 +94,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             stripe,
             plan: FetchPlan::new(&holders, &wanted, code.data()),
             members,
-            asked: FuturesUnordered::new(),
+            asked: InFlight::with_capacity(code.width()),
             wanted,
             given: 0,
             units: vec![Bytes::new(); code.width()],
@@ -123,9 +124,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     }
 
     async fn give(&mut self, early: bool) -> Result<Vec<Bytes>, Error> {
-        let deadline = self.deadline.into();
-        let in_time = time::timeout_at(deadline, self.advance(early)).await;
-        in_time.unwrap_or(Err(Error::TimedOut("a stripe did not come".into())))?;
+        self.advance(early).await?;
         let here = self.wanted[self.given..].iter();
         let here = here.take_while(|index| self.plan.is_here(**index));
         let units: Vec<Bytes> = here.map(|&index| self.units[index].clone()).collect();
@@ -135,6 +134,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
 
     /// Goes on until all units are here, or, if `early`, the next one.
     async fn advance(&mut self, early: bool) -> Result<(), Error> {
+        let mut timer = pin!(time::sleep_until(self.deadline.into()));
         loop {
             for index in self.plan.asks(self.pool.late_at(self.found.level())) {
                 let asking = self.ask(index);
@@ -152,13 +152,24 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
                 }
                 FetchStatus::Waiting => {}
             }
-            let late_at = self.plan.next_late();
+            let alarm = self
+                .plan
+                .next_late()
+                .map_or(self.deadline, |at| at.min(self.deadline));
+            if timer.deadline() != alarm.into() {
+                timer.as_mut().reset(alarm.into());
+            }
             tokio::select! {
                 biased;
                 Some((index, asked_at, reply)) = self.asked.next() => {
                     self.take(index, asked_at, reply);
                 }
-                () = sleep_until(late_at), if late_at.is_some() => self.hedge(),
+                () = &mut timer => {
+                    if alarm == self.deadline {
+                        return Err(Error::TimedOut("a stripe did not come".into()));
+                    }
+                    self.hedge();
+                }
             }
         }
     }
@@ -264,11 +275,5 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             self.units[index] = self.memory.split(unit.len()).hold(unit.into());
             self.plan.came(index);
         }
-    }
-}
-
-async fn sleep_until(instant: Option<Instant>) {
-    if let Some(instant) = instant {
-        time::sleep_until(instant.into()).await;
     }
 }

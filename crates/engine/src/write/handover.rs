@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use futures_util::stream::FuturesUnordered;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_wire::{MemberId, WriteId};
 
 use super::{Chunk, Upload};
-use crate::pool::Pool;
+use crate::{in_flight::InFlight, pool::Pool};
 
 /// Leaves an upload to another process, which is to [take it over](take_over): it is not given up
 /// when it is dropped here.
@@ -34,7 +33,7 @@ pub fn take_over<P: Pool>(
         write,
         geometry,
         chunks: members.into_iter().enumerate().map(chunk).collect(),
-        steps: FuturesUnordered::new(),
+        steps: InFlight::with_capacity(0),
         unsent: Arc::default(),
         reserved: size,
         ahead: None,

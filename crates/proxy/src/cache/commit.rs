@@ -338,9 +338,7 @@ impl Commits {
             quorum: FinishQuorum::new(members.len()),
             gone: Vec::new(),
         };
-        if write.code.data() == 1 {
-            self.quorum.call_at_once(request, &mut finish).await;
-        }
+        self.quorum.call_at_once(request, &mut finish).await;
         let spare = write.code.parity();
         self.quorum.call(spare, request, &mut finish).await;
         let incomplete = finish.quorum.incomplete();
