@@ -11,14 +11,18 @@
 //! ```
 //!
 //! Small frames are read many at a time and split off one shared buffer. A
-//! large payload is read, to its last byte and no further, into a buffer of its
-//! own that becomes the payload. After it only the next header is read, since
-//! large frames come in rows: so payload is copied only where a small frame is
-//! followed by a large one, and then at most [`READ_AHEAD`] bytes of it.
+//! large payload is read into a buffer of its own that becomes the payload. Large
+//! frames come in rows, so near one only a glance is taken at what follows: enough
+//! for a few small frames, and for a short read, which tells that the socket is
+//! empty without another system call. Of a payload at most [`READ_AHEAD`] bytes are
+//! copied, and in such a row a glance.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::Limit};
 
-use crate::frame::{Frame, FrameError, HEADER_LEN, Header};
+use crate::{
+    footprint::PAGE,
+    frame::{Frame, FrameError, HEADER_LEN, Header},
+};
 
 /// How many bytes are read at once while frames are small.
 pub const READ_AHEAD: usize = 16 * 1024;
@@ -29,6 +33,12 @@ pub const LARGE_PAYLOAD: usize = 4 * 1024;
 /// How far from the beginning of a page is far enough.
 const LEAD: usize = 1024;
 
+/// How many bytes are read ahead near a large payload.
+const GLANCE: usize = 512;
+
+/// For how many frames a large one is near: a Finish and a Free stand between two units.
+const NEAR: u8 = 3;
+
 /// Cuts a byte stream into frames.
 #[derive(Debug, Default)]
 pub struct Decoder {
@@ -38,8 +48,8 @@ pub struct Decoder {
     header: Option<Header>,
     /// What has been read of a large payload.
     payload: BytesMut,
-    /// Whether the frame before was a large one.
-    after_large: bool,
+    /// For how many more frames a large one is near.
+    near_large: u8,
     /// How far from the beginning of its buffer a large payload is.
     lead: usize,
 }
@@ -74,22 +84,25 @@ impl Decoder {
     pub fn buffer(&mut self) -> Limit<&mut BytesMut> {
         if let Some(header) = self.large_header() {
             let length = header.length as usize;
+            // It takes no page for what follows: a node keeps the buffer.
+            let end = self.lead + length;
+            let room = (end + GLANCE).min(end.next_multiple_of(PAGE as usize));
             if self.payload.capacity() == 0 {
-                self.payload = BytesMut::with_capacity(self.lead + length);
+                self.payload = BytesMut::with_capacity(room);
                 self.payload.put_bytes(0, self.lead);
                 self.payload.advance(self.lead);
                 let head = self.ahead.len().min(length);
                 self.payload.put((&mut self.ahead).take(head));
             }
-            let rest = length - self.payload.len();
+            let rest = room - self.lead - self.payload.len();
             return (&mut self.payload).limit(rest);
         }
         let wanted = self
             .header
             .map_or(HEADER_LEN, |header| header.length as usize);
         let missing = wanted.saturating_sub(self.ahead.len()).max(1);
-        let room = if self.after_large {
-            missing
+        let room = if self.near_large > 0 {
+            missing.max(GLANCE)
         } else {
             missing.max(READ_AHEAD)
         };
@@ -131,15 +144,20 @@ impl Decoder {
             return Ok(None);
         };
         self.header = None;
-        self.after_large = is_large(&header);
+        self.near_large = if is_large(&header) {
+            NEAR
+        } else {
+            self.near_large.saturating_sub(1)
+        };
         Ok(Some(Frame { header, payload }))
     }
 
     fn take_payload(&mut self, header: &Header) -> Option<Bytes> {
         let length = header.length as usize;
         if self.payload.capacity() > 0 {
-            let whole = self.payload.len() == length;
-            return whole.then(|| std::mem::take(&mut self.payload).freeze());
+            self.ahead.extend_from_slice(self.payload.get(length..)?);
+            self.payload.truncate(length);
+            return Some(std::mem::take(&mut self.payload).freeze());
         }
         (self.ahead.len() >= length).then(|| self.ahead.split_to(length).freeze())
     }
@@ -283,11 +301,11 @@ mod tests {
     }
 
     #[test]
-    fn after_a_large_payload_nothing_is_read_past_the_next_payload() {
+    fn of_a_row_of_full_units_a_glance_is_copied_and_no_page_added() {
         let large = Frame::new(Header::of(Kind::Put), vec![1; MAX_PAYLOAD].into());
         let bytes = bytes_of(&[large.clone(), large]);
         let (_, mut decoder) = decode_all(&bytes[..HEADER_LEN + MAX_PAYLOAD], usize::MAX).unwrap();
-        assert_eq!(decoder.buffer().remaining_mut(), HEADER_LEN);
+        assert_eq!(decoder.buffer().remaining_mut(), GLANCE);
         decoder
             .buffer()
             .put(&bytes[HEADER_LEN + MAX_PAYLOAD..][..HEADER_LEN]);
@@ -297,5 +315,17 @@ mod tests {
             Some(MAX_PAYLOAD)
         );
         assert_eq!(decoder.buffer().remaining_mut(), MAX_PAYLOAD);
+    }
+
+    #[test]
+    fn a_unit_between_two_small_frames_takes_two_reads_of_which_the_last_is_short() {
+        let frames =
+            [0, 25_600, 90].map(|length| Frame::new(Header::of(Kind::Put), vec![1; length].into()));
+        let bytes = bytes_of(&frames);
+        let (_, decoder) = decode_all(&bytes, usize::MAX).unwrap();
+        let (_, mut decoder) = decode_with(decoder, &bytes[..GLANCE], usize::MAX).unwrap();
+        assert!(decoder.buffer().remaining_mut() > bytes.len() - GLANCE);
+        let (decoded, _) = decode_with(decoder, &bytes[GLANCE..], usize::MAX).unwrap();
+        assert_eq!(decoded, frames[1..]);
     }
 }
