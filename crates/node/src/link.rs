@@ -13,11 +13,14 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Buf;
-use futures_util::FutureExt;
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream, once},
+};
 use infinicache_host::{clock, task};
 use infinicache_socket::Stream;
 use infinicache_wire::{ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request};
@@ -117,12 +120,19 @@ pub(crate) struct Link {
     outbox: Outbox,
     /// The weight of the answers that wait for other nodes, or for the disk.
     deferred: usize,
+    /// When the other side made progress last.
+    progress: Instant,
 }
 
-/// What a link got done.
-enum Step {
-    Read(usize),
-    Written,
+/// What a link hears of besides requests.
+enum LinkNotice {
+    Bye(ByeReason),
+    StallCheck,
+    Exit,
+}
+
+fn stall_check(after: Duration) -> BoxStream<'static, LinkNotice> {
+    once(sleep(after)).map(|()| LinkNotice::StallCheck).boxed()
 }
 
 impl Link {
@@ -134,6 +144,7 @@ impl Link {
             decoder,
             outbox: Outbox::new(),
             deferred: 0,
+            progress: clock::now(),
         }
     }
 
@@ -152,48 +163,46 @@ impl Link {
         // Dropped, and the copies of chunks with them, when the link ends.
         let mut deferred = JoinSet::new();
         let mut said_bye = false;
-        let mut progress = clock::now();
-        let mut stall = std::pin::pin!(sleep(STALL_TIMEOUT));
+        // A request does not pay for these: each is polled only when it has been woken.
+        let mut notices = stream::select_all([
+            once(exit.announced.cancelled())
+                .map(|()| LinkNotice::Bye(ByeReason::Terminated))
+                .boxed(),
+            instance
+                .clock
+                .ends()
+                .map(|()| LinkNotice::Bye(ByeReason::SessionOver))
+                .boxed(),
+            once(exit.now.cancelled())
+                .map(|()| LinkNotice::Exit)
+                .boxed(),
+            stall_check(STALL_TIMEOUT),
+        ]);
         loop {
-            self.answer(instance, transfers, &mut attendance, &mut deferred)?;
-            let waiting = self.outbox.has_remaining();
-            if !waiting && deferred.is_empty() {
-                attendance.served();
-            }
-            tokio::select! {
+            let notice = poll_fn(|context| {
                 // A busy link never waits, so what comes seldom is looked at first.
-                biased;
-                () = exit.announced.cancelled(), if !said_bye => {
-                    said_bye = true;
-                    progress = clock::now();
-                    self.outbox.push(ByeReason::Terminated.to_frame());
+                if let Poll::Ready(Some(notice)) = notices.poll_next_unpin(context) {
+                    return Poll::Ready(Ok(notice));
                 }
-                () = attendance.session_over(), if !said_bye => {
-                    progress = clock::now();
-                    self.outbox.push(ByeReason::SessionOver.to_frame());
-                }
-                () = exit.now.cancelled() => break,
-                Some(Ok((reply, weight))) = deferred.join_next() => {
-                    self.deferred -= weight;
-                    if !waiting {
-                        progress = clock::now();
+                loop {
+                    self.answer(instance, transfers, &mut attendance, &mut deferred)?;
+                    if !self.outbox.has_remaining() && deferred.is_empty() {
+                        attendance.served();
                     }
-                    self.outbox.push(reply);
-                }
-                () = &mut stall => {
-                    let may_idle = matches!(self.rights, Rights::Proxy) && !waiting;
-                    let stuck = if !may_idle { clock::now() - progress } else { Duration::ZERO };
-                    if stuck >= STALL_TIMEOUT {
-                        return Err(LinkError::Stalled);
+                    if let Err(error) = ready!(self.poll_step(context, &mut deferred)) {
+                        return Poll::Ready(Err(error));
                     }
-                    stall.set(sleep(STALL_TIMEOUT - stuck));
                 }
-                step = poll_fn(|context| self.poll_step(context)) => match step? {
-                    Step::Read(0) => return Err(LinkError::Closed),
-                    // What waits has not moved by that.
-                    Step::Read(_) if waiting => {}
-                    Step::Read(_) | Step::Written => progress = clock::now(),
-                },
+            });
+            match notice.await? {
+                LinkNotice::Bye(_) if said_bye => {}
+                LinkNotice::Bye(reason) => {
+                    said_bye = reason == ByeReason::Terminated;
+                    self.progress = clock::now();
+                    self.outbox.push(reason.to_frame());
+                }
+                LinkNotice::StallCheck => notices.push(stall_check(self.patience()?)),
+                LinkNotice::Exit => break,
             }
         }
         if !said_bye {
@@ -212,16 +221,18 @@ impl Link {
         attendance: &mut LinkActivity<'_>,
         deferred: &mut JoinSet<(Frame, usize)>,
     ) -> Result<(), FrameError> {
-        let now = clock::now();
-        let mut is_renewed = false;
+        let mut read_at = None;
         while self.has_room()
             && let Some(frame) = self.decoder.decode()?
         {
             // Once for all that is answered now. An answer is what a proxy relies on.
-            if matches!(self.rights, Rights::Proxy) && !is_renewed {
-                is_renewed = true;
-                instance.service.acceptor().renew(now);
-            }
+            let now = *read_at.get_or_insert_with(|| {
+                let now = clock::now();
+                if matches!(self.rights, Rights::Proxy) {
+                    instance.service.acceptor().renew(now);
+                }
+                now
+            });
             if let Rights::Client(tokens) = &mut self.rights
                 && frame.header.kind == Kind::Token
             {
@@ -272,17 +283,44 @@ impl Link {
         Ok(())
     }
 
-    /// Reads or writes once, whichever is due.
-    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Step>> {
+    /// For how much longer the other side may make no progress.
+    fn patience(&self) -> Result<Duration, LinkError> {
+        if matches!(self.rights, Rights::Proxy) && !self.outbox.has_remaining() {
+            return Ok(STALL_TIMEOUT);
+        }
+        let left = STALL_TIMEOUT.checked_sub(clock::now() - self.progress);
+        left.filter(|it| !it.is_zero()).ok_or(LinkError::Stalled)
+    }
+
+    /// Takes a deferred answer, reads or writes once, whichever is due.
+    fn poll_step(
+        &mut self,
+        context: &mut Context<'_>,
+        deferred: &mut JoinSet<(Frame, usize)>,
+    ) -> Poll<Result<(), LinkError>> {
+        while !deferred.is_empty()
+            && let Poll::Ready(joined) = deferred.poll_join_next(context)
+        {
+            if let Some(Ok((reply, weight))) = joined {
+                self.deferred -= weight;
+                self.took_in();
+                self.outbox.push(reply);
+                return Poll::Ready(Ok(()));
+            }
+        }
         let enough = self.outbox.frames() >= BATCH_FRAMES || self.outbox.remaining() >= BATCH_BYTES;
         if enough && let Poll::Ready(written) = self.poll_write(context) {
             return Poll::Ready(written);
         }
         if self.has_room() {
             let buffer = &mut self.decoder.buffer();
-            let read = poll_read_buf(Pin::new(&mut self.stream), context, buffer);
-            if let Poll::Ready(read) = read {
-                return Poll::Ready(read.map(Step::Read));
+            if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut self.stream), context, buffer)? {
+                self.took_in();
+                return Poll::Ready(if read > 0 {
+                    Ok(())
+                } else {
+                    Err(LinkError::Closed)
+                });
             }
         }
         if !enough && self.outbox.has_remaining() {
@@ -291,10 +329,18 @@ impl Link {
         Poll::Pending
     }
 
-    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Step>> {
+    /// That is progress unless replies wait: they have not moved by it.
+    fn took_in(&mut self) {
+        if !self.outbox.has_remaining() {
+            self.progress = clock::now();
+        }
+    }
+
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkError>> {
         let stream = Pin::new(&mut self.stream);
         ready!(poll_write_buf(stream, context, &mut self.outbox))?;
-        Poll::Ready(Ok(Step::Written))
+        self.progress = clock::now();
+        Poll::Ready(Ok(()))
     }
 
     fn has_room(&self) -> bool {

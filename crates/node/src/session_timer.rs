@@ -9,6 +9,7 @@ use std::{
     time::Instant,
 };
 
+use futures_util::{Stream, stream};
 use infinicache_host::{clock, watch};
 use infinicache_wire::{ByeReason, wake::Lifetimes, wake_answer::SessionEnd};
 use tokio::{sync::Notify, time::sleep_until};
@@ -103,14 +104,25 @@ impl SessionTimer {
         }
     }
 
-    /// For one link, to tell when it serves and learn when to say goodbye.
-    pub(crate) fn attend(&self) -> LinkActivity<'_> {
+    /// The ends of sessions, other than because the node goes.
+    pub(crate) fn ends(&self) -> impl Stream<Item = ()> + Send + use<> {
         let mut phase = self.phase.subscribe();
         // A link that comes after the end of the session says goodbye as well.
         phase.mark_changed();
+        stream::unfold(phase, async |mut phase| {
+            loop {
+                phase.changed().await.ok()?;
+                if phase.borrow_and_update().over == Some(ByeReason::SessionOver) {
+                    return Some(((), phase));
+                }
+            }
+        })
+    }
+
+    /// For one link, to tell when it serves.
+    pub(crate) fn attend(&self) -> LinkActivity<'_> {
         LinkActivity {
             clock: self,
-            phase,
             serving: false,
             extends: false,
         }
@@ -125,7 +137,6 @@ impl SessionTimer {
 #[derive(Debug)]
 pub(crate) struct LinkActivity<'a> {
     clock: &'a SessionTimer,
-    phase: watch::Receiver<SessionPhase>,
     serving: bool,
     extends: bool,
 }
@@ -156,19 +167,6 @@ impl LinkActivity<'_> {
         (self.serving, self.extends) = (false, false);
         if is_late {
             self.clock.changed.notify_one();
-        }
-    }
-
-    /// Waits until a session is over, other than because the node goes.
-    pub(crate) async fn session_over(&mut self) {
-        loop {
-            // The clock outlives every link.
-            if self.phase.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            if self.phase.borrow_and_update().over == Some(ByeReason::SessionOver) {
-                return;
-            }
         }
     }
 }
