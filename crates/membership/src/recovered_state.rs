@@ -1,11 +1,10 @@
 //! The recovered state: which objects there are, from what the members of the latest view hold.
 //!
 //! An overwrite or a delete is acknowledged only when fewer than k chunks of the
-//! old value are left on members. So a value of which k distinct chunks are
-//! found was neither overwritten nor deleted, whatever was not heard; and one of
-//! which fewer are found is lost, or was on its way in or out. Of several values
-//! of a key the one with the highest version wins: the others were not, or need
-//! not have been, acknowledged.
+//! old value are left on members, or each has one of the new value beside it. So
+//! the highest version of a key of which k distinct chunks are found was neither
+//! overwritten nor deleted, whatever was not heard. One of which fewer are found
+//! is lost, or was on its way in or out.
 
 use std::iter::Peekable;
 
@@ -45,6 +44,8 @@ pub struct RecoveredState<M> {
     pub recovered: Vec<RecoveredObject<M>>,
     /// What was found of other values: it has to be deleted before a client may learn that it is.
     pub obsolete: Vec<RecoveredObject<M>>,
+    /// The chunks of those that only a later version hides, the oldest first: they go before it does.
+    pub superseded: Vec<(M, ChunkId)>,
     /// Chunks that are there twice, or make no sense.
     pub orphans: Vec<(M, ChunkId)>,
     /// Keys of which chunks were found, but of no value enough.
@@ -89,6 +90,7 @@ impl<M: Copy> ChunkInventories<M> {
         let mut state = RecoveredState {
             recovered: Vec::new(),
             obsolete: Vec::new(),
+            superseded: Vec::new(),
             orphans: Vec::new(),
             lost: 0,
             newer_labels: None,
@@ -175,6 +177,21 @@ impl<M: Copy> RecoveredState<M> {
                 }
                 is_value[at as usize] = object.expires_at.is_none_or(|at| at > now_ms);
             }
+        }
+        let others = (0..)
+            .zip(found)
+            .filter(|(at, it)| !is_value[*at as usize] && it.is_whole());
+        let mut hidden: Vec<_> = others
+            .filter(|(at, it)| best[&*it.key] != Some(*at))
+            .collect();
+        hidden.sort_by_key(|(_, it)| it.version);
+        for (_, object) in hidden {
+            let write = object.write;
+            self.superseded.extend(
+                object
+                    .held_by()
+                    .map(|(index, member)| (member, ChunkId { write, index })),
+            );
         }
         self.lost = best.values().filter(|best| best.is_none()).count();
         is_value

@@ -32,6 +32,7 @@ mod lease;
 pub(crate) mod lifecycle;
 pub(crate) mod listener;
 pub(crate) mod member;
+mod member_link;
 mod member_memory;
 mod members;
 mod membership;

@@ -283,6 +283,7 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
         .flatten();
     let removed = removed.filter(|_| lost == 0);
     cache.metadata().catalog.removals().begin(epoch, removed);
+    cache.holders().delete_superseded(&state.superseded);
     let degraded = cache.holders().adopt(state.recovered);
     // One that was lost meanwhile was not found when its chunks were looked for.
     let there: BTreeSet<MemberId> = nodes

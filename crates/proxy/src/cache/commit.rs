@@ -143,6 +143,8 @@ impl Commits {
         };
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
+        // Chunks that an earlier attempt has completed keep its version, which may be below the current.
+        let cover = (!write.state().finishing).then_some((write.code, &members[..]));
         // Whose chunks do not count cannot be relied on.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)
@@ -165,7 +167,7 @@ impl Commits {
 
         stall_point("install").await;
         let replaced = self.install(write.id, &commit_record, &members)?;
-        self.supersede_earlier(&write.key, replaced.as_ref(), terms.previous)
+        self.supersede_earlier(&write.key, replaced.as_ref(), cover, terms.previous)
             .await?;
         let is_value =
             |it: &Arc<Object>| terms.previous && !it.expiration().is_over(self.metadata.now_ms());
@@ -288,7 +290,8 @@ impl Commits {
     }
 
     /// Returns once no earlier value of a key can be found any more: what was replaced, of which
-    /// the chunks stay if it is still `wanted`, and what was removed before.
+    /// the chunks stay if it is still `wanted`, and what was removed before. `cover` are the code and
+    /// the members of the new value, if all of them have its version.
     ///
     /// # Errors
     ///
@@ -297,6 +300,7 @@ impl Commits {
         &self,
         key: &[u8],
         replaced: Option<&Arc<Object>>,
+        cover: Option<(Code, &[Arc<Member>])>,
         wanted: bool,
     ) -> Result<(), Error> {
         sync_point("supersede").await;
@@ -307,7 +311,14 @@ impl Commits {
                 } else {
                     ChunkDisposal::of(replaced)
                 };
-                self.deletes.delete(replaced, "replaced", disposal).await?;
+                if cover.is_some_and(|(code, members)| {
+                    self.deletes
+                        .delete_covered(replaced, code, members, disposal)
+                }) {
+                    self.deletes.until_earlier_done(key).await?;
+                } else {
+                    Box::pin(self.deletes.delete(replaced, "replaced", disposal)).await?;
+                }
             }
             None => self.deletes.until_done(key).await?,
         }

@@ -1,8 +1,12 @@
 //! Deletes: what was replaced or removed is deleted on its members.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use infinicache_engine::Error;
+use infinicache_erasure::{Code, UNIT_MAX};
 use infinicache_host::{clock, fail_point, task};
 use infinicache_membership::{
     delete_quorum::DeleteQuorum,
@@ -18,8 +22,11 @@ use crate::{
     hot_cache::HotCache,
     metadata::{Metadata, catalog::Object, tombstones::KeyTombstones},
     metrics::Metrics,
-    pool::Membership,
+    pool::{Membership, member::Member},
 };
+
+/// For how long the delete of a superseded chunk of one unit waits for a request to go with.
+const LINGER: Duration = Duration::from_millis(25);
 
 /// What becomes of the chunks of an object that was deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,10 +106,53 @@ impl Deletes {
             let spare = object.code().parity();
             self.call_until_reached(call, spare, request).await?;
         }
+        self.until_earlier_done(object.key()).await
+    }
+
+    /// Waits for the values of a key before the one that has just been deleted.
+    pub(super) async fn until_earlier_done(&self, key: &[u8]) -> Result<(), Error> {
         if fail_point("earlier_tombstones") {
             return Ok(());
         }
-        self.until_done(object.key()).await
+        self.until_done(key).await
+    }
+
+    /// Deletes an object without a wait if a later version, with `code` on `members`, covers it;
+    /// whether it does.
+    ///
+    /// It does if each member holds the same chunk of both: a later proxy that finds enough of the old
+    /// ones finds as many of the new. A disk may lose the one and keep the other.
+    pub(super) fn delete_covered(
+        &self,
+        object: &Object,
+        code: Code,
+        members: &[Arc<Member>],
+        disposal: ChunkDisposal,
+    ) -> bool {
+        let holders = object.held_by();
+        let is_covered = |&(index, id): &(u8, MemberId)| {
+            let member = &members[usize::from(index)];
+            member.id == id && member.class.is_memory()
+        };
+        if object.code() != code
+            || !holders.iter().all(is_covered) && !fail_point("covered_in_place")
+            || self.metadata.tombstones.has_orphans(object.write())
+        {
+            return false;
+        }
+        self.mark_deleted(object, "replaced");
+        let removed = self.metadata.catalog.removals().own();
+        // Units that clients send themselves do not queue up behind it, and may need the room.
+        let is_short = object.size() <= (code.data() * UNIT_MAX) as u64;
+        let latest = clock::now() + if is_short { LINGER } else { Duration::ZERO };
+        for index in holders.into_iter().map(|(index, _)| usize::from(index)) {
+            let member = &members[index];
+            member.piggyback(disposal.request(object.chunk(index), removed), latest);
+            if disposal == ChunkDisposal::Freed {
+                object.was_freed(index, member.id);
+            }
+        }
+        true
     }
 
     /// Whether all members of a small value let go of it at once, as they do when all is well:

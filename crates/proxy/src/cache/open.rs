@@ -76,7 +76,10 @@ impl Writes {
         // What a class cannot take overflows to the next.
         for class in classes {
             let opening = async {
-                let (code, members) = self.place(&key, size, class, proposal).await?;
+                let (code, members) = match self.in_place(&key, size, class) {
+                    Some(placed) => placed,
+                    None => Box::pin(self.place(&key, size, class, proposal)).await?,
+                };
                 let write =
                     OpenWrite::new(self.open.next_id(), key.clone(), code, size, blind, members);
                 self.open_write(write.with_room_for(room_for)).await
@@ -87,6 +90,22 @@ impl Writes {
             }
         }
         Err(refusal.expect("there always is memory"))
+    }
+
+    /// The code and the members of the value that a key has, if the next one can have them too.
+    fn in_place(
+        &self,
+        key: &[u8],
+        size: Option<u64>,
+        class: NodeClass,
+    ) -> Option<(Code, Vec<Arc<Member>>)> {
+        let before = self
+            .deletes
+            .metadata
+            .catalog
+            .peek(key)
+            .filter(|_| class.is_memory())?;
+        self.placement.in_place_of(&before, size?)
     }
 
     /// Whether a long value and those that are on their way would fill half of a class. None of them can

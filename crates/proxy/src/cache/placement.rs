@@ -15,13 +15,18 @@ use infinicache_engine::{
     Error, LatencyTracker,
     placement::{Candidate, place},
 };
-use infinicache_erasure::Code;
+use infinicache_erasure::{Code, Geometry};
 use infinicache_host::clock;
-use infinicache_wire::{MemberId, NodeClass, footprint::LONGEST_KEY_ON_DISK};
+use infinicache_membership::label;
+use infinicache_wire::{
+    MemberId, NodeClass,
+    footprint::{LONGEST_KEY_ON_DISK, footprint},
+};
 use tracing::debug;
 
 use super::placement_group::PlacementGroups;
 use crate::{
+    metadata::catalog::Object,
     policies::Policies,
     pool::{Nodes, Usable, member::Member},
 };
@@ -31,6 +36,10 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Nodes that sleep are woken for new chunks only once those awake are this full.
 const WATERMARK_PERCENT: u64 = 80;
+
+/// One in so many overwrites is placed anew, so that a key which is written again and again gets to
+/// new nodes, hosts and zones too.
+const PLACED_ANEW: u64 = 61;
 
 /// What placements go by.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +61,7 @@ pub(crate) struct Placement {
     policies: Arc<Policies>,
     latencies: Arc<LatencyTracker>,
     draws: AtomicU64,
+    overwrites: AtomicU64,
     groups: PlacementGroups,
 }
 
@@ -68,6 +78,7 @@ impl Placement {
             policies,
             latencies,
             draws: AtomicU64::new(0),
+            overwrites: AtomicU64::new(1),
             groups: PlacementGroups::default(),
         }
     }
@@ -105,10 +116,54 @@ impl Placement {
         class: NodeClass,
         size: Option<u64>,
     ) -> Result<Code, Error> {
+        self.narrowed(self.best_code(key, size), class, size)
+    }
+
+    /// The same where there are nodes enough.
+    pub(crate) fn best_code(&self, key: &[u8], size: Option<u64>) -> Code {
         let chosen = self
             .policies
             .of(key, |it| it.code?.within(self.policy.code));
-        self.narrowed(chosen.unwrap_or(self.policy.code), class, size)
+        let widest = chosen.unwrap_or(self.policy.code);
+        widest.for_object(size, usize::MAX).unwrap_or(widest)
+    }
+
+    /// The code and the members of an object in memory, if they suit the value of `size` bytes that is
+    /// to replace it and have room for both. That one [covers](super::delete::Deletes::delete_covered) it then.
+    pub(super) fn in_place_of(
+        &self,
+        before: &Object,
+        size: u64,
+    ) -> Option<(Code, Vec<Arc<Member>>)> {
+        let (key, code, now) = (before.key(), before.code(), clock::now());
+        let suits = self.best_code(key, Some(size)) == code
+            || self.code_for(key, NodeClass::Memory, Some(size)).ok()? == code;
+        if !suits
+            || self
+                .overwrites
+                .fetch_add(1, Relaxed)
+                .is_multiple_of(PLACED_ANEW)
+        {
+            return None;
+        }
+        let geometry = Geometry::new(size, code);
+        let share = footprint(
+            geometry.chunk_len(0),
+            geometry.unit() as u64,
+            label::length(key),
+        );
+        let mut members = Vec::with_capacity(code.width());
+        for id in before.members() {
+            let member = self.nodes.availability().ready(id?, now)?;
+            if !member.class.is_memory()
+                || member.memory.free() < share
+                || self.latencies.is_slow(member.id, now)
+            {
+                return None;
+            }
+            members.push(member);
+        }
+        Some((code, members))
     }
 
     /// Only memory is waited for, or does with less parity than the pool's: there is no other place then.
@@ -246,10 +301,10 @@ impl Placement {
             return Ok(current);
         }
         let code = self.narrowed(self.policy.code, NodeClass::Memory, Some(size))?;
-        let members: Arc<[_]> = self
-            .place(NodeClass::Memory, code.width(), code.parity(), &[])
-            .await?
-            .into();
+        let members: Arc<[_]> =
+            Box::pin(self.place(NodeClass::Memory, code.width(), code.parity(), &[]))
+                .await?
+                .into();
         let now = clock::now();
         self.groups.begin(code, members.clone(), has_room, now);
         Ok((code, members))

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use infinicache_host::fail_point;
+use infinicache_host::{clock, fail_point};
 use infinicache_membership::recovered_state::RecoveredObject;
-use infinicache_wire::{ChunkId, MemberId};
+use infinicache_wire::{ChunkId, MemberId, Request};
 
 use super::chunk_holders::ChunkHolders;
 use crate::{
@@ -13,6 +13,15 @@ use crate::{
 };
 
 impl ChunkHolders {
+    /// Deletes chunks that later versions cover, ahead of whatever becomes of those.
+    pub(crate) fn delete_superseded(&self, chunks: &[(MemberId, ChunkId)]) {
+        for &(member, chunk) in chunks {
+            if let Some(member) = self.members.get(member) {
+                member.piggyback(Request::Delete { chunk, removed: 0 }, clock::now());
+            }
+        }
+    }
+
     /// Enters objects that were found on members; how many of them lack chunks.
     pub(crate) fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
         let mut degraded = 0;

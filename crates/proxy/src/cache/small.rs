@@ -55,8 +55,12 @@ impl Cache {
                 return Ok(CommitOutcome::ConditionFailed { current });
             }
         }
-        let upload = self.upload(key, size, terms.are_blind(), value).await?;
-        upload.commit(terms).await
+        // Its future would make that of each small value several times as large.
+        let uploading = async {
+            let upload = self.upload(key, size, terms.are_blind(), value).await?;
+            upload.commit(terms).await
+        };
+        Box::pin(uploading).await
     }
 
     /// Stores a small value; `None` if it has to be [uploaded](Self::upload).
@@ -91,7 +95,14 @@ impl Cache {
             return Ok(Some(CommitOutcome::ConditionFailed { current }));
         }
         let placement = &self.0.writes.placement;
-        let (code, members) = match placement.of_group(size, self.0.settings.small_value).await {
+        let placed = match current
+            .as_ref()
+            .and_then(|it| placement.in_place_of(&it.0, size))
+        {
+            Some((code, members)) => Ok((code, members.into())),
+            None => placement.of_group(size, self.0.settings.small_value).await,
+        };
+        let (code, members) = match placed {
             Ok((code, members)) if code.data() == 1 => (code, members),
             _ => return Ok(None),
         };
@@ -138,7 +149,7 @@ impl Cache {
         self.0.hot_cache.keep(opened.write, unit);
         self.0
             .commits
-            .supersede_earlier(&key, replaced.as_ref(), false)
+            .supersede_earlier(&key, replaced.as_ref(), Some((code, &members)), false)
             .await?;
         Ok(Some(CommitOutcome::Stored {
             version: commit_record.version,

@@ -174,10 +174,7 @@ impl Admission {
             kind,
             welcome,
         } = admitted;
-        let replaced = member.set_link(mux.link(member.id));
-        if let Some(replaced) = replaced {
-            replaced.mux().close();
-        }
+        member.set_link(mux.link(member.id));
         self.members.insert(member);
         let node = self.nodes.at(member.node);
         info!(node = %node.name, member = %member.id, instance = %member.instance, ?kind, "node joined");

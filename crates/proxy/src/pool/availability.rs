@@ -53,18 +53,33 @@ impl Availability {
     /// The caller relies on the member, so it is made sure of; the caller does not wait for that.
     pub(crate) fn link(&self, id: MemberId) -> Option<MuxLink> {
         let member = self.members.get(id)?;
+        self.rely_on(&member, clock::now()).map(|(link, _)| link)
+    }
+
+    /// A member, if chunks can be placed on it without a wait. It is made sure of too.
+    pub(crate) fn ready(&self, id: MemberId, now: Instant) -> Option<Arc<Member>> {
+        let member = self.members.get(id).filter(|it| !it.must_evacuate())?;
+        let (_, is_awake) = self.rely_on(&member, now)?;
+        (is_awake && self.membership.counts(&member)).then_some(member)
+    }
+
+    /// Its link, and whether it is the instance of a usable node and was heard of lately.
+    fn rely_on(&self, member: &Member, now: Instant) -> Option<(MuxLink, bool)> {
         let link = member.link()?;
         let node = self.nodes.at(member.node);
-        let action = {
+        let (action, is_awake) = {
             let mut state = node.state();
-            let current = state.lifecycle.current_if(id);
+            let current = state.lifecycle.current_if(member.id);
             let is_current = current.map(|it| it.heard_of(link.mux().heard())).is_some();
-            is_current.then(|| state.lifecycle.relied_on(clock::now()))
+            let is_awake = state.lifecycle.active() == Some(member.id)
+                && state.lifecycle.is_fresh(now)
+                && state.is_usable(now);
+            (is_current.then(|| state.lifecycle.relied_on(now)), is_awake)
         };
         if let Some(action) = action.flatten() {
             self.actions.act(member.node, action);
         }
-        Some(link)
+        Some((link, is_awake))
     }
 
     /// The member that has taken the place of one that goes, if it takes chunks.

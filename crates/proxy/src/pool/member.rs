@@ -12,10 +12,10 @@ use infinicache_discovery::Site;
 use infinicache_engine::MuxLink;
 use infinicache_host::clock;
 use infinicache_wire::{
-    InstanceId, MemberId, NodeClass, Version, handshake::Hello, message::NodeReport,
+    InstanceId, MemberId, NodeClass, Request, Version, handshake::Hello, message::NodeReport,
 };
 
-use super::member_memory::MemberMemory;
+use super::{member_link::MemberLink, member_memory::MemberMemory};
 
 /// An instance that joined the pool.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Member {
     surplus: AtomicBool,
     /// When it was suspected last.
     suspected: Mutex<Option<Instant>>,
-    link: Mutex<Option<MuxLink>>,
+    link: Mutex<MemberLink>,
     report: Mutex<NodeReport>,
     site: Mutex<Site>,
 }
@@ -64,7 +64,7 @@ impl Member {
             left: AtomicBool::new(false),
             suspected: Mutex::new(None),
             surplus: AtomicBool::new(false),
-            link: Mutex::new(None),
+            link: Mutex::default(),
             report: Mutex::new(NodeReport {
                 used_bytes: hello.used,
                 ..NodeReport::default()
@@ -114,7 +114,7 @@ impl Member {
 
     /// The way to it, while it is linked.
     pub(crate) fn link(&self) -> Option<MuxLink> {
-        lock(&self.link).clone()
+        lock(&self.link).current.clone()
     }
 
     /// Whether nothing was heard over its link for so long, or it has none.
@@ -123,13 +123,18 @@ impl Member {
         heard.is_none_or(|heard| now >= heard + silence)
     }
 
-    pub(super) fn set_link(&self, link: MuxLink) -> Option<MuxLink> {
-        lock(&self.link).replace(link)
+    pub(super) fn set_link(&self, link: MuxLink) {
+        lock(&self.link).replace(link);
+    }
+
+    /// Sends it a request ahead of the next one, whichever link that takes; alone at `latest`.
+    pub(crate) fn piggyback(&self, request: Request, latest: Instant) {
+        lock(&self.link).piggyback(request, latest);
     }
 
     /// Forgets the link if it is one that has ended; whether it was.
     pub(super) fn drop_ended_link(&self) -> bool {
-        let mut link = lock(&self.link);
+        let link = &mut lock(&self.link).current;
         let ended = link.as_ref().is_some_and(|link| link.mux().is_closed());
         if ended {
             *link = None;
@@ -139,10 +144,7 @@ impl Member {
 
     /// Ends the link.
     pub(super) fn cut(&self) {
-        let link = lock(&self.link).take();
-        if let Some(link) = link {
-            link.mux().close();
-        }
+        lock(&self.link).cut();
     }
 
     /// Whether it is about to go.
