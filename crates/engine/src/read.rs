@@ -8,10 +8,9 @@
 
 mod fetch;
 
-use std::{future::Future, ops::Range, pin::Pin, time::Duration};
+use std::{collections::VecDeque, future::Future, ops::Range, pin::Pin, time::Duration};
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesOrdered, StreamExt};
 use infinicache_erasure::{Geometry, UNIT_MAX};
 use infinicache_host::task;
 use tokio::{sync::mpsc, time};
@@ -155,7 +154,8 @@ pub struct Reader<P: Pool> {
     stripes: Range<u32>,
     is_eager: bool,
     first_stripe: Option<FirstStripe>,
-    arriving: FuturesOrdered<Pending<Vec<Bytes>>>,
+    /// All but the first go on by themselves.
+    arriving: VecDeque<Pending<Vec<Bytes>>>,
 }
 
 impl<P: Pool> Reader<P> {
@@ -173,7 +173,7 @@ impl<P: Pool> Reader<P> {
             stripes,
             is_eager: false,
             first_stripe: None,
-            arriving: FuturesOrdered::new(),
+            arriving: VecDeque::new(),
         }
     }
 
@@ -211,10 +211,14 @@ impl<P: Pool> Reader<P> {
         };
         let pieces = match from_first_stripe {
             Some(pieces) => pieces,
-            None => match self.arriving.next().await.transpose()? {
-                Some(pieces) => pieces,
-                None => return Ok(None),
-            },
+            None => {
+                let Some(next) = self.arriving.front_mut() else {
+                    return Ok(None);
+                };
+                let pieces = next.await;
+                self.arriving.pop_front();
+                pieces?
+            }
         };
         let length: usize = pieces.iter().map(Bytes::len).sum();
         self.range.start += length as u64;

@@ -13,10 +13,6 @@ use crate::{
 };
 
 /// A value on its way to a client.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most reads are from the nodes, and allocate nothing"
-)]
 pub(crate) enum TieredReader {
     Nodes(ObjectReader),
     External(Box<ExternalReader>),
