@@ -4,12 +4,12 @@ use std::{fmt, num::NonZero, str::FromStr};
 
 use crate::error::{CodeError, WIDTH_MAX};
 
-/// Below this many bytes a chunk, an object gets fewer data chunks.
+/// An object gets a data chunk for each so many bytes, unless its pool or its policy says otherwise.
 ///
 /// A chunk costs a frame, a checksum and a round trip whatever its length. At
 /// 32 KiB moving the bytes costs about as much as that; below, ten crumbs are
 /// slower than one copy.
-pub const SMALL_CHUNK: u64 = 32 * 1024;
+pub const UNIT_MIN: NonZero<u64> = NonZero::new(32 * 1024).unwrap();
 
 /// How many data and parity chunks an object has, written `10+2`.
 ///
@@ -54,23 +54,26 @@ impl Code {
         self.data() + self.parity()
     }
 
-    /// The code for an object of `size` bytes in a pool whose code is `self` and
-    /// of whose nodes `usable` can be written to; `None` when no node is usable.
+    /// The code for an object of `size` bytes where the widest is `self`: a data chunk for each
+    /// `unit_min` bytes or part of them. A size of `None` is one not yet known, but at least a full stripe.
+    #[must_use]
+    pub fn for_size(self, size: Option<u64>, unit_min: NonZero<u64>) -> Self {
+        let chunks = size.map_or(u64::MAX, |size| size.div_ceil(unit_min.get()));
+        let data = chunks.min(self.data() as u64) as u8;
+        Self {
+            data: NonZero::new(data).unwrap_or(NonZero::<u8>::MIN),
+            ..self
+        }
+    }
+
+    /// What is left of the code where `usable` nodes can be written to; `None` when none can.
     ///
-    /// A size of `None` is one not yet known, but at least a full stripe. A small
-    /// object gets fewer data chunks, of [`SMALL_CHUNK`] bytes or nearly so. A
-    /// shrunken pool first costs data chunks, then parity: tolerance is the last
+    /// A shrunken pool first costs data chunks, then parity: tolerance is the last
     /// thing to go, and a result with less parity than `self` is an object in
     /// danger.
-    pub fn for_object(self, size: Option<u64>, usable: usize) -> Option<Self> {
-        let spare = usable.checked_sub(1)?;
-        let parity = self.parity().min(spare);
-        let most = self.data().min(usable - parity);
-        let data = match size {
-            None => most,
-            Some(size) => size.div_ceil(SMALL_CHUNK).clamp(1, most as u64) as usize,
-        };
-        Self::new(data, parity).ok()
+    pub fn for_nodes(self, usable: usize) -> Option<Self> {
+        let parity = self.parity().min(usable.checked_sub(1)?);
+        Self::new(self.data().min(usable - parity), parity).ok()
     }
 }
 
@@ -180,9 +183,9 @@ mod tests {
             (Some(0), 0, None),
         ];
         for (size, usable, expected) in table {
-            let got = code("10+2").for_object(size, usable);
+            let got = code("10+2").for_size(size, UNIT_MIN).for_nodes(usable);
             assert_eq!(got, expected.map(code), "{size:?} bytes on {usable} nodes");
         }
-        assert_eq!(code("4+0").for_object(None, 2), Some(code("2+0")));
+        assert_eq!(code("4+0").for_nodes(2), Some(code("2+0")));
     }
 }

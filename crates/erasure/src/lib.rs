@@ -54,7 +54,7 @@ mod kernel;
 mod matrix;
 mod reconstruction;
 
-pub use code::{Code, SMALL_CHUNK};
+pub use code::{Code, UNIT_MIN};
 pub use coder::Coder;
 pub use error::CodeError;
 pub use geometry::{Geometry, MAX_SIZE, UNIT_ALIGN, UNIT_MAX};

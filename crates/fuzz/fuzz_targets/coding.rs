@@ -6,7 +6,7 @@
 
 use std::{iter, ops::Range};
 
-use infinicache_erasure::{Code, Coder, Geometry, Kernel, UNIT_MAX};
+use infinicache_erasure::{UNIT_MIN, Code, Coder, Geometry, Kernel, UNIT_MAX};
 use libfuzzer_sys::{
     arbitrary::{self, Arbitrary},
     fuzz_target,
@@ -51,7 +51,7 @@ fuzz_target!(|input: Input| {
 /// A code made for an object fits the pool and is no wider than the pool's.
 fn shrink(code: Code, input: &Input) {
     let usable = usize::from(input.usable);
-    match code.for_object(Some(input.size), usable) {
+    match code.for_size(Some(input.size), UNIT_MIN).for_nodes(usable) {
         None => assert_eq!(usable, 0),
         Some(fit) => {
             assert!(fit.width() <= usable);

@@ -2,13 +2,14 @@
 
 use std::{
     fs,
+    num::NonZero,
     path::PathBuf,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
     time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, ensure};
-use infinicache_erasure::Code;
+use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_tiers::{
     Origin, TierMetrics,
     policy::{self, KeyPolicy},
@@ -31,6 +32,7 @@ pub(crate) struct Policies {
     has_store: bool,
     /// That of the pool.
     code: Option<Code>,
+    unit_min: Option<NonZero<u64>>,
     backup_after: Duration,
     metrics: TierMetrics,
     table: RwLock<Table>,
@@ -49,6 +51,7 @@ impl Policies {
             file: options.policy_file.clone(),
             has_store: options.has_store(),
             code: Some(code),
+            unit_min: Some(options.unit_min),
             backup_after: options.backup_after,
             metrics: metrics.clone(),
             table: RwLock::default(),
@@ -140,9 +143,18 @@ impl Policies {
     /// Whether the policy of a stored key says where its values go.
     pub(crate) fn places(&self, key: &[u8]) -> bool {
         self.of(key, |it| {
-            Some(it.class > Some(NodeClass::Memory) || it.code.is_some())
+            Some(it.class > Some(NodeClass::Memory) || it.code.is_some() || it.unit_min.is_some())
         })
         .unwrap_or(false)
+    }
+
+    /// The code for a value of a stored key, in a pool that has nodes enough for its own.
+    pub(crate) fn code(&self, key: &[u8], size: Option<u64>, pool: Code) -> Code {
+        let (code, unit_min) = self
+            .of(key, |it| Some((it.code, it.unit_min)))
+            .unwrap_or_default();
+        let widest = code.and_then(|it| it.within(pool)).unwrap_or(pool);
+        widest.for_size(size, unit_min.or(self.unit_min).unwrap_or(UNIT_MIN))
     }
 
     /// How old a value of a stored key is when it is backed up.

@@ -1,6 +1,6 @@
 //! The flags of what is behind the pool.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -8,7 +8,7 @@ use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_host::watch;
 use infinicache_tiers::{
     Bucket, Provider,
-    policy::{KeyPolicy, parse_delay, show_delay},
+    policy::{KeyPolicy, parse_delay, parse_unit_min, show_delay},
 };
 
 /// The backing store, and the policies.
@@ -25,6 +25,10 @@ pub struct TierOptions {
     /// A value that was not read for so long leaves the nodes, and is in the store alone; or never
     #[arg(long, env = "INFINICACHE_PARK_AFTER", default_value = "never", value_name = "TIME", value_parser = parse_delay)]
     pub park_after: Duration,
+
+    /// A value gets a data chunk for each so many bytes, 16KiB to 256KiB: more takes less CPU and more memory
+    #[arg(long, env = "INFINICACHE_UNIT_MIN", default_value = "32KiB", value_name = "SIZE", value_parser = parse_unit_min)]
+    pub unit_min: NonZero<u64>,
 
     /// Most bytes of values in the store; parked values make room, the least recently read first
     #[arg(
@@ -90,6 +94,7 @@ impl TierOptions {
                 "INFINICACHE_BACKUP_AFTER",
                 Some(show_delay(self.backup_after)),
             ),
+            ("INFINICACHE_UNIT_MIN", Some(self.unit_min.to_string())),
             ("INFINICACHE_PARK_AFTER", Some(show_delay(self.park_after))),
             (
                 "INFINICACHE_STORE_MAX_BYTES",

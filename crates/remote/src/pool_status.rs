@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_erasure::Code;
+use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_wire::{
     MemberId,
     control::{NodeState, NodeStatus, PoolStatus},
@@ -95,7 +95,8 @@ pub(crate) fn propose(
         .filter(|node| node.state != NodeState::Draining)
         .count();
     let pool_code = Code::new(view.data.into(), view.parity.into()).ok();
-    let Some(code) = pool_code.and_then(|code| code.for_object(size, usable)) else {
+    let Some(code) = pool_code.and_then(|code| code.for_size(size, UNIT_MIN).for_nodes(usable))
+    else {
         return Vec::new();
     };
     let active = in_memory().filter(|node| node.state == NodeState::Active);

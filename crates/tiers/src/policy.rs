@@ -13,12 +13,13 @@
 use std::{
     cmp::Reverse,
     fmt,
+    num::NonZero,
     time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, bail, ensure};
 use infinicache_daemon::{ByteSize, ParseUnitError, parse_duration};
-use infinicache_erasure::Code;
+use infinicache_erasure::{Code, UNIT_MAX};
 use infinicache_wire::NodeClass;
 
 /// Most policies of a table: a look-up goes through them.
@@ -43,6 +44,8 @@ pub struct KeyPolicy {
     pub class: Option<NodeClass>,
     /// Their widest code.
     pub code: Option<CodeChoice>,
+    /// A value gets a data chunk for each so many bytes.
+    pub unit_min: Option<NonZero<u64>>,
     /// Bytes of values that they may have on nodes.
     pub quota: Option<ByteSize>,
     /// For so many bytes of values nodes are woken ahead, once.
@@ -150,11 +153,12 @@ impl KeyPolicy {
             "class" => self.class = Some(value.parse()?),
             "code" if value == "copies" => self.code = Some(CodeChoice::Copies),
             "code" => self.code = Some(CodeChoice::Exactly(value.parse()?)),
+            "unit-min" => self.unit_min = Some(parse_unit_min(value)?),
             "quota" => self.quota = Some(value.parse()?),
             "warm" => self.warm = Some(value.parse()?),
             "until" => self.until = Some(humantime::parse_rfc3339(value)?),
             _ => bail!(
-                "none of db, ttl, backup-after, park-after, origin, class, code, quota, warm and until"
+                "none of db, ttl, backup-after, park-after, origin, class, code, unit-min, quota, warm and until"
             ),
         }
         ensure!(self.ttl != Some(Duration::ZERO), "no time");
@@ -174,6 +178,10 @@ impl fmt::Display for KeyPolicy {
             ("origin", self.origin.clone()),
             ("class", self.class.map(|it| it.to_string())),
             ("code", self.code.map(|it| it.to_string())),
+            (
+                "unit-min",
+                self.unit_min.map(|it| ByteSize(it.get()).to_string()),
+            ),
             ("quota", self.quota.map(|it| it.to_string())),
             ("warm", self.warm.map(|it| it.to_string())),
             (
@@ -228,6 +236,19 @@ pub fn parse_delay(text: &str) -> Result<Duration, ParseUnitError> {
     } else {
         parse_duration(text)
     }
+}
+
+/// Reads for how many bytes a value gets a data chunk.
+///
+/// # Errors
+///
+/// If the text is no size between that of a small value and that of a full unit.
+pub fn parse_unit_min(text: &str) -> anyhow::Result<NonZero<u64>> {
+    let ByteSize(bytes) = text.parse()?;
+    let is_unit = (16 << 10..=UNIT_MAX as u64).contains(&bytes);
+    NonZero::new(bytes)
+        .filter(|_| is_unit)
+        .context("not 16KiB to 256KiB")
 }
 
 /// What [`parse_delay`] reads.

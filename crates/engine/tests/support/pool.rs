@@ -9,7 +9,7 @@ use std::{
 use infinicache_engine::{
     Budget, Code, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, Terms, Version,
 };
-use infinicache_erasure::Geometry;
+use infinicache_erasure::{Geometry, UNIT_MIN};
 use infinicache_wire::{
     ChunkId, MemberId, Reply, Request, WriteId,
     control::{Opened, Placed},
@@ -238,7 +238,7 @@ impl Pool for FakePool {
         tokio::task::yield_now().await;
         let awake = |node: &&FakeNode| node.state().mood != Mood::Dead;
         let usable = self.0.nodes.iter().filter(awake).count();
-        let code = self.0.code.for_object(size, usable);
+        let code = self.0.code.for_size(size, UNIT_MIN).for_nodes(usable);
         let code = code.ok_or_else(|| Error::Unreachable("no nodes".into()))?;
         let members = (0..).zip(&self.0.nodes).filter(|(_, node)| awake(node));
         let members: Vec<_> = members

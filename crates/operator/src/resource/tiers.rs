@@ -80,6 +80,11 @@ pub struct PrefixPolicy {
     #[schemars(regex(pattern = r"^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$"))]
     pub code: Option<String>,
 
+    /// A value gets a data chunk for each so many bytes, a power of two from 16Ki to 256Ki: more takes less CPU and more memory
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^(16|32|64|128|256)KiB?$"))]
+    pub unit_min: Option<String>,
+
     /// Bytes of values that all keys with the prefix may have on nodes, such as 10Gi
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = SIZE))]
@@ -127,7 +132,7 @@ impl PrefixPolicy {
         policy
     }
 
-    fn settings(&mut self) -> [(&'static str, &mut Option<String>); 9] {
+    fn settings(&mut self) -> [(&'static str, &mut Option<String>); 10] {
         [
             ("ttl", &mut self.ttl),
             ("backup-after", &mut self.backup_after),
@@ -135,6 +140,7 @@ impl PrefixPolicy {
             ("origin", &mut self.origin),
             ("class", &mut self.class),
             ("code", &mut self.code),
+            ("unit-min", &mut self.unit_min),
             ("quota", &mut self.quota),
             ("warm", &mut self.warm),
             ("until", &mut self.until),

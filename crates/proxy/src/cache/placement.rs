@@ -116,16 +116,7 @@ impl Placement {
         class: NodeClass,
         size: Option<u64>,
     ) -> Result<Code, Error> {
-        self.narrowed(self.best_code(key, size), class, size)
-    }
-
-    /// The same where there are nodes enough.
-    pub(crate) fn best_code(&self, key: &[u8], size: Option<u64>) -> Code {
-        let chosen = self
-            .policies
-            .of(key, |it| it.code?.within(self.policy.code));
-        let widest = chosen.unwrap_or(self.policy.code);
-        widest.for_object(size, usize::MAX).unwrap_or(widest)
+        self.narrowed(self.policies.code(key, size, self.policy.code), class)
     }
 
     /// The code and the members of an object in memory, if they suit the value of `size` bytes that is
@@ -136,7 +127,7 @@ impl Placement {
         size: u64,
     ) -> Option<(Code, Vec<Arc<Member>>)> {
         let (key, code, now) = (before.key(), before.code(), clock::now());
-        let suits = self.best_code(key, Some(size)) == code
+        let suits = self.policies.code(key, Some(size), self.policy.code) == code
             || self.code_for(key, NodeClass::Memory, Some(size)).ok()? == code;
         if !suits
             || self
@@ -167,10 +158,10 @@ impl Placement {
     }
 
     /// Only memory is waited for, or does with less parity than the pool's: there is no other place then.
-    fn narrowed(&self, widest: Code, class: NodeClass, size: Option<u64>) -> Result<Code, Error> {
+    fn narrowed(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
         let usable = self.nodes.availability().usable_in(class);
         let sound = usable.iter().filter(|node| !node.doubtful).count();
-        let code = |nodes| widest.for_object(size, nodes);
+        let code = |nodes| widest.for_nodes(nodes);
         let full = code(sound).filter(|it| it.parity() == widest.parity());
         full.or_else(|| {
             code(if class.is_memory() {
@@ -284,11 +275,11 @@ impl Placement {
         roomy.count() >= nodes
     }
 
-    /// The code and the members for a small value of `size` bytes, which are kept for some more
+    /// The code and the members for a small value in so many `copies`, which are kept for some more
     /// of at most `longest` bytes.
     pub(super) async fn of_group(
         &self,
-        size: u64,
+        copies: Code,
         longest: u64,
     ) -> Result<(Code, Arc<[Arc<Member>]>), Error> {
         let has_room = |member: &Member| member.memory.free() > 2 * longest;
@@ -300,7 +291,7 @@ impl Placement {
         if let Some(current) = self.groups.current(clock::now(), is_sound, has_room) {
             return Ok(current);
         }
-        let code = self.narrowed(self.policy.code, NodeClass::Memory, Some(size))?;
+        let code = self.narrowed(copies, NodeClass::Memory)?;
         let members: Arc<[_]> =
             Box::pin(self.place(NodeClass::Memory, code.width(), code.parity(), &[]))
                 .await?

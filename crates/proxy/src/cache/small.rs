@@ -11,7 +11,6 @@ use std::{convert::Infallible, ops::Range};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Terms, read::reserve};
-use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
 
@@ -78,11 +77,11 @@ impl Cache {
     ) -> Result<Option<CommitOutcome<ObjectRef, Infallible>>, Error> {
         let size = value.len() as u64;
         let pool = self.0.settings.code;
-        let is_special = |it: &KeyPolicy| {
-            let code = it.code.and_then(|it| it.within(pool)).unwrap_or(pool);
-            Some(it.class > Some(NodeClass::Memory) || code.parity() != pool.parity())
-        };
-        if self.0.metadata.policies.of(key, is_special) == Some(true) {
+        let policies = &self.0.metadata.policies;
+        let copies = policies.code(key, Some(size), pool);
+        if (copies.data(), copies.parity()) != (1, pool.parity())
+            || policies.of(key, |it| it.class) > Some(NodeClass::Memory)
+        {
             return Ok(None);
         }
         let _memory = reserve(&self.0.budget, value.len()).await?;
@@ -100,11 +99,14 @@ impl Cache {
             .and_then(|it| placement.in_place_of(&it.0, size))
         {
             Some((code, members)) => Ok((code, members.into())),
-            None => placement.of_group(size, self.0.settings.small_value).await,
+            None => {
+                placement
+                    .of_group(copies, self.0.settings.small_value)
+                    .await
+            }
         };
-        let (code, members) = match placed {
-            Ok((code, members)) if code.data() == 1 => (code, members),
-            _ => return Ok(None),
+        let Ok((code, members)) = placed else {
+            return Ok(None);
         };
         let commit_record = self
             .0

@@ -94,10 +94,9 @@ fn destination(cache: &Cache, object: &Object, round: Duration) -> Option<NodeCl
     if class < first || class > first && is_hot {
         return Some(first);
     }
-    let code = policies.of(key, |it| {
-        it.code?
-            .within(cache.settings().code)?
-            .for_object(size, usize::MAX)
+    policies.of(key, |it| {
+        (it.code.is_some() || it.unit_min.is_some()).then_some(())
     })?;
+    let code = policies.code(key, size, cache.settings().code);
     (code != object.code() && placement.code_for(key, class, size).ok()? == code).then_some(class)
 }
