@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use infinicache_host::hash::HashMap;
+use infinicache_host::hash::IdMap;
 
 /// A node that chunks can be placed on.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,7 +69,7 @@ enum Limit<'a> {
     /// Of nodes of this rank as many as are told by its name, and `more`; of lower ranks any, and
     /// of higher ones none.
     Quota {
-        of: &'a HashMap<&'a str, usize>,
+        of: &'a IdMap<&'a str, usize>,
         more: usize,
         rank: u8,
     },
@@ -134,7 +134,7 @@ impl Placement<'_> {
     /// on zones.
     fn fill(&self, limits: [Limit<'_>; 2]) -> Option<Vec<usize>> {
         let mut chunks = [HOST, ZONE].map(|domain| {
-            let mut chunks: HashMap<&str, usize> = HashMap::default();
+            let mut chunks: IdMap<&str, usize> = IdMap::default();
             for candidate in self.beside {
                 *chunks.entry(domain(candidate)).or_default() += 1;
             }
@@ -164,9 +164,9 @@ impl Placement<'_> {
 
     /// The share of an object's chunks that each domain has of the free memory, rounded up,
     /// nodes of higher ranks aside.
-    fn quotas(&self, domain: Domain, rank: u8) -> HashMap<&str, usize> {
+    fn quotas(&self, domain: Domain, rank: u8) -> IdMap<&str, usize> {
         let taking = self.candidates.iter().filter(|it| it.rank <= rank);
-        let mut free: HashMap<&str, u128> = HashMap::default();
+        let mut free: IdMap<&str, u128> = IdMap::default();
         for candidate in taking.chain(self.beside) {
             *free.entry(domain(candidate)).or_default() += u128::from(candidate.free);
         }

@@ -25,8 +25,8 @@ pub type HashSet<K> = std::collections::HashSet<K, HashState>;
 /// A hash map that many threads change at once.
 pub type DashMap<K, V> = dashmap::DashMap<K, V, HashState>;
 
-/// A hash map by numbers that the proxy or this process gives out. No client chooses them, so a
-/// cheap hash does.
+/// A hash map by numbers or names that the pool gives out. No client chooses them, so a cheap hash
+/// does.
 pub type IdMap<K, V> = std::collections::HashMap<K, V, FixedState>;
 
 /// An [`IdMap`] that many threads change at once.

@@ -217,7 +217,11 @@ impl Placement {
     ) -> Result<Vec<Arc<Member>>, Error> {
         let nodes = &self.nodes;
         let is_beside = |it: &Usable| it.member.is_some() && excluded.contains(&it.node);
-        let mut beside = nodes.availability().usable();
+        let mut beside = if excluded.is_empty() {
+            Vec::new()
+        } else {
+            nodes.availability().usable()
+        };
         beside.retain(is_beside);
         let beside: Vec<_> = beside.iter().map(|it| self.candidate(it)).collect();
         let search = Search {
