@@ -9,6 +9,7 @@
 //! not answer delays its own callers and no others.
 
 mod driver;
+mod overlap;
 mod slots;
 
 use std::{
@@ -18,8 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::BoxFuture;
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, shared_task::SharedTask};
 use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -54,14 +54,17 @@ impl Drop for Handle {
 }
 
 impl Mux {
-    /// A connection, and its driver for the caller to run. `decoder` may hold bytes that were read
-    /// already; `unsolicited` is given each frame that answers nothing.
-    pub fn new(
+    /// Starts the driver. It runs on `quiet_links`, and on a task of its own while the link is busy.
+    ///
+    /// `decoder` may hold bytes that were read already; `unsolicited` is given each frame that answers
+    /// nothing.
+    pub fn start_on(
+        quiet_links: Option<SharedTask>,
         reader: impl AsyncRead + Send + 'static,
         writer: impl AsyncWrite + Send + 'static,
         decoder: Decoder,
         unsolicited: impl FnMut(Frame) + Send + 'static,
-    ) -> (Self, BoxFuture<'static, ()>) {
+    ) -> Self {
         let shared = Arc::new(Shared::new());
         let driver = Driver {
             shared: shared.clone(),
@@ -69,22 +72,18 @@ impl Mux {
             decoder,
             unsolicited: Box::new(unsolicited),
         };
-        (
-            Self(Arc::new(Handle(shared))),
-            Box::pin(driver.run(Box::pin(writer))),
-        )
+        driver.start(Box::pin(writer), quiet_links);
+        Self(Arc::new(Handle(shared)))
     }
 
-    /// The same, with the driver on a task of its own.
+    /// The same, always on a task of its own.
     pub fn start(
         reader: impl AsyncRead + Send + 'static,
         writer: impl AsyncWrite + Send + 'static,
         decoder: Decoder,
         unsolicited: impl FnMut(Frame) + Send + 'static,
     ) -> Self {
-        let (mux, driver) = Self::new(reader, writer, decoder, unsolicited);
-        task::spawn(driver);
-        mux
+        Self::start_on(None, reader, writer, decoder, unsolicited)
     }
 
     /// The route to one member over this connection.

@@ -8,6 +8,7 @@ use infinicache_engine::{
     Mux, MuxLink, NodeLink, ask_at_once,
     mux::{CALL_DEADLINE, MEMBER_CREDIT},
 };
+use infinicache_host::shared_task::SharedTask;
 use infinicache_wire::{
     ChunkId, Decoder, Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, WriteId,
 };
@@ -67,7 +68,13 @@ impl Peer {
 fn connect() -> (Mux, Peer) {
     let (here, there) = duplex(1 << 20);
     let (reader, writer) = tokio::io::split(here);
-    let mux = Mux::start(reader, writer, Decoder::new(), |frame| panic!("{frame:?}"));
+    let mux = Mux::start_on(
+        Some(SharedTask::start()),
+        reader,
+        writer,
+        Decoder::new(),
+        |frame| panic!("{frame:?}"),
+    );
     (
         mux,
         Peer {
@@ -393,5 +400,45 @@ async fn what_is_asked_after_a_unit_is_known_to_be_sent_comes_behind_it() {
     mux.close();
     for call in ahead.into_iter().chain([waiting, early, late]) {
         call.await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_piggybacked_request_leaves_ahead_of_the_next_or_alone_when_its_time_is_up() {
+    let (mux, mut peer) = connect();
+    let (link, began, second) = (mux.link(MEMBER), Instant::now(), Duration::from_secs(1));
+    let _first = link.piggyback(get(1), (began + 2 * second).into_std());
+    assert!(timeout(second, peer.frame()).await.is_err());
+    let _next = call(&link, get(2));
+    let units = peer.frames(2).await.into_iter().map(|it| it.header.unit);
+    assert_eq!((units.collect(), began.elapsed()), (vec![1, 2], second));
+
+    let last = link.piggyback(get(3), (began + 3 * second).into_std());
+    let request = peer.frame().await.unwrap();
+    assert_eq!(began.elapsed(), 3 * second);
+    sleep(2 * CALL_DEADLINE).await;
+    peer.answer(&request).await;
+    assert_eq!(last.await, done("3"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn no_answer_is_lost_while_a_link_is_busy_and_quiet_in_turn() {
+    let (mux, mut peer) = connect();
+    let link = mux.link(MEMBER);
+    tokio::spawn(async move {
+        while let Some(request) = peer.frame().await {
+            peer.answer(&request).await;
+        }
+    });
+    for _ in 0..50 {
+        for at_once in [200].into_iter().chain([1; 50]) {
+            let replies = join_all((0..at_once).map(|unit| call(&link, get(unit)))).await;
+            assert!(
+                replies
+                    .into_iter()
+                    .map(|it| numbered(it.unwrap()))
+                    .eq(0..at_once)
+            );
+        }
     }
 }

@@ -12,11 +12,11 @@ pub mod failpoint;
 pub mod hash;
 pub mod isolated;
 pub mod random;
+pub mod shared_task;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod sync;
 pub mod task;
-pub mod task_group;
 pub mod watch;
 
 pub use failpoint::{fail_point, stall_point, sync_point};

@@ -15,7 +15,8 @@ use std::{
 };
 
 use bytes::Buf;
-use infinicache_host::clock;
+use futures_util::{FutureExt, future::BoxFuture};
+use infinicache_host::{clock, shared_task::SharedTask, task};
 use infinicache_wire::{Decoder, Frame, FrameError, Kind, Outbox, Reply};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
@@ -73,7 +74,28 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) async fn run(mut self, writer: Pin<Box<dyn AsyncWrite + Send>>) {
+    pub(super) fn start(
+        self,
+        writer: Pin<Box<dyn AsyncWrite + Send>>,
+        quiet_links: Option<SharedTask>,
+    ) {
+        let shared = self.shared.clone();
+        let mut running = self.run(writer).boxed();
+        let Some(quiet_links) = quiet_links else {
+            return drop(task::spawn(running));
+        };
+        task::spawn(async move {
+            while let Some(Some(busy)) = quiet_links
+                .run(until_busy_is(true, shared.clone(), running))
+                .await
+                && let Some(quiet) = until_busy_is(false, shared.clone(), busy).await
+            {
+                running = quiet;
+            }
+        });
+    }
+
+    async fn run(mut self, writer: Pin<Box<dyn AsyncWrite + Send>>) {
         let shared = self.shared.clone();
         let mut writing = pin!(write(&shared, writer));
         let mut timer = pin!(sleep_until(shared.started.into()));
@@ -141,17 +163,30 @@ impl Drop for Driver {
     }
 }
 
+/// Runs a driver until its link is busy, or is not; `None` once that has ended.
+async fn until_busy_is(
+    is_busy: bool,
+    shared: Arc<Shared>,
+    mut running: BoxFuture<'static, ()>,
+) -> Option<BoxFuture<'static, ()>> {
+    let goes_on = poll_fn(|context| match running.poll_unpin(context) {
+        Poll::Pending if shared.slots().overlap.is_busy == is_busy => Poll::Ready(true),
+        polled => polled.map(|()| false),
+    });
+    goes_on.await.then_some(running)
+}
+
 /// Writes what is due. The slots wake the driver for that.
 async fn write(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
     let mut outbox = Outbox::new();
     loop {
-        let is_busy = poll_fn(|_| match shared.slots() {
+        let has_in_flight = poll_fn(|_| match shared.slots() {
             slots if slots.is_due => Poll::Ready(slots.has_in_flight()),
             _ => Poll::Pending,
         });
-        // As Nagle has it: an idle link writes at once. A busy one lets all callers queue first that
+        // As Nagle has it: an idle link writes at once. Any other lets all callers queue first that
         // are ready to.
-        if is_busy.await {
+        if has_in_flight.await {
             yield_now().await;
         }
         shared.slots().fill(&mut outbox);

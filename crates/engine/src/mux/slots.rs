@@ -9,7 +9,9 @@ use std::{
 };
 
 use infinicache_host::hash::IdMap;
-use infinicache_wire::{Frame, Outbox, Reply};
+use infinicache_wire::{Frame, Kind, Outbox, Reply};
+
+use super::overlap::Overlap;
 
 /// Frames that are written at once, and that stay in the queue though their callers have left.
 pub(super) const BATCH: usize = 64;
@@ -21,6 +23,9 @@ const UNANSWERED: u32 = 0;
 pub(super) struct Slots {
     slots: IdMap<u32, Slot>,
     last: u32,
+    /// The last request that moves a unit.
+    last_unit: u32,
+    pub(super) overlap: Overlap,
     /// How many have no answer yet.
     waiting: usize,
     queue: VecDeque<Frame>,
@@ -81,6 +86,10 @@ impl Slots {
         self.last = self.last.wrapping_add(1);
         while self.last == UNANSWERED || self.slots.contains_key(&self.last) {
             self.last = self.last.wrapping_add(1);
+        }
+        if matches!(frame.header.kind, Kind::Put | Kind::Get | Kind::Store) {
+            self.overlap.note(self.slots.contains_key(&self.last_unit));
+            self.last_unit = self.last;
         }
         frame.header.id = self.last;
         self.queue.push_back(frame);

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use infinicache_engine::Mux;
-use infinicache_host::{sync_point, task, task_group::TaskGroup};
+use infinicache_host::{shared_task::SharedTask, sync_point, task};
 use infinicache_socket::{Listener, Stream};
 use infinicache_wire::{ByeReason, Decoder, Frame, Outbox, handshake::Hello};
 use tokio::{
@@ -24,13 +24,13 @@ const HANDSHAKES: usize = 256;
 /// Accepts nodes for ever.
 pub(crate) async fn open(listener: Listener, admission: Arc<Admission>) {
     let slots = Arc::new(Semaphore::new(HANDSHAKES));
-    let drivers = Arc::new(TaskGroup::start());
+    let quiet_links = SharedTask::start();
     loop {
         let slot = slots.clone().acquire_owned().await.expect("never closed");
         let (stream, peer) = infinicache_socket::accept(&listener).await;
-        let (admission, drivers) = (admission.clone(), drivers.clone());
+        let (admission, quiet_links) = (admission.clone(), quiet_links.clone());
         task::spawn(async move {
-            match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission, &drivers)).await {
+            match time::timeout(HANDSHAKE_DEADLINE, admit(stream, &admission, quiet_links)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => warn!(%peer, %error, "node not admitted"),
                 Err(_) => warn!(%peer, "node not admitted: no hello in time"),
@@ -43,7 +43,7 @@ pub(crate) async fn open(listener: Listener, admission: Arc<Admission>) {
 async fn admit(
     mut stream: Stream,
     admission: &Arc<Admission>,
-    drivers: &TaskGroup,
+    quiet_links: SharedTask,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut decoder = Decoder::new().off_pages();
@@ -66,16 +66,16 @@ async fn admit(
 
     let (reader, writer) = stream.into_split();
     let (leaver, leaving) = (admission.clone(), member.clone());
-    let (mux, driver) =
-        Mux::new(
-            reader,
-            writer,
-            decoder,
-            move |frame: Frame| match ByeReason::from_frame(&frame) {
-                Some(reason) => leaver.goodbye(&leaving, &reason),
-                None => debug!(kind = ?frame.header.kind, "frame that answers nothing"),
-            },
-        );
+    let mux = Mux::start_on(
+        Some(quiet_links),
+        reader,
+        writer,
+        decoder,
+        move |frame: Frame| match ByeReason::from_frame(&frame) {
+            Some(reason) => leaver.goodbye(&leaving, &reason),
+            None => debug!(kind = ?frame.header.kind, "frame that answers nothing"),
+        },
+    );
     admission.linked(&admitted, &hello, &mux);
 
     let (admission, member) = (admission.clone(), admitted.member);
@@ -83,7 +83,6 @@ async fn admit(
         mux.closed().await;
         admission.unlinked(&member);
     });
-    drivers.add(driver).await;
     Ok(())
 }
 
