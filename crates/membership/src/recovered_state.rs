@@ -410,4 +410,27 @@ mod tests {
         let state = decide([(1, entry("key", 1, 0)), (2, again)]);
         assert_eq!(state.recovered[0].version.counter, 5);
     }
+
+    #[test]
+    fn versions_that_a_later_one_hides_go_first_though_it_has_expired() {
+        let expiry = Expiry {
+            sequence: 1,
+            at_ms: NOW,
+        };
+        let whole =
+            |key, number| (0..2).map(move |index| (u32::from(index), entry(key, number, index)));
+        let expired = whole("key", 3).map(|(member, it)| (member, InventoryEntry { expiry, ..it }));
+        let state = decide(
+            expired
+                .chain(whole("key", 2))
+                .chain(whole("key", 1))
+                .chain(whole("other", 4)),
+        );
+        let superseded: Vec<_> = state
+            .superseded
+            .iter()
+            .map(|(member, it)| (it.write.sequence, *member))
+            .collect();
+        assert_eq!(superseded, [(1, 0), (1, 1), (2, 0), (2, 1)]);
+    }
 }

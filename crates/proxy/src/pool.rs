@@ -4,8 +4,8 @@
 //! decisions out. Each has its own state, and is given the parts that it needs (`parts`): none
 //! knows the whole, which is [`Nodes`]. From those that need nobody down:
 //!
-//! - `settings`, `lifecycle` (the pure state machine), `member` and `member_memory` (one instance
-//!   while its chunks count), `events` (what happens to members, for the rest of the proxy),
+//! - `settings`, `lifecycle` (the pure state machine), `member`, `member_link` and `member_memory` (one
+//!   instance while its chunks count), `events` (what happens to members, for the rest of the proxy),
 //!   `step_down` (the end of this run), `lease` (whether it may answer);
 //! - `node_list`: a lifecycle for each name; `members`: by number, and how they are asked;
 //! - `observed_state`: what the platform showed last; `shortage`: for how long there have been too

@@ -42,6 +42,8 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::LateUnit
         | Directed::Uncommitted
         | Directed::UnheardLeader => Swarm::directed((5, 2, 2), Size::Large),
+        Directed::Overwrite | Directed::Covered => Swarm::directed((5, 1, 1), Size::Medium),
+        Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -81,6 +83,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
     match directed {
         Directed::Changes => changes::changes(world).await,
         Directed::Overwrite => changes::overwrite(world).await,
+        Directed::Covered => changes::covered(world).await,
+        Directed::CommittedAgain => changes::committed_again(world).await,
         Directed::SecondAttempt => changes::second_attempt(world).await,
         Directed::UnstoredView => changes::unstored_view(world).await,
         Directed::DeletedInRepair => departures::deleted_in_repair(world).await,

@@ -41,9 +41,19 @@ pub const RULES: &[Rule] = &[
         "a writer whose number is taken reads whose batch has it",
     ),
     rule(
+        "cover_of_one_version",
+        Directed::CommittedAgain,
+        "a write that was committed at a second attempt covers nothing",
+    ),
+    rule(
+        "covered_in_place",
+        Directed::Covered,
+        "a value covers an earlier one only if each holder has the same chunk of both",
+    ),
+    rule(
         "delete_quorum",
         Directed::Changes,
-        "a delete, and an overwrite, wait until the value is gone from all who count",
+        "a delete, and an overwrite that covers nothing, wait until the value is gone from all who count",
     ),
     rule(
         "distinct_epochs",
@@ -279,6 +289,11 @@ pub const RULES: &[Rule] = &[
         "silence_is_no_loss",
         Directed::ManySilent,
         "a member that is silent is not lost by that alone",
+    ),
+    rule(
+        "superseded_go_first",
+        Directed::Covered,
+        "a new link begins with the deletes of covered chunks that the last did not acknowledge",
     ),
     rule(
         "told_time",

@@ -110,6 +110,10 @@ pub enum Directed {
     Changes,
     /// A value is overwritten, and the proxy is killed before the old one is deleted.
     Overwrite,
+    /// Links break before the chunks of an overwritten value are freed.
+    Covered,
+    /// Another value is stored between two attempts to commit one.
+    CommittedAgain,
     /// A node falls silent while a value is written, and the first attempt is given up.
     SecondAttempt,
     /// At most one member has stored the view when a value is written.
@@ -189,6 +193,8 @@ impl Directed {
     pub const ALL: &[Self] = &[
         Self::Changes,
         Self::Overwrite,
+        Self::Covered,
+        Self::CommittedAgain,
         Self::SecondAttempt,
         Self::UnstoredView,
         Self::DeletedInRepair,

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Expiry, Terms};
 use infinicache_erasure::{Code, Geometry};
-use infinicache_host::{stall_point, sync_point};
+use infinicache_host::{fail_point, stall_point, sync_point};
 use infinicache_membership::{
     Epoch, finish_quorum::FinishQuorum, label, quorum_timeout::CALL_TIMEOUT,
 };
@@ -144,7 +144,8 @@ impl Commits {
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Chunks that an earlier attempt has completed keep its version, which may be below the current.
-        let cover = (!write.state().finishing).then_some((write.code, &members[..]));
+        let cover = (!write.state().finishing || fail_point("cover_of_one_version"))
+            .then_some((write.code, &members[..]));
         // Whose chunks do not count cannot be relied on.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)

@@ -3,10 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_host::simulation::Barrier;
+use infinicache_socket::simulation as network;
 use tokio::{task::JoinHandle, time::timeout};
 
 use super::stage::{
-    DELETE, GET, ask, begin, instances, pause, reached, set, start_after, succeed, until_open,
+    DELETE, GET, ask, begin, holders, instances, part, pause, reached, set, start_after, succeed,
+    until_open,
 };
 use crate::{
     clients::{self, ask_of},
@@ -14,7 +16,7 @@ use crate::{
     platform::{self, end_node, start_run},
     successor::witnesses,
     swarm::{Size, Swarm},
-    world::World,
+    world::{Run, World, instance_address},
 };
 
 /// How long a client waits that does not matter.
@@ -43,14 +45,22 @@ pub(super) async fn changes(world: &Arc<World>) {
 /// before it has freed what it found of that.
 pub(super) async fn overwrite(world: &Arc<World>) {
     let run = begin(world).await;
-    ask(world, &run, set(0)).await;
+    let before_second = placed_apart(world, &run).await;
+    let of_first = holders(world, 0);
     let before_delete = Barrier::new(&run.process, "supersede");
-    ask_of(world, &run, set(0));
+    drop(before_second);
     reached(&before_delete).await;
     ask(world, &run, GET).await;
 
     let next = start_after(world, &run);
     let _before_free = Barrier::new(&next.process, "let_go");
+    let before_view = Barrier::new(&next.process, "succeed");
+    if reached(&before_view).await
+        && let Some(holder) = of_first.first()
+    {
+        part(&next, holder);
+    }
+    drop(before_view);
     until_open(world, &next).await;
     ask(world, &next, GET).await;
     ask_of(world, &next, one_of(&[DELETE, set(0)]));
@@ -58,6 +68,66 @@ pub(super) async fn overwrite(world: &Arc<World>) {
     ask(world, &next, GET).await;
     let last = succeed(world, &next).await;
     ask(world, &last, GET).await;
+}
+
+/// Two writes of a new key get their members at once. One is committed; the other waits at the barrier.
+async fn placed_apart(world: &Arc<World>, run: &Run) -> Barrier {
+    let before_commit = Barrier::new(&run.process, "commit");
+    for _ in 0..2 {
+        ask_of(world, run, set(0));
+    }
+    pause(300, 500).await;
+    before_commit.pass_one();
+    pause(300, 500).await;
+    before_commit
+}
+
+/// A value is overwritten on other members, and then in place. A link breaks before the old chunk is
+/// freed, and the key is deleted.
+pub(super) async fn covered(world: &Arc<World>) {
+    let run = begin(world).await;
+    drop(placed_apart(world, &run).await);
+    pause(300, 500).await;
+    ask(world, &run, set(0)).await;
+    let holder = holders(world, 0).first().map(|it| instance_address(it.id));
+    for (id, ends) in network::connections() {
+        if ends.iter().any(|it| Some(it.ip()) == holder) {
+            network::sever(id, [Duration::ZERO; 2]);
+        }
+    }
+    ask(world, &run, DELETE).await;
+}
+
+/// One member completes its chunk of a write, and the other is silent. Another value is stored before
+/// the write has a substitute, which is lost with the proxy.
+pub(super) async fn committed_again(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let first = holders(world, 0);
+    let Some(silent) = first.last() else {
+        return;
+    };
+    silent.process.freeze();
+    let before = Barrier::new(&run.process, "substitute");
+    let writing = ask_of(world, &run, set(0));
+    reached(&before).await;
+    let _ = timeout(PATIENCE, ask_of(world, &run, set(0))).await;
+    let before_delete = Barrier::new(&run.process, "supersede");
+    drop(before);
+    reached(&before_delete).await;
+    ask(world, &run, GET).await;
+    drop(before_delete);
+    let _ = writing.await;
+    let next = start_after(world, &run);
+    silent.process.thaw();
+    if let Some(substitute) = holders(world, 0)
+        .iter()
+        .find(|it| first.iter().all(|of| of.id != it.id))
+    {
+        end_node(world, substitute);
+    }
+    until_open(world, &next).await;
+    ask(world, &next, GET).await;
 }
 
 /// A node falls silent while a value is written, and the first attempt is given up.
