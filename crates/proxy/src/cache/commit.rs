@@ -21,7 +21,7 @@ use tracing::{Instrument, Span, debug, debug_span, trace};
 
 use super::{
     chunk_holders::ChunkHolders,
-    delete::{ChunkDisposal, Deletes},
+    delete::{ChunkDisposal, Cover, Deletes},
     open::Writes,
     quorum_call::{Quorum, QuorumCaller},
 };
@@ -58,6 +58,14 @@ impl CommitRecord {
             version: before.version(),
             expiry: before.expiration().entry(),
             same: Some(before),
+        }
+    }
+
+    pub(super) fn on<'a>(&self, members: &'a [Arc<Member>]) -> Cover<'a> {
+        Cover {
+            version: self.version,
+            code: self.geometry.code(),
+            members,
         }
     }
 
@@ -145,7 +153,7 @@ impl Commits {
         let members = write.state().members.clone();
         // Chunks that an earlier attempt has completed keep its version, which may be below the current.
         let cover = (!write.state().finishing || fail_point("cover_of_one_version"))
-            .then_some((write.code, &members[..]));
+            .then_some(commit_record.on(&members));
         // Whose chunks do not count cannot be relied on.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)
@@ -291,8 +299,7 @@ impl Commits {
     }
 
     /// Returns once no earlier value of a key can be found any more: what was replaced, of which
-    /// the chunks stay if it is still `wanted`, and what was removed before. `cover` are the code and
-    /// the members of the new value, if all of them have its version.
+    /// the chunks stay if it is still `wanted`, and what was removed before.
     ///
     /// # Errors
     ///
@@ -301,7 +308,7 @@ impl Commits {
         &self,
         key: &[u8],
         replaced: Option<&Arc<Object>>,
-        cover: Option<(Code, &[Arc<Member>])>,
+        cover: Option<Cover<'_>>,
         wanted: bool,
     ) -> Result<(), Error> {
         sync_point("supersede").await;
@@ -312,10 +319,8 @@ impl Commits {
                 } else {
                     ChunkDisposal::of(replaced)
                 };
-                if cover.is_some_and(|(code, members)| {
-                    self.deletes
-                        .delete_covered(replaced, code, members, disposal)
-                }) {
+                if cover.is_some_and(|cover| self.deletes.delete_covered(replaced, cover, disposal))
+                {
                     self.deletes.until_earlier_done(key).await?;
                 } else {
                     Box::pin(self.deletes.delete(replaced, "replaced", disposal)).await?;

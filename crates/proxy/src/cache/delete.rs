@@ -12,7 +12,7 @@ use infinicache_membership::{
     delete_quorum::DeleteQuorum,
     quorum_timeout::{CALL_TIMEOUT, QuorumTimeout},
 };
-use infinicache_wire::{ChunkId, MemberId, Reply, Request, WriteId};
+use infinicache_wire::{ChunkId, MemberId, Reply, Request, Version, WriteId};
 use tokio::time;
 use tracing::trace;
 
@@ -53,6 +53,14 @@ impl ChunkDisposal {
             Self::Freed => Request::Free { chunk, removed },
         }
     }
+}
+
+/// A value of which each member has completed its chunk with the same version.
+#[derive(Clone, Copy)]
+pub(super) struct Cover<'a> {
+    pub(super) version: Version,
+    pub(super) code: Code,
+    pub(super) members: &'a [Arc<Member>],
 }
 
 /// Deletes objects that were taken out of the catalog. Clones are handles to the same.
@@ -117,24 +125,29 @@ impl Deletes {
         self.until_done(key).await
     }
 
-    /// Deletes an object without a wait if a later version, with `code` on `members`, covers it;
-    /// whether it does.
+    /// Deletes an object without a wait if the value in its place covers it; whether that does.
     ///
     /// It does if each member holds the same chunk of both: a later proxy that finds enough of the old
     /// ones finds as many of the new. A disk may lose the one and keep the other.
     pub(super) fn delete_covered(
         &self,
         object: &Object,
-        code: Code,
-        members: &[Arc<Member>],
+        cover: Cover<'_>,
         disposal: ChunkDisposal,
     ) -> bool {
+        let Cover {
+            version,
+            code,
+            members,
+        } = cover;
         let holders = object.held_by();
         let is_covered = |&(index, id): &(u8, MemberId)| {
             let member = &members[usize::from(index)];
             member.id == id && member.class.is_memory()
         };
-        if object.code() != code
+        // A value from the backing store may be of a proxy whose clock was ahead.
+        if object.version() >= version
+            || object.code() != code
             || !holders.iter().all(is_covered) && !fail_point("covered_in_place")
             || self.metadata.tombstones.has_orphans(object.write())
         {
@@ -461,5 +474,42 @@ mod tests {
         }
         let key_tombstones = node.cache.metadata().tombstones.of(b"key").unwrap();
         assert_eq!(key_tombstones.left(), [node.member]);
+    }
+
+    #[tokio::test]
+    async fn only_a_later_version_with_the_same_code_on_the_same_members_covers_a_value() {
+        let node = OneNode::new().await;
+        let object = node.object(100);
+        let holder = node.pool.nodes.members().get(node.member).unwrap();
+        let (same, others) = (
+            [holder.clone(), holder.clone()],
+            [holder, Arc::new(Member::of(MemberId(99)))],
+        );
+        let of_epoch = |epoch| Version { epoch, counter: 9 };
+        let cover = Cover {
+            version: of_epoch(1),
+            code: object.code(),
+            members: &same,
+        };
+        let covers = |cover| {
+            node.cache
+                .deletes()
+                .delete_covered(&object, cover, ChunkDisposal::Freed)
+        };
+        assert!(!covers(Cover {
+            version: of_epoch(0),
+            ..cover
+        }));
+        assert!(!covers(Cover {
+            code: Code::new(2, 0).unwrap(),
+            ..cover
+        }));
+        assert!(!covers(Cover {
+            members: &others,
+            ..cover
+        }));
+        assert!(!object.is_dead());
+        assert!(covers(cover));
+        assert_eq!(object.members(), [None, None]);
     }
 }

@@ -151,7 +151,12 @@ impl Cache {
         self.0.hot_cache.keep(opened.write, unit);
         self.0
             .commits
-            .supersede_earlier(&key, replaced.as_ref(), Some((code, &members)), false)
+            .supersede_earlier(
+                &key,
+                replaced.as_ref(),
+                Some(commit_record.on(&members)),
+                false,
+            )
             .await?;
         Ok(Some(CommitOutcome::Stored {
             version: commit_record.version,

@@ -13,6 +13,7 @@ use super::stage::{
 use crate::{
     clients::{self, ask_of},
     draw::{chance, one_of},
+    history::Invocation,
     platform::{self, end_node, start_run},
     successor::witnesses,
     swarm::{Size, Swarm},
@@ -96,6 +97,26 @@ pub(super) async fn covered(world: &Arc<World>) {
         }
     }
     ask(world, &run, DELETE).await;
+    expired_at_once(world, &run).await;
+}
+
+/// A value expires before its commit has deleted the one that it covers.
+async fn expired_at_once(world: &Arc<World>, run: &Run) {
+    ask(world, run, set(0)).await;
+    let before_delete = Barrier::new(&run.process, "supersede");
+    let writing = ask_of(
+        world,
+        run,
+        Invocation::Set {
+            key: 0,
+            value: 0,
+            if_absent: false,
+            after: 1,
+        },
+    );
+    pause(500, 800).await;
+    drop(before_delete);
+    let _ = writing.await;
 }
 
 /// One member completes its chunk of a write, and the other is silent. Another value is stored before
