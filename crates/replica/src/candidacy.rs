@@ -9,7 +9,7 @@ use std::{
 };
 
 use infinicache_host::{clock, fail_point, isolated::isolated, watch};
-use infinicache_proxy::{NodeAddress, Term, TermStatus, lead, pre_vote};
+use infinicache_proxy::{NodeAddress, PreVote, Term, TermStatus, lead, pre_vote};
 use infinicache_wire::control::ProxyStatus;
 use tracing::warn;
 
@@ -24,6 +24,10 @@ const ASKING: Duration = Duration::from_millis(500);
 /// For how long there has to be no leader before one tries that members cannot agree to, as too few
 /// of them answer.
 const HOPELESS: Duration = Duration::from_secs(5);
+
+/// For how long there has to be no leader before one tries against a minority. Leases end within a ping
+/// of each other, and a member that refuses its wake is asked again only after a back-off.
+const LAST_LEASES: Duration = Duration::from_secs(1);
 
 /// How long others leave a candidate to find out what there is.
 const CANDIDACY: Duration = Duration::from_secs(60);
@@ -41,7 +45,7 @@ impl Candidacy<'_> {
             return true;
         }
         let vote = pre_vote(members, &self.replica.secret, ASKING).await;
-        vote.is_won() || vote.is_unopposed() && clock::now() >= vacant + HOPELESS
+        allows(vote, clock::now() - vacant)
     }
 
     /// Runs a term to its end. `members` are those that it had last.
@@ -173,10 +177,42 @@ impl Candidacy<'_> {
     }
 }
 
+/// Whether a pre-vote lets a replica try that has known no leader for `vacancy`.
+fn allows(vote: PreVote, vacancy: Duration) -> bool {
+    if vote.is_won() {
+        vote.is_unopposed() || vacancy >= LAST_LEASES
+    } else {
+        vote.is_unopposed() && vacancy >= HOPELESS
+    }
+}
+
 /// Where a port of this machine is reached from here.
 fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     address
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_waits_for_the_last_leases_but_not_for_ever() {
+        let after = |granted, denied| {
+            let vote = PreVote {
+                asked: 12,
+                granted,
+                denied,
+            };
+            (0..60)
+                .map(Duration::from_secs)
+                .find(|vacancy| allows(vote, *vacancy))
+        };
+        assert_eq!(after(9, 0), Some(Duration::ZERO));
+        assert_eq!(after(9, 3), Some(LAST_LEASES));
+        assert_eq!(after(3, 0), Some(HOPELESS));
+        assert_eq!(after(3, 9), None);
+    }
 }
