@@ -231,11 +231,13 @@ impl Proxy {
         let seed = self.0.seed.fetch_add(1, Relaxed);
         let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
         let view = self.view();
-        let proposal = view.map_or(Vec::new(), |view| propose(&view, size, seed, is_slow));
+        let proposal = view
+            .as_ref()
+            .map_or(Vec::new(), |view| propose(view, size, seed, is_slow));
         let open = ControlCommand::Open {
             key: Bytes::copy_from_slice(key),
             size,
-            proposal: proposal.clone(),
+            proposal,
             direct: self.0.direct.is_some(),
             blind,
         };
@@ -250,7 +252,13 @@ impl Proxy {
                 std::mem::take(&mut opened.routes),
             );
         }
-        if opened.members != proposal {
+        // Members that were not proposed are no news: an overwrite stays in place.
+        let is_known = |id: &MemberId| {
+            view.iter()
+                .flat_map(|it| &it.nodes)
+                .any(|it| it.member == Some(*id))
+        };
+        if !opened.members.iter().all(is_known) {
             self.0.view.doubt();
         }
         Ok(opened)
