@@ -40,5 +40,9 @@ await writer.set("cached", "1");
 assert.equal(await reader.get("cached"), "1");
 await writer.set("cached", "2");
 const deadline = Date.now() + 10_000;
-while ((await reader.get("cached")) !== "2") assert.ok(Date.now() < deadline, "it is never told");
+while ((await reader.get("cached")) !== "2") {
+  assert.ok(Date.now() < deadline, "it is never told");
+  // A read from its own cache does not let the client look at its socket.
+  await new Promise(setImmediate);
+}
 process.exit(0);
