@@ -176,15 +176,20 @@ impl ChunkHolders {
 
     /// Loses what a member held; objects that lack too many chunks are lost altogether.
     pub(crate) fn lose_member(&self, member: MemberId) {
-        self.metadata.catalog.for_each(|object| {
-            if !object.lose(member) {
-                return;
-            }
-            if object.chunks_left() >= object.code().data() {
-                self.reclaimer.repair(object);
-            } else {
-                self.give_up_lost(&object);
-            }
-        });
+        self.metadata
+            .catalog
+            .for_each(|object| self.lose_holder(object, member));
+    }
+
+    /// The same for one object.
+    pub(super) fn lose_holder(&self, object: Arc<Object>, member: MemberId) {
+        if !object.lose(member) {
+            return;
+        }
+        if object.chunks_left() >= object.code().data() {
+            self.reclaimer.repair(object);
+        } else {
+            self.give_up_lost(&object);
+        }
     }
 }

@@ -279,9 +279,9 @@ impl Commits {
         // A member may have been lost between its answer and now, or be about to go.
         for member in members {
             self.holders.follow_draining(&object, member);
-            if self.members.get(member.id).is_none() {
-                object.lose(member.id);
-                self.reclaimer.repair(object.clone());
+            // Its objects are looked for once the view is rid of it.
+            if self.members.get(member.id).is_none() && !self.membership.may_be_member(member.id) {
+                self.holders.lose_holder(object.clone(), member.id);
             }
         }
         Ok(replaced)
