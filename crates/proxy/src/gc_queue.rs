@@ -72,6 +72,24 @@ impl GcQueue {
         }
     }
 
+    /// The task for a chunk that was taken is over.
+    pub(crate) fn done(&self, chunk: ChunkId, member: MemberId) {
+        let taken = &mut self.waiting().taken;
+        if let Some(count @ 2..) = taken.remove(&(member, chunk)) {
+            taken.insert((member, chunk), count - 1);
+        }
+    }
+
+    /// Whether a member may yet be asked to let go of a chunk.
+    pub(crate) fn has(&self, chunk: ChunkId, member: MemberId) -> bool {
+        let waiting = self.waiting();
+        waiting
+            .chunks
+            .get(&member)
+            .is_some_and(|it| it.contains_key(&chunk))
+            || waiting.taken.contains_key(&(member, chunk))
+    }
+
     #[cfg(test)]
     pub(crate) fn take(&self) -> Option<GcTask> {
         self.waiting().take()
@@ -93,6 +111,8 @@ enum ChunkRelease {
 struct WaitingTasks {
     /// None is empty.
     chunks: BTreeMap<MemberId, BTreeMap<ChunkId, ChunkRelease>>,
+    /// How many tasks for a chunk are under way.
+    taken: BTreeMap<(MemberId, ChunkId), usize>,
     /// Of which member a chunk was taken last: they take turns.
     last: Option<MemberId>,
     overrun: BTreeSet<MemberId>,
@@ -154,6 +174,7 @@ impl WaitingTasks {
         if chunks.is_empty() {
             self.chunks.remove(&member);
         }
+        *self.taken.entry((member, chunk)).or_default() += 1;
         Some(match how {
             ChunkRelease::Free => GcTask::Free(chunk, member),
             ChunkRelease::Delete => GcTask::Delete(chunk, member),

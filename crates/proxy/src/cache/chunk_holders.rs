@@ -43,7 +43,9 @@ impl ChunkHolders {
         stall_point("complete_rebuilt").await;
         let _turn = self.metadata.key_locks.lock(object.key()).await;
         let is_dead = object.is_dead() && !fail_point("repair_if_current");
-        if is_dead || !self.membership.counts(member) {
+        // What an earlier attempt left there has the same id: its Free would take this chunk.
+        let is_doomed = self.reclaimer.has(object.chunk(index), member.id);
+        if is_dead || is_doomed || !self.membership.counts(member) {
             return false;
         }
         match self.complete_rebuilt(object, index, member).await {
@@ -191,5 +193,26 @@ impl ChunkHolders {
         } else {
             self.give_up_lost(&object);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::fixture::OneNode;
+
+    #[tokio::test]
+    async fn no_chunk_is_entered_while_its_member_may_yet_be_asked_to_free_it() {
+        let node = OneNode::new().await;
+        let (object, queue) = (node.object(100), node.cache.reclaimer());
+        let member = node.pool.nodes.members().get(node.member).unwrap();
+        let enters = || node.cache.holders().enter(&object, 0, &member);
+        object.lose(member.id);
+        queue.push(GcTask::Free(object.chunk(0), member.id));
+        assert!(!enters().await);
+        queue.take().unwrap();
+        assert!(!enters().await);
+        queue.done(object.chunk(0), member.id);
+        assert!(enters().await);
     }
 }

@@ -38,7 +38,8 @@ pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
     loop {
         let task = tokio::select! {
             biased;
-            Some(member) = freeing.next() => {
+            Some((chunk, member)) = freeing.next() => {
+                cache.reclaimer().done(chunk, member);
                 if let Some(count @ 2..) = asked.remove(&member) {
                     asked.insert(member, count - 1);
                 }
@@ -49,7 +50,7 @@ pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
         let removed = cache.metadata().catalog.removals().own();
         let mut ask = |request, chunk, member| {
             *asked.entry(member).or_default() += 1;
-            freeing.push(let_go(&cache, request, chunk, member).map(move |()| member));
+            freeing.push(let_go(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
             GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
