@@ -254,3 +254,21 @@ async fn writes_that_would_not_fit_into_memory_together_are_all_taken() {
     }
     assert_eq!(cluster.raw().await.ask("DBSIZE").await, ":4");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_flag_and_a_policy_choose_for_how_many_bytes_a_value_gets_a_data_chunk() {
+    let scratch = Scratch::new("unit-min");
+    let cluster = Cluster::start(|up| {
+        with_policies(up, &scratch, "thin* unit-min=16KiB").env("INFINICACHE_UNIT_MIN", "128KiB")
+    })
+    .await;
+    let mut raw = cluster.raw().await;
+    for (key, size, code) in [
+        ("any", 131_072, "1+1"),
+        ("any", 131_073, "2+1"),
+        ("thin", 20_000, "2+1"),
+    ] {
+        raw.set(key, &Value::new(1, size)).await;
+        assert_eq!(place(&cluster, key).await.1, code, "{key}, {size} bytes");
+    }
+}

@@ -84,6 +84,7 @@ mod monitoring;
 mod object_store;
 mod origin;
 mod other_clients;
+mod overwrites;
 mod pages;
 mod redis_changes;
 mod redis_cli;

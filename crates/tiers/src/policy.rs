@@ -294,6 +294,7 @@ mod tests {
                 "line 1: quota, warm and until take a prefix",
             ),
             ("a* until=soon", "line 1: until: "),
+            ("* unit-min=1MiB", "line 1: unit-min: "),
             ("* code=0+1", "line 1: code: "),
             ("a*\na*", "line 2: these keys have a policy"),
         ] {
