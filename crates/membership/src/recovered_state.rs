@@ -6,11 +6,11 @@
 //! overwritten nor deleted, whatever was not heard. One of which fewer are found
 //! is lost, or was on its way in or out.
 
-use std::iter::Peekable;
+use std::{hash::BuildHasher, iter::Peekable};
 
 use bytes::Bytes;
 use infinicache_erasure::Geometry;
-use infinicache_host::{fail_point, hash::HashMap};
+use infinicache_host::{fail_point, hash::HashState};
 use infinicache_wire::{
     ChunkId, Version, WriteId,
     inventory::{Expiry, InventoryEntry},
@@ -44,7 +44,7 @@ pub struct RecoveredState<M> {
     pub recovered: Vec<RecoveredObject<M>>,
     /// What was found of other values: it has to be deleted before a client may learn that it is.
     pub obsolete: Vec<RecoveredObject<M>>,
-    /// The chunks of those that only a later version hides, the oldest first: they go before it does.
+    /// The chunks of those that only a later version hides, each key's oldest first: they go before it does.
     pub superseded: Vec<(M, ChunkId)>,
     /// Chunks that are there twice, or make no sense.
     pub orphans: Vec<(M, ChunkId)>,
@@ -160,40 +160,42 @@ impl<M: Copy> RecoveredState<M> {
 
     /// Which objects are the values of their keys.
     fn choose(&mut self, found: &[RecoveredObject<M>], now_ms: u64) -> Vec<bool> {
-        let mut best: HashMap<&[u8], Option<u32>> = HashMap::default();
-        best.reserve(found.len());
         let mut is_value = vec![false; found.len()];
+        // By hash, as that looks at no key. A table of a million would miss the processor's cache for each.
+        let hasher = HashState::default();
+        let mut by_key: Vec<_> = found
+            .iter()
+            .enumerate()
+            .map(|(at, it)| ((hasher.hash_one(&it.key), &it.key), at))
+            .collect();
+        by_key.sort_unstable();
         // A value that was migrating may be there twice.
         let spare = |it: &RecoveredObject<M>| it.held_by().count() - it.geometry.code().data();
         let rank = |it: &RecoveredObject<M>| (it.version, spare(it), it.write);
-        for (at, object) in (0..).zip(found) {
-            let best = best.entry(&object.key).or_default();
-            let is_better = |than: u32| {
-                rank(&found[than as usize]) < rank(object) && !fail_point("highest_version")
-            };
-            if object.is_whole() && best.is_none_or(is_better) {
-                if let Some(before) = best.replace(at) {
-                    is_value[before as usize] = false;
-                }
-                is_value[at as usize] = object.expires_at.is_none_or(|at| at > now_ms);
+        let is_whole: Vec<bool> = found.iter().map(RecoveredObject::is_whole).collect();
+        let mut versions = Vec::new();
+        for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
+            versions.extend(of_key.iter().map(|(_, at)| *at).filter(|at| is_whole[*at]));
+            versions.sort_by_key(|at| rank(&found[*at]));
+            if versions.len() > 1 && fail_point("highest_version") {
+                versions.reverse();
+            }
+            match versions.pop() {
+                Some(highest) => is_value[highest] = true,
+                None => self.lost += 1,
+            }
+            for hidden in versions.drain(..).map(|at| &found[at]) {
+                let write = hidden.write;
+                self.superseded.extend(
+                    hidden
+                        .held_by()
+                        .map(|(index, member)| (member, ChunkId { write, index })),
+                );
             }
         }
-        let others = (0..)
-            .zip(found)
-            .filter(|(at, it)| !is_value[*at as usize] && it.is_whole());
-        let mut hidden: Vec<_> = others
-            .filter(|(at, it)| best[&*it.key] != Some(*at))
-            .collect();
-        hidden.sort_by_key(|(_, it)| it.version);
-        for (_, object) in hidden {
-            let write = object.write;
-            self.superseded.extend(
-                object
-                    .held_by()
-                    .map(|(index, member)| (member, ChunkId { write, index })),
-            );
+        for (is_value, object) in is_value.iter_mut().zip(found) {
+            *is_value &= object.expires_at.is_none_or(|at| at > now_ms);
         }
-        self.lost = best.values().filter(|best| best.is_none()).count();
         is_value
     }
 }
