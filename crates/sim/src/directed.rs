@@ -42,7 +42,9 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::LateUnit
         | Directed::Uncommitted
         | Directed::UnheardLeader => Swarm::directed((5, 2, 2), Size::Large),
-        Directed::Overwrite | Directed::Covered => Swarm::directed((5, 1, 1), Size::Medium),
+        Directed::Overwrite | Directed::Covered | Directed::InMinority => {
+            Swarm::directed((5, 1, 1), Size::Medium)
+        }
         Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
@@ -111,6 +113,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::NeededMember => replicas::needed_member(world).await,
         Directed::Handover => replicas::handover(world).await,
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
+        Directed::InMinority => replicas::in_minority(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
         Directed::UnloggedChange => store::unlogged_change(world).await,

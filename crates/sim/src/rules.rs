@@ -76,6 +76,11 @@ pub const RULES: &[Rule] = &[
         "an instance that is a new member counts once it has been emptied",
     ),
     rule(
+        "errors_wait_for_the_lease",
+        Directed::InMinority,
+        "a leader to which too many members are silent fails a change only once it knows that it leads on",
+    ),
+    rule(
         "evidence_of_one_epoch",
         Directed::Overtaken,
         "a run that rises above another while it takes over begins anew",

@@ -166,6 +166,8 @@ pub enum Directed {
     Handover,
     /// The leader reaches most members, but not the other proxy.
     UnheardLeader,
+    /// The leader loses most members while clients of the follower write.
+    InMinority,
     /// The leader is killed when it has committed a write of a follower, and not answered it.
     Unanswered,
     /// The leader is killed when a follower has sent a long value, which is not committed yet.
@@ -221,6 +223,7 @@ impl Directed {
         Self::NeededMember,
         Self::Handover,
         Self::UnheardLeader,
+        Self::InMinority,
         Self::Unanswered,
         Self::Uncommitted,
         Self::UnloggedChange,
@@ -241,6 +244,7 @@ impl Directed {
             | Self::NeededMember
             | Self::Handover
             | Self::UnheardLeader
+            | Self::InMinority
             | Self::Unanswered
             | Self::Uncommitted => 2,
             _ => 1,
@@ -262,6 +266,7 @@ impl Directed {
             | Self::NeededMember
             | Self::Handover
             | Self::UnheardLeader
+            | Self::InMinority
             | Self::Unanswered
             | Self::Uncommitted => Faults::Within,
             // Nothing is late by far where one thing has to come before another.

@@ -48,6 +48,8 @@ pub(crate) struct Membership {
     events: Arc<PoolEvents>,
     metrics: Arc<Metrics>,
     removal_deadline: Duration,
+    /// The length of a lease, if another proxy takes over when that has ended.
+    failover_after: Option<Duration>,
 }
 
 impl Membership {
@@ -71,6 +73,7 @@ impl Membership {
             events: events.clone(),
             metrics: metrics.clone(),
             removal_deadline: settings.timing.lost_after + REMOVAL_MARGIN,
+            failover_after: settings.witness.as_ref().map(|_| settings.lease),
         }
     }
 
@@ -211,6 +214,14 @@ impl Membership {
                     too_many,
                     "members do not answer, but cannot be done without"
                 );
+                // This run may be the one that is cut off. Then it ends, and fronts ask the next.
+                if let Some(lease) = self
+                    .failover_after
+                    .filter(|_| !fail_point("errors_wait_for_the_lease"))
+                {
+                    time::sleep(lease).await;
+                    let _ = time::timeout(self.removal_deadline, self.until_may_answer()).await;
+                }
                 return false;
             }
         };

@@ -135,6 +135,28 @@ pub(super) async fn unheard_leader(world: &Arc<World>) {
     }
 }
 
+/// The leader loses most members just before it commits writes of the follower: the next one has them.
+pub(super) async fn in_minority(world: &Arc<World>) {
+    let [leader, other] = in_use(world).await;
+    let before = Barrier::new(&leader.process, "commit");
+    let writing: Vec<_> = (0..6).map(|key| ask_of(world, &other, set(key))).collect();
+    pause(1_000, 1_500).await;
+    instances(world)
+        .iter()
+        .skip(1)
+        .for_each(|node| part(&leader, node));
+    drop(before);
+    for write in writing {
+        let answer = write.await.unwrap_or(Completion::Unknown);
+        if answer != Completion::Done {
+            world.violation(format!(
+                "a write beside a leader that is cut off ends {answer:?}"
+            ));
+        }
+    }
+    network::reunite();
+}
+
 /// What a client of the follower is answered when the leader is killed before this step.
 async fn killed_before(world: &Arc<World>, step: &'static str, command: Invocation) -> Completion {
     let [leader, other] = in_use(world).await;
