@@ -24,6 +24,7 @@ use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
+    task::yield_now,
     time,
 };
 
@@ -228,7 +229,12 @@ impl MuxLink {
         };
         let call = self.queue(request, Some(deadline), Slots::flush);
         sent();
-        call.await
+        let reply = call.await;
+        if reply == Reply::Unreachable {
+            // That may have taken no wait: a caller that tries again must not keep its thread.
+            yield_now().await;
+        }
+        reply
     }
 }
 

@@ -55,6 +55,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write may make no progress at all, and one member after another fail a chunk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The wait after a substitute has failed too: the pool may not know yet that their links have ended.
+const REPLACEMENT_PAUSE: Duration = Duration::from_millis(5);
+
 /// Sends a value of `size` bytes, or of as many as `source` gives, to the nodes.
 ///
 /// # Errors
@@ -557,6 +560,7 @@ impl<P: Pool> Upload<P> {
         }
         chunk.fail();
         let now = clock::now();
+        let fails_again = chunk.failing.is_some();
         if now >= *chunk.failing.get_or_insert(now) + STALL_TIMEOUT {
             let text = "one node after another failed the same chunk";
             return Err(Error::Unreachable(text.into()));
@@ -571,6 +575,9 @@ impl<P: Pool> Upload<P> {
         self.stop_waiting(|of| of == index);
         let (pool, write) = (self.pool.clone(), self.write);
         let replacing = async move {
+            if fails_again {
+                time::sleep(REPLACEMENT_PAUSE).await;
+            }
             let replaced = time::timeout(STALL_TIMEOUT, pool.replace(write, index as u8)).await;
             let placed = replaced.unwrap_or(Err(Error::TimedOut("no other node was found".into())));
             let by = placed.map(|placed| placed.member);

@@ -442,3 +442,12 @@ async fn no_answer_is_lost_while_a_link_is_busy_and_quiet_in_turn() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_call_over_a_link_that_has_ended_lets_other_tasks_run() {
+    let (mux, _peer) = connect();
+    mux.close();
+    let other = tokio::spawn(async {});
+    assert_eq!(mux.link(MEMBER).call(get(1)).await, Reply::Unreachable);
+    assert!(other.is_finished());
+}
