@@ -294,7 +294,10 @@ impl Deletes {
         object: &Object,
         request: impl Fn(u8) -> Request,
     ) -> Result<(), Error> {
-        let quorum = DeleteQuorum::new(object.code().data(), object.held_by());
+        let quorum =
+            self.metadata
+                .tombstones
+                .quorum(object.write(), object.code().data(), object.held_by());
         let mut call = Change {
             quorum,
             acknowledged: |_, _| (),

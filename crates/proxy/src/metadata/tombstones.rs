@@ -52,10 +52,7 @@ impl Tombstones {
         holders: impl IntoIterator<Item = (u8, MemberId)>,
         now: Instant,
     ) -> DeleteQuorum<MemberId> {
-        let orphans = self.orphans.get(&write).map(|orphans| orphans.clone());
-        let orphans = orphans.filter(|_| !fail_point("orphans"));
-        let holders = holders.into_iter().chain(orphans.into_iter().flatten());
-        let quorum = DeleteQuorum::new(data, holders);
+        let quorum = self.quorum(write, data, holders);
         let tombstone = Tombstone {
             write,
             since: now,
@@ -71,6 +68,21 @@ impl Tombstones {
         key_tombstones.tombstones().push(tombstone);
         self.writes.insert(write, key_tombstones.clone());
         quorum
+    }
+
+    /// Who has to hear of a change of a value: its holders, and those of its orphans.
+    pub(crate) fn quorum(
+        &self,
+        write: WriteId,
+        data: usize,
+        holders: impl IntoIterator<Item = (u8, MemberId)>,
+    ) -> DeleteQuorum<MemberId> {
+        let orphans = self.orphans.get(&write).map(|orphans| orphans.clone());
+        let orphans = orphans.filter(|_| !fail_point("orphans"));
+        DeleteQuorum::new(
+            data,
+            holders.into_iter().chain(orphans.into_iter().flatten()),
+        )
     }
 
     /// A chunk was dropped from its value, and its member has yet to let go of it.

@@ -44,7 +44,8 @@ pub(super) async fn expiry_in_repair(world: &Arc<World>) {
     ask(world, &next, GET).await;
 }
 
-/// A chunk has moved from a node that goes, which still has it when the value is deleted.
+/// A chunk has moved from a node that goes, which still has it when the value gets an expiry, and is
+/// deleted.
 pub(super) async fn moved(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -53,6 +54,15 @@ pub(super) async fn moved(world: &Arc<World>) {
         holder.term.cancel();
     }
     reached(&before_free).await;
+    ask(
+        world,
+        &run,
+        Invocation::Expire {
+            key: 0,
+            after: 15_000,
+        },
+    )
+    .await;
     ask(world, &run, DELETE).await;
 }
 
