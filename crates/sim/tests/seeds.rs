@@ -129,13 +129,17 @@ fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
 
 #[test]
 fn a_seed_gives_the_same_run_again() {
-    // Worlds in which enough happens.
-    for seed in [0, 1, 2, 3, 4, 5, 7, 8, 9] {
-        let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
-        scenario.has_store = seed >= 4;
-        scenario.has_classes = seed >= 8;
-        let [one, other] = [(); 2].map(|()| run(&scenario));
-        assert!(one.log.len() > 500, "seed {seed}: {}", one.log.len());
+    for first in 0..10 {
+        let mut runs = (first..100).step_by(10).map(|seed| {
+            let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
+            scenario.has_store = first >= 4;
+            scenario.has_classes = first >= 8;
+            (seed, run(&scenario), scenario)
+        });
+        let (seed, one, scenario) = runs
+            .find(|(_, one, _)| one.log.len() > 500)
+            .expect("enough happens in some world");
+        let other = run(&scenario);
         let parts = one
             .log
             .iter()
