@@ -477,6 +477,10 @@ spec:
                       description: The time to live of a value that is stored without one
                       pattern: ^[1-9][0-9]{0,7}(s|m|h)$
                       type: string
+                    unitMin:
+                      description: "A value gets a data chunk for each so many bytes, a power of two from 16Ki to 256Ki: more takes less CPU and more memory"
+                      pattern: ^(16|32|64|128|256)KiB?$
+                      type: string
                     until:
                       description: When all values with the prefix are dropped, such as 2027-01-31T12:00:00Z
                       pattern: ^[0-9]{4}(-[0-9]{2}){2}T[0-9]{2}(:[0-9]{2}){2}Z$
