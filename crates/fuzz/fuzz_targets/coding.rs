@@ -6,7 +6,7 @@
 
 use std::{iter, ops::Range};
 
-use infinicache_erasure::{UNIT_MIN, Code, Coder, Geometry, Kernel, UNIT_MAX};
+use infinicache_erasure::{Code, Coder, Geometry, Kernel, UNIT_MAX, UNIT_MIN};
 use libfuzzer_sys::{
     arbitrary::{self, Arbitrary},
     fuzz_target,
