@@ -322,6 +322,7 @@ async fn dial(wake: Wake, whims: Arc<Whims>) {
                         Reply::Done { bytes, checksum: sealed }
                     }
                     Request::Get { .. } => Reply::NotFound,
+                    Request::Finish { .. } => Reply::DONE,
                     Request::Free { .. } => {
                         whims.freed.fetch_add(1, Relaxed);
                         Reply::Done { bytes: Bytes::new(), checksum: 0 }
