@@ -49,7 +49,7 @@ pub(crate) struct Membership {
     metrics: Arc<Metrics>,
     removal_deadline: Duration,
     /// The length of a lease, if another proxy takes over when that has ended.
-    failover_after: Option<Duration>,
+    lease_with_peers: Option<Duration>,
 }
 
 impl Membership {
@@ -73,7 +73,7 @@ impl Membership {
             events: events.clone(),
             metrics: metrics.clone(),
             removal_deadline: settings.timing.lost_after + REMOVAL_MARGIN,
-            failover_after: settings.witness.as_ref().map(|_| settings.lease),
+            lease_with_peers: settings.witness.as_ref().map(|_| settings.lease),
         }
     }
 
@@ -216,7 +216,7 @@ impl Membership {
                 );
                 // This run may be the one that is cut off. Then it ends, and fronts ask the next.
                 if let Some(lease) = self
-                    .failover_after
+                    .lease_with_peers
                     .filter(|_| !fail_point("errors_wait_for_the_lease"))
                 {
                     time::sleep(lease).await;
