@@ -504,9 +504,7 @@ impl Cache {
         let metadata = &self.0.metadata;
         // Earlier values would be found in its place until they are gone.
         let may_go = |object: &Object| {
-            let covers =
-                metadata.key_locks.is_locked(object.key()) || metadata.tombstones.has(object.key());
-            !covers || fail_point("tombstones_stay_covered")
+            !metadata.may_cover(object.key()) || fail_point("tombstones_stay_covered")
         };
         let now_ms = metadata.now_ms();
         let expired = metadata.catalog.expire(now_ms, BATCH, may_go);

@@ -136,6 +136,11 @@ impl Metadata {
         self.quotas.all().into_iter().map(usage).collect()
     }
 
+    /// Whether the value of a key may cover earlier ones, which would be found in its place.
+    pub(crate) fn may_cover(&self, key: &[u8]) -> bool {
+        self.key_locks.is_locked(key) || self.tombstones.has(key)
+    }
+
     /// The value of a key: it can be read for as long as the answer is held.
     pub(crate) fn find(&self, key: &[u8]) -> Option<ObjectRef> {
         self.catalog.get(key, || self.now_ms()).map(ObjectRef)

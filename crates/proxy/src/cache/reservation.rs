@@ -216,11 +216,7 @@ impl Reservations {
         if is_own && !blind || object.residence.is_parked() {
             return EvictionClass::Never;
         }
-        // A value covers earlier ones of its key, which would be found in its place, until they
-        // are gone.
-        let covers = self.metadata.key_locks.is_locked(object.key())
-            || self.metadata.tombstones.has(object.key());
-        if covers && !fail_point("tombstones_stay_covered") {
+        if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
             return EvictionClass::Later;
         }
         let is_unread = Catalog::would_free(object, 0);
