@@ -243,7 +243,9 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         } else {
             infinicache_replica::run(options, term).await
         };
-        info!(run = ended_run.id, ?ended, "a proxy ends by itself");
+        // Without the backtrace, which tells where the simulation was called from.
+        let error = ended.err().map(|error| format!("{error:#}"));
+        info!(run = ended_run.id, error, "a proxy ends by itself");
         // Not by the process that is about to end.
         let process = Process::new("platform".into(), service(0), 0);
         process.spawn(restart(world, ended_run));
