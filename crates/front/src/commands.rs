@@ -21,7 +21,10 @@ use infinicache_remote::{Proxy, SentValues, refusal_text};
 use infinicache_resp::{
     Command, Connection, Error as ClientError, Input, Output, STREAM_THRESHOLD, Value, request,
 };
-use infinicache_wire::{control::Verb, front};
+use infinicache_wire::{
+    control::Verb,
+    front::{self, FrontCommand},
+};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
     time,
@@ -42,13 +45,13 @@ const FLUSH_AT: usize = 64 << 10;
 
 /// How long a long value waits for the proxy to say that the client may send any: an `AUTH` before it
 /// may be on its way.
-const PATIENCE: Duration = Duration::from_secs(1);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commands that only the proxy which leads can take: another front begins, or frames follow.
-const FOR_LEADER: [&str; 3] = [front::COMMAND, front::PEER, Verb::Link.name()];
+const FOR_LEADER: [&str; 3] = [front::COMMAND, FrontCommand::PEER, Verb::Link.name()];
 
 /// Others that a front gives itself.
-const OWN: [&str; 3] = [front::BEGIN, front::AGAIN, front::REFUSE];
+const OWN: [&str; 3] = [FrontCommand::BEGIN, FrontCommand::AGAIN, front::REFUSE];
 
 /// Passes the commands of one client on.
 pub(crate) struct Commands<'a, R, W> {
@@ -159,7 +162,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(())
     }
 
-    /// What the client sends makes no sense, so it is told, and that is all; or its connection failed.
+    /// What the client sends makes no sense, so it gets an error, and that is all; or its connection failed.
     fn end(&mut self, error: ClientError) -> Result<(), Interruption> {
         let ClientError::Protocol(reason) = error else {
             return Err(error.into());
@@ -343,7 +346,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     /// Whether the client may send values, as far as the proxy says in time.
     async fn may_send(&mut self) -> bool {
         let known = self.is_known.wait_for(|is_known| *is_known);
-        matches!(time::timeout(PATIENCE, known).await, Ok(Ok(_)))
+        matches!(time::timeout(AUTH_TIMEOUT, known).await, Ok(Ok(_)))
     }
 
     /// Sends a value to the nodes; or tells why not.

@@ -13,8 +13,11 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::Budget;
-use infinicache_resp::request;
-use infinicache_wire::{Version, front};
+use infinicache_resp::{reply::Head, request};
+use infinicache_wire::{
+    Version,
+    front::{self, FrontCommand},
+};
 
 /// Bytes of commands that are kept for a session in any case; more, while the process has memory to spare.
 const MOST: usize = 64 << 10;
@@ -22,11 +25,11 @@ const MOST: usize = 64 << 10;
 /// What a command takes besides its bytes.
 const OVERHEAD: usize = 64;
 
-/// What the client is told of a command that was not kept.
+/// The reply to a command that was not kept.
 pub(crate) const IN_DOUBT: &str =
     "INDOUBT the proxy was lost before it answered: the command may have been done, or not";
 
-/// What the client is told of one that was not kept, and has not been run.
+/// The reply to one that was not kept, and has not been run.
 pub(crate) const NOT_RUN: &str =
     "TRYAGAIN the proxy was lost while it received the command, which has not been run";
 
@@ -53,6 +56,8 @@ pub(crate) struct Journal {
     waiting: usize,
     /// What the commands take that are kept.
     bytes: usize,
+    /// How many commands were answered in all.
+    answered: usize,
 }
 
 /// A proxy has answered more than it was asked.
@@ -68,6 +73,7 @@ impl Default for Journal {
             commands: VecDeque::new(),
             waiting: 0,
             bytes: 0,
+            answered: 0,
         }
     }
 }
@@ -77,7 +83,8 @@ impl Journal {
     pub(crate) fn begin(user: Option<&str>) -> Self {
         let mut session = BytesMut::new();
         if let Some(user) = user {
-            request::encode(&mut session, &[front::CERTIFICATE, user]);
+            let certificate = FrontCommand::Certificate(user.to_owned().into());
+            request::encode(&mut session, &certificate.encode());
         }
         Self {
             session: Some(session.freeze()),
@@ -150,6 +157,7 @@ impl Journal {
             self.bytes -= cost(sent.request.as_ref());
         }
         self.waiting = waiting;
+        self.answered = self.answered.wrapping_add(commands);
         Ok(())
     }
 
@@ -169,6 +177,11 @@ impl Journal {
         self.commands.len() - self.waiting
     }
 
+    /// The number of the first command that was not answered, if there is one.
+    pub(crate) fn awaited(&self) -> Option<usize> {
+        (self.unanswered() > 0).then_some(self.answered)
+    }
+
     /// Whether commands wait for `EXEC`.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.waiting > 0
@@ -182,12 +195,13 @@ impl Journal {
         }
     }
 
-    /// Nothing is left to be answered.
-    pub(crate) fn give_up(&mut self) {
-        let waiting = self.waiting;
+    /// Nothing is left to be answered; how many of the commands a proxy may have run.
+    pub(crate) fn give_up(&mut self) -> usize {
+        let (waiting, in_doubt) = (self.waiting, self.in_doubt().count());
         for sent in self.commands.drain(waiting..) {
             self.bytes -= cost(sent.request.as_ref());
         }
+        in_doubt
     }
 
     /// What restores the session, and sends again what was not answered. What no proxy has begun is
@@ -199,20 +213,54 @@ impl Journal {
             // One that is refused has `EXEC` refused too.
             append(&mut all, sent);
         }
-        request::encode(&mut all, &[front::BEGIN]);
+        self.announce(&mut all);
+        request::encode(&mut all, &FrontCommand::Begin.encode());
         for sent in self.commands.range_mut(waiting..) {
             if !sent.is_in_doubt {
                 sent.since = now;
             } else if sent.request.is_some() {
-                request::encode(&mut all, &[front::AGAIN, &sent.since.to_string()]);
+                request::encode(&mut all, &FrontCommand::Again(sent.since).encode());
             }
             append(&mut all, sent);
         }
         all.freeze()
     }
+
+    /// Announces the commands in doubt that follow another: that one must not see what they did.
+    fn announce(&self, all: &mut BytesMut) {
+        let mut position = 0;
+        for sent in self.in_doubt() {
+            if position > 0 {
+                let words = sent.request.as_ref().and_then(words).unwrap_or_default();
+                request::encode(all, &FrontCommand::Ahead { position, words }.encode());
+            }
+            position += u64::from(sent.request.is_some());
+        }
+    }
+
+    /// The commands that a lost proxy may have run. They come before the others without an answer.
+    fn in_doubt(&self) -> impl Iterator<Item = &Sent> {
+        let unanswered = self.commands.range(self.waiting..);
+        unanswered.take_while(|sent| sent.is_in_doubt)
+    }
 }
 
-/// Appends a command, or what has the client told that nobody knows of it.
+/// The words of a request; `None` if it refers to a value.
+fn words(request: &Bytes) -> Option<Vec<Bytes>> {
+    let (mut at, mut words) = (0, Vec::new());
+    while at < request.len() {
+        let (head, head_length) = Head::read(&request[at..]).ok()??;
+        at += head_length;
+        if let Head::Bulk(length) = head {
+            let end = at + length as usize;
+            words.push(request.slice_ref(request.get(at..end)?));
+            at = end + "\r\n".len();
+        }
+    }
+    Some(words)
+}
+
+/// Appends a command, or the error that stands for one that was not kept.
 fn append(all: &mut BytesMut, sent: &Sent) {
     match &sent.request {
         Some(request) => all.extend_from_slice(request),
@@ -262,7 +310,7 @@ mod tests {
         assert_eq!(resumed(&mut journal), "IC.BEGIN b c", "it was not begun");
         journal.lose();
         journal.send(&"d\r\n".into(), &[3], at(4), &Budget::new(0));
-        let again = "IC.BEGIN IC.AGAIN 1-9 b IC.AGAIN 1-9 c d";
+        let again = "IC.AHEAD 1 IC.BEGIN IC.AGAIN 1-9 b IC.AGAIN 1-9 c d";
         assert_eq!(resumed(&mut journal), again);
         // Another proxy that has not begun it changes nothing.
         assert_eq!(resumed(&mut journal), again);
@@ -295,13 +343,28 @@ mod tests {
         let expected = format!("IC.BEGIN a IC.REFUSE {NOT_RUN}");
         assert_eq!(resumed(&mut journal), expected);
         journal.lose();
-        let expected = format!("IC.BEGIN IC.AGAIN 1-9 a IC.REFUSE {IN_DOUBT}");
+        let expected = format!("IC.AHEAD 1 IC.BEGIN IC.AGAIN 1-9 a IC.REFUSE {IN_DOUBT}");
         assert_eq!(resumed(&mut journal), expected);
         journal.send_long(at(3));
         journal.refuse_last("ERR");
         assert!(resumed(&mut journal).ends_with(" IC.REFUSE ERR"));
         journal.answered(3, 0).unwrap();
         assert_eq!(journal.bytes, 0);
+    }
+
+    #[test]
+    fn a_request_that_refers_to_a_value_is_announced_without_its_words() {
+        let of = |request: &'static str| words(&request.into());
+        assert_eq!(of("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n").unwrap(), ["GET", "k"]);
+        assert_eq!(of("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n@9 1-1\r\n\r\n"), None);
+    }
+
+    #[test]
+    fn only_what_a_lost_proxy_was_sent_is_given_up_in_doubt() {
+        let mut journal = journal(&["a", "b"]);
+        journal.lose();
+        journal.send(&"c\r\n".into(), &[3], at(4), &Budget::new(0));
+        assert_eq!((journal.give_up(), journal.unanswered()), (2, 0));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use infinicache_wire::front::{Mark, NoMark};
 /// Longest description of a session.
 const MOST_SESSION: usize = 1 << 20;
 
-/// What an error begins with that tells a client that nobody knows whether its command was done.
+/// What an error begins with that says that the outcome of a command is unknown.
 const IN_DOUBT: &[u8] = b"-INDOUBT ";
 
 /// Where in the stream it is.
@@ -19,7 +19,7 @@ pub(crate) struct Scanner {
     string: u64,
     /// Whether the rest of a line is to come that says nothing.
     is_in_line: bool,
-    /// How many commands nobody knows of whether they were done.
+    /// How many commands had an unknown outcome.
     pub(crate) in_doubt: u64,
 }
 

@@ -7,7 +7,6 @@
 use std::{
     io,
     net::SocketAddr,
-    slice,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -17,7 +16,10 @@ use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
 use infinicache_host::{clock, random};
 use infinicache_socket::{Keepalive, maybe_tls::plain, tls::TlsClient};
-use infinicache_wire::{Secret, front};
+use infinicache_wire::{
+    Secret,
+    front::{self, FrontCommand},
+};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::time;
 
@@ -118,13 +120,13 @@ impl Connector {
     async fn introduce(&self) -> Result<Connection, Error> {
         let mut connection = Connection::new(self.dial().await?);
         if let Some(secret) = &self.secret {
-            let peer = Bytes::from_static(front::PEER.as_bytes());
-            let challenge = self.ask(&mut connection, slice::from_ref(&peer)).await?;
+            let asking = FrontCommand::Peer(None).encode();
+            let challenge = self.ask(&mut connection, &asking).await?;
             let BytesFrame::BulkString(challenge) = challenge else {
                 return Err(Error::Protocol("no challenge".into()));
             };
-            let proof = front::prove(secret, &challenge);
-            self.ask(&mut connection, &[peer, proof.into()]).await?;
+            let proof = FrontCommand::Peer(Some(front::prove(secret, &challenge).into()));
+            self.ask(&mut connection, &proof.encode()).await?;
         } else if let Some(Login { user, password }) = &self.login {
             let mut request = vec![Bytes::from_static(b"AUTH")];
             if !user.is_empty() {
@@ -201,7 +203,7 @@ fn late(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-/// How long nobody should try, after failures in a row.
+/// How long no request dials, after failures in a row.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     failures: u32,
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn while_the_door_is_shut_nobody_dials() {
+    async fn no_request_dials_during_a_pause() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connector = Connector::new(listener.local_addr().unwrap().to_string(), None, None);
         drop(listener);

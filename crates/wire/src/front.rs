@@ -9,7 +9,7 @@
 //!                           from there
 //! ...                       commands that restore the session that the client had at another proxy;
 //!                           they are not answered
-//! IC.CERTIFICATE name       one of them: the client has proved to be that user, if there is one
+//! IC.AHEAD position ...     one of them: what the front is about to repeat
 //! IC.BEGIN                  what follows are the client's commands
 //!
 //! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n@size write\r\n\r\n   the value is what the write has, which the
@@ -19,7 +19,8 @@
 //!                           answered
 //! ```
 //!
-//! A front that knows the pool's secret can restore the sessions of all users. It proves that before:
+//! [`FrontCommand`] has all that a front says for itself. One that knows the pool's secret can restore the
+//! sessions of all users. It proves that before:
 //!
 //! ```text
 //! IC.PEER                -> a challenge
@@ -32,35 +33,25 @@
 //! Among the replies are lines that the front keeps: [references](ValueReference) to parts of values
 //! where a bulk string would stand, and [marks](Mark) between replies.
 
+mod command;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::command::FrontCommand;
 use crate::{control::Located, id::Version, secret::Secret};
 
 /// The command by which a front begins to speak for a client.
 pub const COMMAND: &str = "IC.FRONT";
 
-/// The command after which the client's commands follow.
-pub const BEGIN: &str = "IC.BEGIN";
-
-/// The command that names the user whose certificate the client has proved to own. It is believed of
-/// those that know the pool's secret.
-pub const CERTIFICATE: &str = "IC.CERTIFICATE";
-
 /// The command that is answered with an error: the front's answer to a client, in its turn.
 pub const REFUSE: &str = "IC.REFUSE";
-
-/// The command that is followed by one that may have been run.
-pub const AGAIN: &str = "IC.AGAIN";
-
-/// The command by which a process proves that it knows the pool's secret.
-pub const PEER: &str = "IC.PEER";
 
 /// The first word of the error that says where the proxy is that leads.
 pub const REDIRECT: &str = "REDIRECT";
 
-/// What proofs for [`PEER`] are bound to.
+/// What proofs for [`FrontCommand::Peer`] are bound to.
 const PURPOSE: &str = "peer";
 
 /// Proves that the secret is known, for this challenge.

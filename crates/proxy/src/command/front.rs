@@ -7,12 +7,13 @@
 //! client is as unknown as if it had connected here, unless its session is restored before.
 //!
 //! - [`turn`]: one command, with what a front asks for besides; [`again`]: whether one may be run that
-//!   another proxy was sent;
+//!   another proxy was sent; [`ahead`]: what those behind it may have changed;
 //! - [`link`]: what the front is told between replies; [`description`]: how the session can be
 //!   restored;
 //! - [`peer`]: a front that knows the pool's secret.
 
 mod again;
+mod ahead;
 mod description;
 pub(super) mod link;
 pub(super) mod peer;

@@ -1,9 +1,10 @@
 //! Whether a command may be run that another proxy was sent, and did not answer.
 //!
-//! One that changes nothing may. Another one may if it was not run: so it is if no key that it
-//! changes has been changed since it was sent. The front tells the last commit before that, and the
-//! store knows the rest. Whatever was changed since may have been changed by this command, and
-//! the client is told that nobody knows.
+//! One that changes keys may if it was not run: so it is if none of them has been changed since it was
+//! sent. The front tells the last commit before that, and the store knows the rest. This command may
+//! have made any later change, so the proxy answers that the outcome is unknown.
+//!
+//! One that only reads may, unless it could see what a command [behind it](super::ahead) has done.
 
 use std::borrow::Cow;
 
@@ -12,20 +13,23 @@ use infinicache_host::fail_point;
 use infinicache_resp::Command;
 use infinicache_wire::Version;
 
-use super::super::{
-    error_reply::ErrorReply,
-    key_flags,
-    outcome::{Done, Outcome},
-    read, rename,
-    session::RedisSession,
-    set,
-    spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
-    store::{KeyHistory, Store, StoredValue},
-    transaction,
+use super::{
+    super::{
+        error_reply::ErrorReply,
+        key_flags,
+        outcome::{Done, Outcome},
+        read, rename,
+        session::RedisSession,
+        set,
+        spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
+        store::{KeyHistory, Store, StoredValue},
+        table, transaction,
+    },
+    ahead::{ChangesAhead, KeyEffect},
 };
 use crate::database::Database;
 
-/// Nobody knows whether it was run.
+/// The proxy cannot tell whether it was run.
 pub(super) const IN_DOUBT: ErrorReply = ErrorReply::text(
     "INDOUBT the proxy was lost before it answered: the command may have been done, or not",
 );
@@ -52,21 +56,35 @@ enum Effect {
 /// A key that a command changes.
 struct ChangedKey {
     place: (Database, Bytes),
-    /// Whether the value is removed, or used before it is.
-    is_removed: bool,
-    /// Whether the value stays, and expires at another time.
-    is_dated: bool,
+    effect: KeyEffect,
 }
 
-impl ChangedKey {
-    /// Whether the command was not run, if this has become of the key since.
-    fn is_new(&self, history: KeyHistory) -> bool {
-        match history {
-            KeyHistory::Untouched => true,
-            KeyHistory::Dated => !self.is_dated,
-            KeyHistory::Absent => !self.is_dated && !self.is_removed,
-            KeyHistory::Changed | KeyHistory::ChangedAndDated => false,
-        }
+/// Whether a command with this effect on a key was not run, if this has become of the key since.
+fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
+    match history {
+        KeyHistory::Untouched => true,
+        KeyHistory::Dated => !effect.is_dated,
+        KeyHistory::Absent => !effect.is_dated && !effect.is_removed,
+        KeyHistory::Changed | KeyHistory::ChangedAndDated => false,
+    }
+}
+
+/// Notes what a command changes that the front is about to repeat.
+pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes]) {
+    let Some(name) = words.first() else {
+        return ahead.announce_any(position);
+    };
+    let may_change_keys =
+        |spec: &&Spec| admits(spec.arity, words.len()) && !matches!(spec.verb, Verb::PubSub(_));
+    let Some(spec) = table::find(name).filter(may_change_keys) else {
+        return;
+    };
+    match effect_of_one(Database::default(), spec, words, false) {
+        Effect::Nothing => {}
+        Effect::Keys(keys) => keys
+            .iter()
+            .for_each(|key| ahead.announce(position, &key.place.1, key.effect)),
+        Effect::Anything => ahead.announce_any(position),
     }
 }
 
@@ -79,10 +97,13 @@ pub(super) async fn decide<S: Store, R, W>(
 ) -> Repeat {
     let keys = match effect(session, spec, command) {
         _ if fail_point("at_most_once") => return Repeat::Run,
-        Effect::Nothing => return Repeat::Run,
+        Effect::Nothing => Vec::new(),
         Effect::Keys(keys) => keys,
         Effect::Anything => return Repeat::InDoubt,
     };
+    if keys.is_empty() {
+        return decide_read(session, spec, command, since).await;
+    }
     for changed in &keys {
         let front = session.front.as_ref();
         if front.is_some_and(|front| front.settled.contains(&changed.place)) {
@@ -91,7 +112,7 @@ pub(super) async fn decide<S: Store, R, W>(
         let (database, key) = &changed.place;
         let store = session.store.select(*database);
         let history = store.history(key, since).await;
-        if !changed.is_new(history) {
+        if !was_not_run(changed.effect, history) {
             if !session.is_known() || session.client.account.may(&command.args).is_err() {
                 return Repeat::InDoubt;
             }
@@ -106,6 +127,47 @@ pub(super) async fn decide<S: Store, R, W>(
     Repeat::Run
 }
 
+/// The same for one that changes nothing.
+async fn decide_read<S: Store, R, W>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+    since: Version,
+) -> Repeat {
+    let here = session.store.database();
+    for key in read_keys(session, spec, command) {
+        let front = session.front.as_ref();
+        let front = front.filter(|front| !front.settled.contains(&(here, key.clone())));
+        if let Some(effect) = front.and_then(|front| front.ahead.of(&key))
+            && !was_not_run(effect, session.store.history(&key, since).await)
+        {
+            return Repeat::InDoubt;
+        }
+    }
+    Repeat::Run
+}
+
+/// The keys of which the reply to a command tells.
+fn read_keys<S: Store, R, W>(
+    session: &RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+) -> Vec<Bytes> {
+    let of = |spec: &Spec, args: &[Bytes]| spec.keys.among(args).cloned().collect::<Vec<_>>();
+    match spec.verb {
+        Verb::Transaction(TransactionVerb::Exec) => {
+            let calls = session.transaction.calls();
+            calls.flat_map(|(spec, args)| of(spec, &args)).collect()
+        }
+        Verb::Values(_) | Verb::Eval(_)
+            if !session.transaction.is_begun() && admits(spec.arity, command.count) =>
+        {
+            of(spec, &command.args)
+        }
+        _ => Vec::new(),
+    }
+}
+
 /// What others see if it is done twice.
 fn effect<S: Store, R, W>(
     session: &RedisSession<S, R, W>,
@@ -114,6 +176,10 @@ fn effect<S: Store, R, W>(
 ) -> Effect {
     let here = session.store.database();
     let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
+    if is_exec && session.transaction.is_refused() {
+        // The proxy before may have had the command that this one lacks.
+        return Effect::Anything;
+    }
     if is_exec {
         return effect_of_all(here, session.transaction.calls());
     }
@@ -164,16 +230,17 @@ fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> E
     );
     let changed = changed.map(|(key, using)| ChangedKey {
         place: (here, key.clone()),
-        is_removed: using.ends_with("delete") || verb == ValueVerb::Move,
-        is_dated,
+        effect: KeyEffect {
+            is_removed: using.ends_with("delete") || verb == ValueVerb::Move,
+            is_dated,
+        },
     });
     let mut keys: Vec<ChangedKey> = changed.collect();
     if matches!(verb, ValueVerb::Copy | ValueVerb::Move) {
         let elsewhere = rename::elsewhere(here, args).into_iter();
         keys.extend(elsewhere.map(|place| ChangedKey {
             place,
-            is_removed: false,
-            is_dated,
+            effect: KeyEffect::default(),
         }));
     }
     Effect::Keys(keys)

@@ -1,15 +1,8 @@
 //! A session as the commands that restore it: at another proxy, if this one is lost.
-//!
-//! Three are none of Redis, and are run for a front only that begins to speak for a client:
-//!
-//! ```text
-//! IC.USER name         the client is this user: a front says so that knows the pool's secret
-//! IC.MISSED            keys that are watched may have changed: the next EXEC runs nothing
-//! IC.SINCE key stamp   the same, unless this key, which is watched, is as it was at the stamp
-//! ```
 
 use bytes::{Bytes, BytesMut};
 use infinicache_resp::{Protocol, request};
+use infinicache_wire::front::FrontCommand;
 
 use super::super::{
     hub::tracking::{Tracking, TrackingMode},
@@ -19,15 +12,6 @@ use super::super::{
     store::Store,
 };
 use crate::database::Database;
-
-/// The client is the user of this name.
-pub(super) const USER: &str = "IC.USER";
-
-/// What is watched may have changed.
-pub(super) const MISSED: &str = "IC.MISSED";
-
-/// What a key was when it was watched first.
-pub(super) const SINCE: &str = "IC.SINCE";
 
 /// Longest description: that of a client with some thousand subscriptions.
 const LONGEST: usize = 64 << 10;
@@ -39,6 +23,10 @@ struct Description(BytesMut);
 impl Description {
     fn add(&mut self, args: &[&[u8]]) {
         request::encode(&mut self.0, args);
+    }
+
+    fn add_own(&mut self, command: &FrontCommand) {
+        request::encode(&mut self.0, &command.encode());
     }
 
     /// One for text that the client has told, if it has.
@@ -58,7 +46,7 @@ pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Optio
     let default = session.state.accounts().default_account();
     let is_default = *client.account.name() == *default.name() && default.needs_no_password();
     if client.is_known && !is_default {
-        description.add(&[USER.as_bytes(), client.account.name()]);
+        description.add_own(&FrontCommand::User(client.account.name().clone()));
     }
     if client.protocol == Protocol::Resp3 {
         description.add(&[b"HELLO", b"3"]);
@@ -73,10 +61,11 @@ pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Optio
     if let Some(stamps) = session.transaction.stamps(database) {
         for (key, stamp) in stamps {
             description.add(&[b"WATCH", key]);
-            description.add(&[SINCE.as_bytes(), key, stamp.as_bytes()]);
+            let (key, stamp) = (key.clone(), stamp.into());
+            description.add_own(&FrontCommand::Since { key, stamp });
         }
     } else {
-        description.add(&[MISSED.as_bytes()]);
+        description.add_own(&FrontCommand::Missed);
     }
     describe_presence(presence, &mut description)?;
     (description.0.len() <= LONGEST).then(|| description.0.freeze())

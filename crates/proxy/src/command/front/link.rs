@@ -6,6 +6,7 @@ use infinicache_host::hash::HashSet;
 use infinicache_resp::{Connection, Input, Outbox, Output};
 use infinicache_wire::{Version, front::Mark};
 
+use super::ahead::ChangesAhead;
 use crate::database::Database;
 
 /// A front that speaks for a client.
@@ -38,6 +39,8 @@ pub(crate) struct FrontLink {
     pub(super) again: Option<Version>,
     /// Keys that no command of the client had changed before this run.
     pub(super) settled: HashSet<(Database, Bytes)>,
+    /// What the commands that it repeats may have changed at another proxy.
+    pub(super) ahead: ChangesAhead,
 }
 
 impl FrontLink {
@@ -58,6 +61,7 @@ impl FrontLink {
             committed: Version::default(),
             again: None,
             settled: HashSet::default(),
+            ahead: ChangesAhead::default(),
         }
     }
 

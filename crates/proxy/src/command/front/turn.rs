@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_resp::{Command, Error, Input, Output};
-use infinicache_wire::front::{self, Mark};
+use infinicache_wire::front::{FrontCommand, Mark};
 use tokio::time;
 
 use super::{
@@ -27,7 +27,7 @@ use super::{
         table,
     },
     again::{self, Repeat},
-    description::{self, MISSED, SINCE, USER},
+    description,
     link::mark,
 };
 
@@ -61,7 +61,9 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
         return restore(session, command).await;
     }
     let again = front.again.take();
-    if again.is_none() && !front.settled.is_empty() {
+    if again.is_some() {
+        front.ahead.advance();
+    } else if !front.settled.is_empty() {
         front.settled.clear();
     }
     front.is_running = true;
@@ -180,12 +182,12 @@ async fn opens<S: Store, R: Input, W: Output>(
     session.send_all_replies().await?;
     let begun = clock::now();
     loop {
-        let patience = match session.store.is_open().await {
+        let timeout = match session.store.is_open().await {
             Ok(()) => return Ok(true),
             Err(refused) if refused == ErrorReply::OUT_OF_TOUCH => OUT_OF_TOUCH,
             Err(_) => LOADING,
         };
-        if clock::now() - begun >= patience {
+        if clock::now() - begun >= timeout {
             return Ok(false);
         }
         time::sleep(LOOK).await;
@@ -200,11 +202,9 @@ fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) ->
     let is_restoring = session.front.as_ref().map(|front| front.is_restoring);
     let is = |own: &str| **name == *own.as_bytes();
     match is_restoring {
-        None => is(front::PEER),
-        Some(true) => [front::BEGIN, front::CERTIFICATE, USER, MISSED, SINCE]
-            .into_iter()
-            .any(is),
-        Some(false) => is(front::AGAIN),
+        None => is(FrontCommand::PEER),
+        Some(true) => FrontCommand::RESTORING.into_iter().any(is),
+        Some(false) => is(FrontCommand::AGAIN),
     }
 }
 
@@ -212,27 +212,31 @@ async fn run_own<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
-    let Some(args) = session.connection.whole(command).await? else {
+    let words = session.connection.whole(command).await?;
+    let Some(command) = words.as_deref().and_then(FrontCommand::parse) else {
         return Ok(Flow::Close);
     };
-    let told = args.get(1);
-    match &args[0][..] {
-        b"IC.PEER" => prove(session, told),
-        b"IC.USER" => log_in(session, told),
-        b"IC.CERTIFICATE" => log_in_by_certificate(session, told),
-        b"IC.SINCE" if args.len() == 3 => {
-            let place = (session.store.database(), args[1].clone());
-            session.transaction.continue_from(&place, &args[2]);
+    match command {
+        FrontCommand::Peer(proof) => prove(session, proof.as_ref()),
+        FrontCommand::User(name) => log_in(session, &name),
+        FrontCommand::Certificate(name) => log_in_by_certificate(session, &name),
+        FrontCommand::Since { key, stamp } => {
+            let place = (session.store.database(), key);
+            session.transaction.continue_from(&place, &stamp);
         }
-        b"IC.MISSED" | b"IC.SINCE" => session.transaction.miss(),
-        b"IC.AGAIN" => {
-            let since = told.and_then(|told| str::from_utf8(told).ok()?.parse().ok());
+        FrontCommand::Missed => session.transaction.miss(),
+        FrontCommand::Ahead { position, words } => {
             if let Some(front) = &mut session.front {
-                front.pass_over();
-                front.again = Some(since.unwrap_or_default());
+                again::announce(&mut front.ahead, position, &words);
             }
         }
-        _ => return Ok(begin(session)),
+        FrontCommand::Again(since) => {
+            if let Some(front) = &mut session.front {
+                front.pass_over();
+                front.again = Some(since);
+            }
+        }
+        FrontCommand::Begin => return Ok(begin(session)),
     }
     Ok(Flow::Continue)
 }
@@ -252,12 +256,9 @@ fn prove<S: Store, R: Input, W: Output>(
     session.answered("ic.peer");
 }
 
-fn log_in<S: Store, R: Input, W: Output>(
-    session: &mut RedisSession<S, R, W>,
-    name: Option<&Bytes>,
-) {
+fn log_in<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, name: &Bytes) {
     let may = session.front.as_ref().is_some_and(|front| front.is_peer);
-    let is_known = may && name.is_some_and(|name| auth::log_in_by_name(session, name));
+    let is_known = may && auth::log_in_by_name(session, name);
     if let Some(front) = &mut session.front {
         front.has_failed |= !is_known;
     }
@@ -266,10 +267,9 @@ fn log_in<S: Store, R: Input, W: Output>(
 /// A front knows by the client's certificate which user it is.
 fn log_in_by_certificate<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
-    name: Option<&Bytes>,
+    name: &Bytes,
 ) {
-    let is_peer = session.front.as_ref().is_some_and(|front| front.is_peer);
-    if let Some(name) = name.filter(|_| is_peer) {
+    if session.front.as_ref().is_some_and(|front| front.is_peer) {
         auth::log_in_by_certificate(session, &String::from_utf8_lossy(name));
     }
 }

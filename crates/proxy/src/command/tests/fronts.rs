@@ -236,6 +236,41 @@ async fn a_command_is_run_again_only_if_it_was_not_run() {
 }
 
 #[tokio::test]
+async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"MULTI\r\nIC.REFUSE no\r\n").await;
+    front.answers().await;
+    let answers = front.ask("IC.AGAIN 1-9\r\nEXEC").await;
+    assert!(answers[0].starts_with("-INDOUBT "), "{answers:?}");
+}
+
+#[tokio::test]
+async fn a_read_that_is_run_again_does_not_see_a_write_behind_it() {
+    let server = Running::start().await;
+    server.connect().await.ask("SET k new").await;
+    // The clock of changes stands at 1.
+    for (since, read, behind, is_in_doubt) in [
+        (0, "GET k", "1 SET k new", true),
+        (0, "MGET other k", "2 SET k new", true),
+        (0, "GET k", "1", true),
+        (1, "GET none", "1 DEL none", true),
+        (1, "GET none", "1 FLUSHALL", true),
+        (1, "GET none", "1 SET none 1", false),
+        (1, "GET k", "1 SET k newer", false),
+        (0, "GET k", "1 SET other 1", false),
+        (0, "GET k", "1 GET k", false),
+        (0, "GET k", "1 PUBLISH k 1", false),
+    ] {
+        let announced = format!("IC.AHEAD {behind}\r\n");
+        let mut front = Front::begin(&server, announced.as_bytes()).await;
+        front.answers().await;
+        let answers = front.ask(&format!("IC.AGAIN 1-{since}\r\n{read}")).await;
+        let is_refused = answers[0].starts_with("-INDOUBT ");
+        assert_eq!(is_refused, is_in_doubt, "{read}, {behind}: {answers:?}");
+    }
+}
+
+#[tokio::test]
 async fn who_knows_the_secret_restores_the_sessions_of_users() {
     let users = b"user default on >secret ~* +@all\nuser app on >word ~* +@all";
     let accounts = Accounts::new(Users::parse(users).unwrap());

@@ -33,6 +33,11 @@ impl<S: Store> Transaction<S> {
         self.queue.is_some()
     }
 
+    /// Whether a command was refused that should be among them: the queue is empty then.
+    pub(in super::super) fn is_refused(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.is_refused)
+    }
+
     /// From where commands are called now.
     pub(in super::super) fn context(&self) -> Context {
         if self.is_begun() {

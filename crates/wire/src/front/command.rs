@@ -1,0 +1,147 @@
+//! A front's own commands as types, and as the words of a Redis command.
+
+use bytes::Bytes;
+
+use crate::id::Version;
+
+/// What a front says for itself, between the commands of its client. No client can call these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FrontCommand {
+    /// `IC.PEER`: asks for a challenge, or answers it with a [proof](super::prove).
+    Peer(Option<Bytes>),
+    /// `IC.USER`: the client is this user. The proxy believes a front that knows the pool's secret.
+    User(Bytes),
+    /// `IC.CERTIFICATE`: the same by the name in the client's certificate, which may be no user's.
+    Certificate(Bytes),
+    /// `IC.MISSED`: watched keys may have changed, so the next `EXEC` runs nothing.
+    Missed,
+    /// `IC.SINCE`: the same, unless a watched key is as it was.
+    Since {
+        /// Which.
+        key: Bytes,
+        /// What it was, in the words of the proxy that watched it.
+        stamp: Bytes,
+    },
+    /// `IC.AHEAD`: announces a command that another proxy may have run. This one does not run it.
+    Ahead {
+        /// How many commands come [again](Self::Again) before it.
+        position: u64,
+        /// Its words; none if the front does not have them.
+        words: Vec<Bytes>,
+    },
+    /// `IC.BEGIN`: the client's commands follow.
+    Begin,
+    /// `IC.AGAIN`: the front sent the next command to another proxy after this commit, and got no answer.
+    Again(Version),
+}
+
+impl FrontCommand {
+    /// The first word of [`Self::Peer`].
+    pub const PEER: &str = "IC.PEER";
+
+    /// The first word of [`Self::Begin`].
+    pub const BEGIN: &str = "IC.BEGIN";
+
+    /// The first word of [`Self::Again`].
+    pub const AGAIN: &str = "IC.AGAIN";
+
+    const USER: &str = "IC.USER";
+    const CERTIFICATE: &str = "IC.CERTIFICATE";
+    const MISSED: &str = "IC.MISSED";
+    const SINCE: &str = "IC.SINCE";
+    const AHEAD: &str = "IC.AHEAD";
+
+    /// The first words of the commands that restore a session, and of the one that ends that.
+    pub const RESTORING: [&str; 6] = [
+        Self::USER,
+        Self::CERTIFICATE,
+        Self::MISSED,
+        Self::SINCE,
+        Self::AHEAD,
+        Self::BEGIN,
+    ];
+
+    /// Its words.
+    pub fn encode(&self) -> Vec<Bytes> {
+        let (name, rest) = match self.clone() {
+            Self::Peer(proof) => (Self::PEER, proof.into_iter().collect()),
+            Self::User(name) => (Self::USER, vec![name]),
+            Self::Certificate(name) => (Self::CERTIFICATE, vec![name]),
+            Self::Missed => (Self::MISSED, Vec::new()),
+            Self::Since { key, stamp } => (Self::SINCE, vec![key, stamp]),
+            Self::Ahead {
+                position,
+                mut words,
+            } => {
+                words.insert(0, position.to_string().into());
+                (Self::AHEAD, words)
+            }
+            Self::Begin => (Self::BEGIN, Vec::new()),
+            Self::Again(since) => (Self::AGAIN, vec![since.to_string().into()]),
+        };
+        [name.into()].into_iter().chain(rest).collect()
+    }
+
+    /// Reads such words; `None` if they are no command of a front.
+    pub fn parse(words: &[Bytes]) -> Option<Self> {
+        let (name, rest) = words.split_first()?;
+        Some(match (str::from_utf8(name).ok()?, rest) {
+            (Self::PEER, [] | [_]) => Self::Peer(rest.first().cloned()),
+            (Self::USER, [name]) => Self::User(name.clone()),
+            (Self::CERTIFICATE, [name]) => Self::Certificate(name.clone()),
+            (Self::MISSED, []) => Self::Missed,
+            (Self::SINCE, [key, stamp]) => Self::Since {
+                key: key.clone(),
+                stamp: stamp.clone(),
+            },
+            (Self::AHEAD, [position, words @ ..]) => Self::Ahead {
+                position: str::from_utf8(position).ok()?.parse().ok()?,
+                words: words.to_vec(),
+            },
+            (Self::BEGIN, []) => Self::Begin,
+            (Self::AGAIN, [since]) => Self::Again(str::from_utf8(since).ok()?.parse().ok()?),
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn word() -> impl Strategy<Value = Bytes> {
+        any::<Vec<u8>>().prop_map(Bytes::from)
+    }
+
+    fn command() -> impl Strategy<Value = FrontCommand> {
+        prop_oneof![
+            prop::option::of(word()).prop_map(FrontCommand::Peer),
+            word().prop_map(FrontCommand::User),
+            word().prop_map(FrontCommand::Certificate),
+            Just(FrontCommand::Missed),
+            (word(), word()).prop_map(|(key, stamp)| FrontCommand::Since { key, stamp }),
+            (any::<u64>(), prop::collection::vec(word(), 0..4))
+                .prop_map(|(position, words)| FrontCommand::Ahead { position, words }),
+            Just(FrontCommand::Begin),
+            any::<(u64, u64)>()
+                .prop_map(|(epoch, counter)| FrontCommand::Again(Version { epoch, counter })),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn a_command_is_read_as_it_was_written(command in command()) {
+            prop_assert_eq!(FrontCommand::parse(&command.encode()), Some(command));
+        }
+    }
+
+    #[test]
+    fn other_words_are_no_command() {
+        for line in ["GET k", "IC.USER", "IC.BEGIN 1", "IC.AGAIN x", "IC.AHEAD x"] {
+            let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+            assert_eq!(FrontCommand::parse(&words), None, "{line}");
+        }
+    }
+}
