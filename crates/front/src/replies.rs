@@ -39,7 +39,7 @@ pub(crate) enum Ended {
     Over,
     /// What was not answered was not begun.
     Away,
-    /// Nobody knows what has become of that.
+    /// The front does not know what has become of that.
     Lost,
 }
 
@@ -201,6 +201,13 @@ impl<W: Output> Replies<'_, W> {
 /// The next parts of a value; none at its end.
 async fn next(reader: &mut Reader<Proxy>, deadline: Duration) -> Result<Vec<Bytes>, PoolError> {
     let coming = time::timeout(deadline, reader.next()).await;
-    let parts = coming.unwrap_or(Err(PoolError::TimedOut("the value did not come".into())))?;
-    Ok(parts.unwrap_or_default())
+    match coming {
+        Ok(Ok(parts)) => Ok(parts.unwrap_or_default()),
+        // They may have moved since the reference was made: only the leader knows of a loss.
+        Ok(Err(PoolError::Lost { .. })) => Err(PoolError::Unreachable(
+            "the value's chunks are not where the proxy said".into(),
+        )),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(PoolError::TimedOut("the value did not come".into())),
+    }
 }

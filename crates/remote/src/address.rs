@@ -12,7 +12,7 @@ use std::{fmt, net::SocketAddr, str::FromStr};
 
 use infinicache_engine::Error;
 
-/// The proxy's port, unless it is told another.
+/// The proxy's port, unless the address names another.
 const DEFAULT_PORT: u16 = 6378;
 
 /// The port of a `redis://` URL that names none.

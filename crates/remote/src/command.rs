@@ -50,7 +50,7 @@ impl Control {
     }
 }
 
-/// A write that nobody knows of is given up when its connection ends, or when it idles; so to open
+/// A write that its client never heard of is given up when its connection ends, or when it idles; so to open
 /// one twice does no harm.
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {

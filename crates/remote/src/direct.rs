@@ -4,8 +4,12 @@
 //! token for each. A node is dialled when it is first needed; until it answers,
 //! and wherever it cannot be reached, the relay is the way. A token is shown once
 //! over a link, before the first request that it covers.
+//!
+//! The relay may be of a proxy that has just failed, or of its successor, which
+//! numbers members anew. So a request that it does not serve waits for the dial.
 
 use std::{
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -14,7 +18,7 @@ use infinicache_engine::{Mux, MuxLink, NodeLink};
 use infinicache_host::{
     clock,
     hash::{HashMap, HashSet},
-    random, task,
+    random, task, watch,
 };
 use infinicache_socket::Keepalive;
 use infinicache_wire::{
@@ -30,7 +34,7 @@ use crate::{
     relay::Relayed,
 };
 
-/// How long dialling may take. No request waits for it.
+/// How long dialling may take.
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 
 /// No token is taken to be good for longer. Its issuer may say what it likes.
@@ -63,14 +67,29 @@ struct KnownRoutes {
 #[derive(Debug)]
 struct KnownRoute {
     route: Route,
+    /// Of a value that was located: the chunk that it leads to. Reads of one value share the latest
+    /// routes, though different runs of the proxy have numbered their members.
+    chunk: Option<usize>,
     until: Instant,
 }
 
 impl KnownRoute {
-    fn new(route: Route) -> Self {
+    fn new(route: Route, holders: &[Option<MemberId>]) -> Self {
         let ttl = Duration::from_millis(route.ttl_ms).min(LONGEST);
         let until = clock::now() + ttl;
-        Self { route, until }
+        let chunk = holders.iter().position(|it| *it == Some(route.member));
+        Self {
+            route,
+            chunk,
+            until,
+        }
+    }
+
+    fn serves(&self, member: MemberId, request: &Request) -> bool {
+        match request {
+            Request::Get { chunk, .. } => self.chunk == Some(chunk.index.into()),
+            _ => self.route.member == member,
+        }
     }
 }
 
@@ -79,6 +98,8 @@ impl KnownRoute {
 struct Peer {
     address: String,
     state: Mutex<PeerState>,
+    /// Changes when a dial has ended.
+    dialled: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -105,9 +126,19 @@ impl Direct {
         })
     }
 
-    /// An operation on a write has begun, and may use these routes until [`Direct::forget`].
-    pub(crate) fn learn(&self, write: WriteId, right: Permission, routes: Vec<Route>) {
-        let routes = routes.into_iter().map(KnownRoute::new).collect();
+    /// An operation on a write has begun, and may use these routes until [`Direct::forget`]. A read
+    /// tells the `holders` of the chunks.
+    pub(crate) fn learn(
+        &self,
+        write: WriteId,
+        right: Permission,
+        routes: Vec<Route>,
+        holders: &[Option<MemberId>],
+    ) {
+        let routes = routes
+            .into_iter()
+            .map(|it| KnownRoute::new(it, holders))
+            .collect();
         let mut tokens = lock(&self.tokens);
         if let Some(known) = tokens.get_mut(&(write, right)) {
             known.users += 1;
@@ -126,7 +157,7 @@ impl Direct {
     /// The same operation may use another route besides.
     pub(crate) fn learn_more(&self, write: WriteId, right: Permission, route: Route) {
         if let Some(known) = lock(&self.tokens).get_mut(&(write, right)) {
-            known.routes.push(KnownRoute::new(route));
+            known.routes.push(KnownRoute::new(route, &[]));
         }
     }
 
@@ -141,21 +172,18 @@ impl Direct {
         }
     }
 
-    /// The node that a request to a member is for, and the link to it, if there is one that may be
-    /// used for it.
-    fn link(self: &Arc<Self>, member: MemberId, request: &Request) -> Option<(Arc<Peer>, MuxLink)> {
+    /// The node that a request to a member is for, if there is a route to it; and the link, if there is
+    /// one that may be used for the request.
+    fn link(&self, member: MemberId, request: &Request) -> Option<(Arc<Peer>, Option<MuxLink>)> {
         let (write, right) = Permission::needed(request)?;
         let (peer, token, until) = {
             let tokens = lock(&self.tokens);
             let routes = &tokens.get(&(write, right))?.routes;
-            let known = routes
-                .iter()
-                .rev()
-                .find(|known| known.route.member == member)?;
+            let known = routes.iter().rfind(|known| known.serves(member, request))?;
             let route = &known.route;
             let peer = self.peer(&route.address);
             if let Some(link) = peer.shown(write, right) {
-                return Some((peer, link));
+                return Some((peer, Some(link)));
             }
             let token = Token {
                 write,
@@ -168,7 +196,7 @@ impl Direct {
         if until <= clock::now() {
             return None;
         }
-        let link = peer.show(&token, &self.runtime)?;
+        let link = peer.show(&token, &self.runtime);
         Some((peer, link))
     }
 
@@ -183,6 +211,7 @@ impl Direct {
         let peer = Arc::new(Peer {
             address: address.to_owned(),
             state: Mutex::default(),
+            dialled: watch::Sender::new(()),
         });
         peers.insert(address.to_owned(), peer.clone());
         peer
@@ -220,11 +249,20 @@ impl Peer {
         Some(linked.link.clone())
     }
 
-    /// The node does not answer over its link.
-    fn doubt(&self) {
-        if let Some(linked) = lock(&self.state).linked.take() {
+    async fn until_dialled(&self) {
+        let mut dialled = self.dialled.subscribe();
+        while lock(&self.state).dialling && dialled.changed().await.is_ok() {}
+    }
+
+    /// The node's answer; none if the link has ended. A link over which it is late ends.
+    async fn call(&self, link: &MuxLink, request: Request) -> Option<Reply> {
+        let reply = link.call(request).await;
+        if reply == Reply::Late
+            && let Some(linked) = lock(&self.state).linked.take()
+        {
             linked.link.mux().close();
         }
+        (reply != Reply::Unreachable).then_some(reply)
     }
 
     /// `first` is a token, which lets the link come about.
@@ -240,6 +278,7 @@ impl Peer {
         };
         let mut state = lock(&self.state);
         state.dialling = false;
+        self.dialled.send_replace(());
         match stream {
             Ok(stream) => {
                 let (reader, writer) = stream.into_split();
@@ -284,22 +323,47 @@ pub struct Routed {
     pub(crate) relayed: Relayed,
 }
 
+impl Routed {
+    fn link(&self, request: &Request) -> Option<(Arc<Peer>, Option<MuxLink>)> {
+        self.direct.as_ref()?.link(self.relayed.member, request)
+    }
+
+    /// Asks by the relay, and over the link that is being dialled if the relay does not serve the request.
+    async fn call_while_dialling(&self, peer: &Peer, request: Request) -> Reply {
+        let mut direct = pin!(async {
+            peer.until_dialled().await;
+            let (peer, link) = self.link(&request)?;
+            peer.call(&link?, request.clone()).await
+        });
+        let mut relayed = pin!(self.relayed.call(request.clone()));
+        // A read does not wait for a proxy that froze. The units of a write are sent once at a time.
+        let is_read = matches!(request, Request::Get { .. });
+        tokio::select! {
+            biased;
+            reply = &mut relayed => match reply {
+                Reply::Unreachable | Reply::NotFound | Reply::Conflict => direct.await.unwrap_or(reply),
+                reply => reply,
+            },
+            reply = &mut direct, if is_read => match reply {
+                Some(reply) => reply,
+                None => relayed.await,
+            },
+        }
+    }
+}
+
 impl NodeLink for Routed {
     async fn call(&self, request: Request) -> Reply {
-        let member = self.relayed.member;
-        if let Some(direct) = &self.direct
-            && let Some((peer, link)) = direct.link(member, &request)
-        {
-            match link.call(request.clone()).await {
-                // Every request may be repeated.
-                Reply::Unreachable => {}
-                Reply::Late => {
-                    peer.doubt();
-                    return Reply::Late;
+        match self.link(&request) {
+            Some((peer, Some(link))) => {
+                if let Some(reply) = peer.call(&link, request.clone()).await {
+                    return reply;
                 }
-                reply => return reply,
             }
+            Some((peer, None)) => return Box::pin(self.call_while_dialling(&peer, request)).await,
+            None => {}
         }
+        // Every request may be repeated.
         self.relayed.call(request).await
     }
 }
@@ -315,8 +379,6 @@ fn random() -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bytes::Bytes;
     use infinicache_wire::ChunkId;
     use tokio::{
@@ -325,6 +387,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::{connector::Connector, relay::Relay};
 
     const WRITE: WriteId = WriteId {
         epoch: 1,
@@ -354,55 +417,67 @@ mod tests {
         address
     }
 
-    /// Who answers a member's requests for the units of the write.
-    async fn answers(direct: &Arc<Direct>, member: MemberId) -> Bytes {
-        let chunk = ChunkId {
-            write: WRITE,
-            index: 0,
+    /// Tells of a value whose chunks are on these nodes, as members with these numbers.
+    fn locate(direct: &Direct, nodes: &[String], numbers: &[u32]) {
+        let route = |(address, number): (&String, &u32)| Route {
+            member: MemberId(*number),
+            address: address.clone(),
+            // The node's clock is none of the client's business.
+            until_ms: 0,
+            ttl_ms: 60_000,
+            proof: "proof".to_owned(),
+        };
+        let routes = nodes.iter().zip(numbers).map(route).collect();
+        let holders: Vec<_> = numbers.iter().map(|it| Some(MemberId(*it))).collect();
+        direct.learn(WRITE, Permission::Get, routes, &holders);
+    }
+
+    /// Which node answers a request for a chunk, beside the relay of a proxy.
+    async fn answers(direct: &Arc<Direct>, proxy: &str, index: u8, member: u32) -> Bytes {
+        let connector = Arc::new(Connector::new(proxy.to_owned(), None, None));
+        let routed = Routed {
+            direct: Some(direct.clone()),
+            relayed: Relayed {
+                relay: Arc::new(Relay::new(connector, 1)),
+                member: MemberId(member),
+            },
         };
         let request = Request::Get {
-            chunk,
+            chunk: ChunkId {
+                write: WRITE,
+                index,
+            },
             unit: 0,
             want: 6,
         };
-        let asking = async {
-            loop {
-                if let Some((_, link)) = direct.link(member, &request) {
-                    match link.call(request.clone()).await {
-                        Reply::Done { bytes, .. } => return bytes,
-                        other => panic!("{other:?}"),
-                    }
-                }
-                time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        time::timeout(Duration::from_secs(30), asking)
-            .await
-            .expect("the node is reached")
+        match routed.call(request).await {
+            Reply::Done { bytes, .. } => bytes,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// No proxy listens there.
+    const GONE: &str = "127.0.0.1:1";
+
+    #[tokio::test]
+    async fn the_first_read_of_a_node_needs_no_proxy() {
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for proxy in [GONE, &frozen.local_addr().unwrap().to_string()] {
+            let direct = Direct::new();
+            locate(&direct, &[node("first").await], &[1]);
+            assert_eq!(answers(&direct, proxy, 0, 1).await, "first");
+        }
     }
 
     #[tokio::test]
-    async fn members_that_are_numbered_anew_are_found_at_their_new_numbers() {
-        let nodes = [node("first").await, node("second").await];
-        let numbered = |numbers: [u32; 2]| {
-            let route = |(address, number): (&String, u32)| Route {
-                member: MemberId(number),
-                address: address.clone(),
-                // The node's clock is none of the client's business.
-                until_ms: 0,
-                ttl_ms: 60_000,
-                proof: "proof".to_owned(),
-            };
-            nodes.iter().zip(numbers).map(route).collect::<Vec<_>>()
-        };
-        let direct = Direct::new();
-        direct.learn(WRITE, Permission::Get, numbered([1, 2]));
-        assert_eq!(answers(&direct, MemberId(1)).await, "first");
-        assert_eq!(answers(&direct, MemberId(2)).await, "second");
-        direct.forget(WRITE, Permission::Get);
-
-        direct.learn(WRITE, Permission::Get, numbered([2, 1]));
-        assert_eq!(answers(&direct, MemberId(1)).await, "second");
-        assert_eq!(answers(&direct, MemberId(2)).await, "first");
+    async fn a_read_goes_on_when_another_run_locates_its_value_with_other_numbers() {
+        let (direct, nodes) = (Direct::new(), [node("first").await, node("second").await]);
+        locate(&direct, &nodes, &[1, 2]);
+        assert_eq!(answers(&direct, GONE, 0, 1).await, "first");
+        locate(&direct, &nodes, &[2, 1]);
+        for member in [1, 2] {
+            assert_eq!(answers(&direct, GONE, 0, member).await, "first");
+            assert_eq!(answers(&direct, GONE, 1, member).await, "second");
+        }
     }
 }

@@ -94,7 +94,7 @@ impl Control {
     }
 
     /// Some keys that begin with `prefix`, and the cursor to go on with, which is 0 at the end. A
-    /// key that has a value all the time is told, perhaps twice.
+    /// key that has a value all the time is among them, perhaps twice.
     ///
     /// # Errors
     ///

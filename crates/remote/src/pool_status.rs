@@ -60,8 +60,8 @@ impl StatusCache {
     /// Whether the caller is to fetch the view now: then it must call [`StatusCache::fetched`].
     pub(crate) fn must_fetch(&self, now: Instant) -> bool {
         let mut state = self.state();
-        let patience = if state.doubted { LEAST } else { FRESH };
-        let recently = |tried: Instant| now.saturating_duration_since(tried) < patience;
+        let interval = if state.doubted { LEAST } else { FRESH };
+        let recently = |tried: Instant| now.saturating_duration_since(tried) < interval;
         if state.fetching || state.tried.is_some_and(recently) {
             return false;
         }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_proposed_when_nodes_have_to_be_woken() {
+    fn no_member_is_proposed_when_nodes_have_to_be_woken() {
         let mut states = [NodeState::Active; 6];
         states[0] = NodeState::Asleep;
         assert_eq!(propose(&view(&states), None, 7, |_| false), []);

@@ -180,7 +180,7 @@ impl Proxy {
         }));
     }
 
-    /// Waits until all that the proxy was told in the background has been received.
+    /// Waits until the proxy has received all that was sent to it in the background.
     pub async fn told(&self) {
         let all = self.0.messages.acquire_many(MOST_MESSAGES as u32).await;
         drop(all);
@@ -250,6 +250,7 @@ impl Proxy {
                 opened.write,
                 Permission::Put,
                 std::mem::take(&mut opened.routes),
+                &[],
             );
         }
         // Members that were not proposed are no news: an overwrite stays in place.
@@ -423,7 +424,7 @@ impl LocatedValue {
         let geometry = Geometry::new(located.size, code);
         let routes = std::mem::take(&mut located.routes);
         if let Some(direct) = &proxy.0.direct {
-            direct.learn(located.write, Permission::Get, routes);
+            direct.learn(located.write, Permission::Get, routes, &located.members);
         }
         let given_up = located
             .members
