@@ -16,12 +16,12 @@ pub struct Counters {
     pub moved: Counter,
     /// Commands that were sent again.
     pub repeated: Counter,
-    /// Commands of which clients were told that nobody knows whether they were done.
+    /// Commands whose outcome is unknown.
     pub in_doubt: Counter,
     /// Commands that were refused because there was no proxy for too long.
     pub refused: Counter,
     /// Sessions that wait for a proxy.
-    waiting: Gauge,
+    pub waiting: Gauge,
     /// The latest commit that any proxy has told.
     committed: Mutex<Version>,
 }

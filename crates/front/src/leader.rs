@@ -1,7 +1,11 @@
 //! Which proxy leads, as far as is known, and the way to it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use bytes::Bytes;
 use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
 use infinicache_host::{random, watch};
@@ -17,14 +21,24 @@ pub(crate) const BACKOFF: Backoff =
 
 /// How long a proxy that leads no more may take to end its sessions in order. One that has resigned
 /// has sent its last word by then.
-const FAREWELL: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The proxy that leads, or none while that is not known. Who knows changes it by the other end.
+/// The proxy that leads, or none while that is not known. A replica changes it by the other end.
 #[derive(Clone, Debug)]
 pub struct LeadingProxy {
     leads: watch::Receiver<Option<Proxy>>,
-    /// For a front that no one tells.
+    /// For a front that hears no replica.
     search: Option<Arc<Search>>,
+}
+
+/// Whether the proxy that has a session leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderStatus {
+    Leads,
+    /// Another run does.
+    Succeeded,
+    /// The front reaches none that does.
+    Unknown,
 }
 
 impl From<watch::Receiver<Option<Proxy>>> for LeadingProxy {
@@ -104,6 +118,20 @@ impl LeadingProxy {
         }
     }
 
+    /// What has become of a run that has left a command unanswered `since` then. A proxy that froze
+    /// closes no connection, so a front that hears no replica asks the pool.
+    pub(crate) async fn status(&self, run: &Bytes, peer: &str, since: Instant) -> LeaderStatus {
+        let Some(search) = &self.search else {
+            let leads = self.leads.borrow();
+            return leads.map_or(LeaderStatus::Unknown, |_| LeaderStatus::Leads);
+        };
+        match search.probe(peer, since).await {
+            Some(leading) if leading == run => LeaderStatus::Leads,
+            Some(_) => LeaderStatus::Succeeded,
+            None => LeaderStatus::Unknown,
+        }
+    }
+
     /// Completes once another proxy has led for a moment.
     pub(crate) async fn until_other(mut self, than: &Proxy) {
         let is_other = |leads: &Option<Proxy>| {
@@ -113,6 +141,6 @@ impl LeadingProxy {
         if self.leads.wait_for(is_other).await.is_err() {
             return std::future::pending().await;
         }
-        time::sleep(FAREWELL).await;
+        time::sleep(DRAIN_TIMEOUT).await;
     }
 }

@@ -14,6 +14,7 @@
 //!
 //! - `server`: accepts clients; `caller`: who they are; `options`: how they are served;
 //! - `session`: joins one to the proxy; `leader`: which that is; `search`: how a front finds it;
+//!   `watchdog`: when a session gives it up;
 //! - `commands`: from the client to the proxy; `argument`: which arguments are values; `write`:
 //!   their way to the nodes;
 //! - `replies`: from the proxy to the client; `scanner`: finds references and marks among them;
@@ -33,6 +34,7 @@ mod scanner;
 mod search;
 mod server;
 mod session;
+mod watchdog;
 mod write;
 
 pub use counters::Counters;

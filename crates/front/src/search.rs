@@ -1,9 +1,18 @@
 //! How a front finds the proxy that leads: any of the pool tells.
 
-use std::{fmt, net::SocketAddr};
+use std::{
+    fmt,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
-use infinicache_host::watch;
-use infinicache_remote::{Address, Proxy};
+use bytes::Bytes;
+use infinicache_host::{clock, watch};
+use infinicache_remote::{Address, Proxy, redirection};
+use tokio::{sync::Mutex, time};
+
+/// How long the pool may take to say which run leads, and for how long all sessions go by that.
+const PROBE: Duration = Duration::from_secs(1);
 
 /// The way to a proxy.
 type Reach = Box<dyn Fn(Address) -> Proxy + Send + Sync>;
@@ -15,6 +24,8 @@ pub(crate) struct Search {
     reach: Reach,
     /// The one that was seen to lead last.
     leads: watch::Sender<Option<Proxy>>,
+    /// The run that answered the last probe, if one did, and when the probe ended.
+    probed: Mutex<Option<(Option<Bytes>, Instant)>>,
 }
 
 impl Search {
@@ -30,6 +41,7 @@ impl Search {
                 first,
                 reach,
                 leads,
+                probed: Mutex::default(),
             },
             led,
         )
@@ -43,6 +55,32 @@ impl Search {
     /// The one that another has named.
     pub(crate) fn named(&self, address: SocketAddr) -> Proxy {
         (self.reach)(self.first.beside(address))
+    }
+
+    /// The run that leads, as a probe shows that has ended after `since`; none if no run answers.
+    pub(crate) async fn probe(&self, peer: &str, since: Instant) -> Option<Bytes> {
+        let mut probed = self.probed.lock().await;
+        if let Some((run, at)) = &*probed
+            && *at > since
+            && clock::now() < *at + PROBE
+        {
+            return run.clone();
+        }
+        let run = time::timeout(PROBE, self.ask(peer)).await.ok().flatten();
+        *probed = Some((run.clone(), clock::now()));
+        run
+    }
+
+    async fn ask(&self, peer: &str) -> Option<Bytes> {
+        let mut proxy = self.any();
+        let mut spoken = proxy.speak_for(peer).await;
+        if let Some(leader) = spoken.as_ref().err().and_then(redirection) {
+            proxy = self.named(leader);
+            spoken = proxy.speak_for(peer).await;
+        }
+        let run = spoken.ok()?.run;
+        self.found(&proxy);
+        Some(run)
     }
 
     /// This one leads: sessions elsewhere are to move there.

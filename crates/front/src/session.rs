@@ -1,6 +1,6 @@
 //! One client, joined to the proxy that leads; and to the next one when that is lost.
 
-use std::{future::pending, pin::pin, sync::Mutex};
+use std::{future::pending, pin::pin, sync::Mutex, time::Duration};
 
 use infinicache_host::{clock, watch};
 use infinicache_remote::{Proxy, Spoken, refusal_text};
@@ -16,10 +16,11 @@ use crate::{
     leader::LeadingProxy,
     options::FrontOptions,
     replies::{Ended, Replies},
+    watchdog::Watchdog,
     write::Uploader,
 };
 
-/// What a client is told whose command was not sent.
+/// The reply to a command that no proxy has begun.
 const LOADING: &str = "LOADING there is no proxy that could run the command";
 
 /// Serves a client, until either side wants no more, or `draining` is cancelled and all that it has
@@ -59,6 +60,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
         },
         journal: &journal,
         options,
+        waited: Duration::ZERO,
     };
     let ended = session.run(&client.peer, &leader, &draining).await;
     let writer = session.replies.client;
@@ -75,6 +77,8 @@ struct Session<'a, R, W> {
     replies: Replies<'a, W>,
     journal: &'a Mutex<Journal>,
     options: &'a FrontOptions,
+    /// For how long its commands had waited without a leader when it left the last proxy.
+    waited: Duration,
 }
 
 impl<R: Input, W: Output> Session<'_, R, W> {
@@ -95,12 +99,14 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             let run = spoken.run.clone();
             if let Some((lost, ended)) = &before {
                 if *ended == Ended::Lost && *lost == run {
-                    // The proxy lives, so it has closed the connection because it wanted to.
+                    // The proxy lives. It wanted to close the connection, or may yet run what it was sent.
                     return Ok(());
                 }
                 self.count_move();
             }
-            let ended = self.exchange(&proxy, spoken, leader, draining).await?;
+            let ended = self
+                .exchange(&proxy, spoken, peer, leader, draining)
+                .await?;
             match ended {
                 Ended::Over => return Ok(()),
                 Ended::Away => {}
@@ -130,7 +136,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         draining: &CancellationToken,
     ) -> Result<Option<(Proxy, Spoken)>, SessionError> {
         let mut joining = pin!(leader.clone().join(peer));
-        let deadline = clock::now() + self.options.failover_wait;
+        let deadline = clock::now() + self.options.failover_wait.saturating_sub(self.waited);
         loop {
             let is_asked = lock(self.journal).unanswered() > 0 || self.commands.has_some();
             if !is_asked && draining.is_cancelled() {
@@ -163,24 +169,24 @@ impl<R: Input, W: Output> Session<'_, R, W> {
 
     /// There was no proxy for too long: what the client has asked for is refused.
     async fn give_up(&mut self) -> Result<(), SessionError> {
-        let (unanswered, is_bound) = {
+        let (unanswered, in_doubt, is_bound) = {
             let mut journal = lock(self.journal);
             let unanswered = journal.unanswered();
-            journal.give_up();
+            let in_doubt = journal.give_up();
             // What comes next would be taken for another command of the transaction; or for a reply
             // that the client does not want.
             let is_bound = journal.is_in_transaction() || journal.is_silent;
-            (unanswered, is_bound)
+            (unanswered, in_doubt, is_bound)
         };
-        let unsent = self.commands.give_up().await?;
+        let not_begun = unanswered - in_doubt + self.commands.give_up().await?;
         let counters = &self.options.counters;
-        counters.in_doubt.inc_by(unanswered as u64);
-        counters.refused.inc_by(unsent as u64);
+        counters.in_doubt.inc_by(in_doubt as u64);
+        counters.refused.inc_by(not_begun as u64);
         if is_bound {
             return Err(SessionError::Bound("there was no other in time"));
         }
-        self.replies.refuse(IN_DOUBT, unanswered).await?;
-        self.replies.refuse(LOADING, unsent).await
+        self.replies.refuse(IN_DOUBT, in_doubt).await?;
+        self.replies.refuse(LOADING, not_begun).await
     }
 
     /// Passes commands and replies on until the proxy has ended the session, or is lost.
@@ -188,13 +194,14 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         &mut self,
         proxy: &Proxy,
         spoken: Spoken,
+        peer: &str,
         leader: &LeadingProxy,
         draining: &CancellationToken,
     ) -> Result<Ended, SessionError> {
         let Spoken {
             halves: (mut from_proxy, mut to_proxy),
             received,
-            ..
+            run,
         } = spoken;
         let now = self.options.counters.committed();
         let resumes = lock(self.journal).resume(now);
@@ -213,8 +220,19 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         };
         let sending = self.commands.pass(resumes, to, draining.cancelled());
         let both = async { tokio::try_join!(receiving, sending) };
+        let watchdog = Watchdog {
+            leader,
+            journal: self.journal,
+            peer,
+            failover_wait: self.options.failover_wait,
+        };
+        self.waited = Duration::ZERO;
         let replaced = async {
-            leader.clone().until_other(proxy).await;
+            tokio::select! {
+                biased;
+                () = leader.clone().until_other(proxy) => {}
+                waited = watchdog.until_given_up(&run) => self.waited = waited,
+            }
             given_up.cancel();
             pending().await
         };

@@ -64,6 +64,23 @@ impl Served {
     }
 }
 
+fn address(proxy: SocketAddr) -> Address {
+    proxy.to_string().parse().unwrap()
+}
+
+fn reach(address: Address) -> Proxy {
+    let options = ProxyOptions {
+        login: None,
+        connections: 1,
+        links: 1,
+        is_direct: false,
+        deadline: SOON,
+        longest_pause: Duration::from_millis(50),
+        secret: None,
+    };
+    Proxy::new(address, &options, None, Budget::new(1 << 20))
+}
+
 /// A client of a front.
 struct Client {
     socket: DuplexStream,
@@ -79,17 +96,12 @@ impl Client {
 
     /// The same with a certificate that names a user, if it does.
     fn connect_as(user: Option<String>, proxy: SocketAddr, failover_wait: Duration) -> Self {
-        let (proxy_address, address): (_, Address) = (proxy, proxy.to_string().parse().unwrap());
-        let options = ProxyOptions {
-            login: None,
-            connections: 1,
-            links: 1,
-            is_direct: false,
-            deadline: SOON,
-            longest_pause: Duration::from_millis(50),
-            secret: None,
-        };
-        let proxy = Proxy::new(address, &options, None, Budget::new(1 << 20));
+        let leader = watch::channel(Some(reach(address(proxy)))).1;
+        Self::connect_by(leader.into(), user, failover_wait)
+    }
+
+    /// The same through a front that knows of leaders in its own way.
+    fn connect_by(leader: LeadingProxy, user: Option<String>, failover_wait: Duration) -> Self {
         let (socket, served) = duplex(1 << 20);
         let options = FrontOptions {
             failover_wait,
@@ -106,18 +118,11 @@ impl Client {
             let draining = CancellationToken::new();
             let client = Caller {
                 peer: "10.0.0.1:7".into(),
-                local: proxy_address,
+                local: ([127, 0, 0, 1], 6379).into(),
                 is_tls: false,
                 user,
             };
-            serve(
-                connection,
-                &client,
-                watch::channel(Some(proxy)).1.into(),
-                &options,
-                draining,
-            )
-            .await
+            serve(connection, &client, leader, &options, draining).await
         });
         Self {
             socket,
@@ -168,7 +173,7 @@ async fn what_a_proxy_did_not_answer_the_next_one_is_sent_with_the_last_commit_b
     let heard = second.hears("c").await;
     assert_eq!(
         heard,
-        "SELECT 3 IC.BEGIN IC.AGAIN 1-5 GET b IC.AGAIN 1-5 GET c"
+        "SELECT 3 IC.AHEAD 1 GET c IC.BEGIN IC.AGAIN 1-5 GET b IC.AGAIN 1-5 GET c"
     );
     second.says("@+0\r\n$3\r\nnew\r\n$-1\r\n@+2\r\n").await;
     client.hears("$3\r\nnew\r\n$-1\r\n").await;
@@ -264,4 +269,36 @@ async fn a_session_that_cannot_be_restored_ends() {
     drop(first);
     let (_, ended) = client.ended().await;
     assert!(matches!(ended, Err(SessionError::Bound(_))), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_command_waits_for_a_silent_proxy_only_so_long_once_no_leader_is_known() {
+    let proxy = FakeProxy::start().await;
+    let (leads, leader) = watch::channel(Some(reach(address(proxy.address()))));
+    let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
+    let mut silent = proxy.accept("one").await;
+    client.asks("SET a 1\r\n").await;
+    silent.hears("1").await;
+    leads.send_replace(None);
+    client.hears(&format!("-{IN_DOUBT}\r\n")).await;
+}
+
+#[tokio::test]
+async fn a_front_by_itself_leaves_a_silent_proxy_once_another_run_answers() {
+    let proxy = FakeProxy::start().await;
+    let leader = LeadingProxy::search(address(proxy.address()), reach);
+    let mut client = Client::connect_by(leader, None, SOON);
+    let mut silent = proxy.accept("one").await;
+    client.asks("GET a\r\n").await;
+    silent.hears("a").await;
+    // Probes begin no session.
+    let mut next = loop {
+        let mut served = proxy.accept("two").await;
+        if served.0.peek(&mut [0]).await.unwrap_or(0) > 0 {
+            served.hears("a").await;
+            break served;
+        }
+    };
+    next.says("$-1\r\n@+1\r\n").await;
+    client.hears("$-1\r\n").await;
 }
