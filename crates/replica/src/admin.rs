@@ -1,7 +1,10 @@
 //! Pages for operators, whatever the role: probes, and metrics with those of the term while there is
 //! one.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use axum::{
     Json, Router,
@@ -31,6 +34,8 @@ pub(crate) struct AdminPages {
     pub(crate) leader: watch::Receiver<Option<Proxy>>,
     /// The pages of the term, while there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
+    /// Whether members hear a leader that this replica does not.
+    pub(crate) is_cut_off: Arc<AtomicBool>,
 }
 
 pub(crate) fn routes(admin: AdminPages) -> Router {
@@ -43,9 +48,13 @@ pub(crate) fn routes(admin: AdminPages) -> Router {
         .with_state(admin)
 }
 
-/// Ready once a leader was known: while there is none for a moment, no replica is better than another.
+/// Ready once a leader was known, unless the replica is cut off from one that leads on. While none
+/// leads, no replica is better than another.
 async fn ready(State(admin): State<AdminPages>) -> Response {
-    if admin.metrics.has_served() {
+    if admin.is_cut_off.load(Relaxed) {
+        let why = "this proxy does not reach the one that leads\n";
+        (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
+    } else if admin.metrics.has_served() {
         "ready\n".into_response()
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "no proxy leads yet\n").into_response()

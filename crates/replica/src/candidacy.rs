@@ -62,6 +62,7 @@ impl Candidacy<'_> {
         let status = watch::Sender::<TermStatus>::default();
         let mut told = status.subscribe();
         let mut peers = replica.peers.changes();
+        let mut own = replica.own.subscribe();
         let proxies = watch::Sender::default();
         let term = Term {
             witness: replica.witness.clone(),
@@ -83,6 +84,7 @@ impl Candidacy<'_> {
             }
             let is_candidate = !has_led && clock::now() < began + CANDIDACY;
             self.tell(&now, is_candidate, redis);
+            own.mark_unchanged();
             proxies.send_replace(self.proxies());
             // One that goes ends by itself, once its clients have their replies.
             if !replica.stop.is_cancelled()
@@ -99,6 +101,7 @@ impl Candidacy<'_> {
                 ended = &mut running => return ended?,
                 _ = told.changed() => {}
                 _ = peers.changed() => {}
+                _ = own.changed() => {}
             }
         }
     }
@@ -147,7 +150,7 @@ impl Candidacy<'_> {
     fn proxies(&self) -> Vec<ProxyStatus> {
         let own = self.replica.own.borrow();
         let mut all = self.replica.peers.all();
-        // It hears itself if it is among those that it was told of.
+        // It hears itself if it is among its `--peers`.
         all.retain(|(_, status)| status.id != own.id);
         let address = self.replica.peers.address(own.id);
         all.push((address.unwrap_or(self.replica.options.peer_listen), own));
@@ -156,6 +159,7 @@ impl Candidacy<'_> {
             address: address.to_string(),
             role: status.role.kind(),
             is_draining: status.is_draining,
+            counts: status.counts,
         };
         all.iter().map(row).collect()
     }

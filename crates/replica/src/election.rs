@@ -152,6 +152,7 @@ mod tests {
             started_ms: id as u64,
             is_draining: false,
             role,
+            counts: Default::default(),
         }
     }
 

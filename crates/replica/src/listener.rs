@@ -20,11 +20,11 @@ pub(crate) const EVERY: Duration = Duration::from_millis(200);
 /// Longest nonce, with its line end.
 const MAX_NONCE: usize = 65;
 
-/// Peers that may listen at once. Anybody in the network may connect.
+/// Peers that may listen at once. Any process in the network may connect.
 const MOST: usize = 64;
 
-/// How long a peer may take to ask, and to take what it is told.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a peer may take to ask, and to take each line.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells it to all who connect, for ever.
 pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secret: Secret) {
@@ -48,11 +48,11 @@ async fn tell(
     secret: &Secret,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let nonce = time::timeout(PATIENCE, read_nonce(&mut stream)).await??;
+    let nonce = time::timeout(TIMEOUT, read_nonce(&mut stream)).await??;
     for before in 0.. {
         own.mark_unchanged();
         let line = own.borrow().to_line(secret, &nonce, before);
-        time::timeout(PATIENCE, stream.write_all(line.as_bytes())).await??;
+        time::timeout(TIMEOUT, stream.write_all(line.as_bytes())).await??;
         if let Ok(Err(watch::Closed)) = time::timeout(EVERY, own.changed()).await {
             break;
         }

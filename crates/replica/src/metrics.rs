@@ -1,13 +1,14 @@
 //! What a replica counts: who leads, how often that changed, and how long it took.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
 use infinicache_daemon::exposition;
+use infinicache_front::Counters;
 use infinicache_host::clock;
-use infinicache_wire::control::ProxyRole;
+use infinicache_wire::control::{FailoverCounts, ProxyRole};
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{
@@ -28,6 +29,7 @@ pub(crate) struct Metrics {
     pub(crate) elections: Counter,
     failovers: Histogram,
     leader: Mutex<LastLeader>,
+    front: Arc<Counters>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -41,11 +43,14 @@ struct LastLeader {
     epoch: Option<u64>,
     /// Since when there is none.
     lost: Option<Instant>,
+    /// How often another has led, and for how long none was known before this one.
+    failovers: u64,
+    vacancy_ms: u64,
 }
 
 impl Metrics {
     /// Those of a replica, and of its front.
-    pub(crate) fn new(front: &infinicache_front::Counters) -> Self {
+    pub(crate) fn new(front: Arc<Counters>) -> Self {
         let mut registry = Registry::default();
         front.register(registry.sub_registry_with_prefix("infinicache_front"));
         let own = registry.sub_registry_with_prefix("infinicache_replica");
@@ -67,6 +72,7 @@ impl Metrics {
             elections,
             failovers,
             leader: Mutex::default(),
+            front,
         }
     }
 
@@ -81,8 +87,10 @@ impl Metrics {
         let vacant = leader.lost.take().map(|since| clock::now() - since);
         let is_other = leader.epoch.is_some_and(|before| before != epoch);
         if is_other {
-            self.failovers
-                .observe(vacant.unwrap_or_default().as_secs_f64());
+            let vacant = vacant.unwrap_or_default();
+            self.failovers.observe(vacant.as_secs_f64());
+            leader.failovers += 1;
+            leader.vacancy_ms = vacant.as_millis() as u64;
         }
         leader.epoch = Some(epoch);
         self.epoch.set(epoch as i64);
@@ -93,6 +101,18 @@ impl Metrics {
         let mut leader = self.leader();
         if leader.epoch.is_some() {
             leader.lost.get_or_insert_with(clock::now);
+        }
+    }
+
+    /// What peers hear of them.
+    pub(crate) fn counts(&self) -> FailoverCounts {
+        let leader = self.leader();
+        FailoverCounts {
+            failovers: leader.failovers,
+            last_failover_ms: leader.vacancy_ms,
+            waiting: self.front.waiting.get().unsigned_abs(),
+            repeated: self.front.repeated.get(),
+            in_doubt: self.front.in_doubt.get(),
         }
     }
 
@@ -120,7 +140,7 @@ mod tests {
 
     #[test]
     fn another_leader_is_a_failover_and_the_first_is_none() {
-        let metrics = Metrics::new(&infinicache_front::Counters::default());
+        let metrics = Metrics::new(Arc::default());
         metrics.lost();
         assert!(!metrics.has_served());
         metrics.found(1);
@@ -138,6 +158,7 @@ mod tests {
         metrics.lost();
         metrics.found(2);
         let text = count(1);
+        assert_eq!(metrics.counts().failovers, 1);
         assert!(text.contains("infinicache_replica_leader_epoch 2\n"));
         assert!(text.contains("infinicache_replica_role{role=\"follower\"} 1\n"));
         assert!(text.contains("infinicache_replica_role{role=\"leader\"} 0\n"));

@@ -29,7 +29,7 @@ use crate::{
 const LOOK_UP: Duration = Duration::from_secs(2);
 
 /// How long a look-up, or a connection, may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A peer that says nothing for so long is connected to anew.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -82,7 +82,7 @@ impl Peers {
             let mut found = BTreeSet::new();
             let mut are_all_known = true;
             for name in &self.0.names {
-                match time::timeout(PATIENCE, infinicache_socket::resolve(name)).await {
+                match time::timeout(TIMEOUT, infinicache_socket::resolve(name)).await {
                     Ok(Ok(addresses)) => found.extend(addresses.into_iter().take(MOST)),
                     // A name that has no address for a moment makes no replica the only one.
                     _ => are_all_known = false,
@@ -122,7 +122,7 @@ impl Peers {
         peers.filter(|it| it.status.id != self.0.own).collect()
     }
 
-    /// All that are heard, and where: this one too, if it was told of itself.
+    /// All that are heard, and where: this one too, if it is among its `--peers`.
     pub(crate) fn all(&self) -> Vec<(SocketAddr, Status)> {
         let known = self.known();
         let heard = |(at, it): (&SocketAddr, &Known)| Some((*at, it.peer.clone()?.status));
@@ -182,10 +182,10 @@ impl Peers {
     /// Hears a peer until the connection ends.
     async fn hear(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
         let connecting = infinicache_socket::connect_to(address, Keepalive::PROMPT, &|_| Ok(()));
-        let mut stream = time::timeout(PATIENCE, connecting).await??;
+        let mut stream = time::timeout(TIMEOUT, connecting).await??;
         let nonce = format!("{:016x}", random::u64().map_err(io::Error::other)?);
         let asking = format!("{nonce}\n");
-        time::timeout(PATIENCE, stream.write_all(asking.as_bytes())).await??;
+        time::timeout(TIMEOUT, stream.write_all(asking.as_bytes())).await??;
         let mut lines = BufReader::new(stream);
         let mut line = String::new();
         for before in 0.. {

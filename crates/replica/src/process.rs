@@ -1,6 +1,10 @@
 //! The life of the process: it follows, and leads when it is its turn.
 
-use std::{future, sync::Arc, time::Duration};
+use std::{
+    future,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -11,7 +15,7 @@ use infinicache_resp::Timeouts;
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_witness::Witness;
 use tokio::time;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
 use crate::{
@@ -24,8 +28,15 @@ use crate::{
     status::Role,
 };
 
-/// How long clients of a replica that is told to go may take to finish.
+/// How long clients of a replica that goes may take to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// For how long members have to hear a leader that a replica does not, before that is not ready: longer
+/// than the leases of a leader that has failed, and than a pre-vote that too few members answer.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(6);
+
+/// How often peers hear new counts of a replica.
+const COUNTS_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs a proxy, alone or beside its peers, until `shutdown` completes.
 ///
@@ -75,6 +86,7 @@ pub async fn beside_peers(
     ));
     let _hearing = in_background(replica.peers.clone().run());
     let _pages = in_background(show(&replica, admin_port));
+    let _counts = in_background(publish_counts(&replica));
     let _secrets = in_background(follow_secret(&replica));
     let _certificates = in_background(certificate);
     let front = task::spawn(infinicache_front::serve(
@@ -85,12 +97,15 @@ pub async fn beside_peers(
     ));
     let id = replica.own.borrow().id;
     info!(%id, peers = ?replica.options.peers, "a replica begins");
+    let drained = CancellationToken::new();
     let ending = async {
         shutdown.await;
         replica.drain();
+        let ended = front.await;
+        drained.cancel();
+        ended
     };
-    tokio::join!(ending, take_turns(&replica));
-    front.await?;
+    tokio::join!(ending, take_turns(&replica, &drained)).0?;
     info!("stopped");
     Ok(())
 }
@@ -107,10 +122,23 @@ fn show(replica: &Replica, port: Arc<Listener>) -> impl Future<Output = ()> + us
         metrics: replica.metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
+        is_cut_off: replica.is_cut_off.clone(),
     });
     async {
         if let Err(error) = infinicache_pages::serve(port, pages, future::pending()).await {
             warn!(%error, "the pages for operators are not served any more");
+        }
+    }
+}
+
+/// Keeps the counts in the status as they are, for ever.
+fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
+    let (own, metrics) = (replica.own.clone(), replica.metrics.clone());
+    async move {
+        loop {
+            time::sleep(COUNTS_EVERY).await;
+            let counts = metrics.counts();
+            own.send_if_modified(|own| std::mem::replace(&mut own.counts, counts) != counts);
         }
     }
 }
@@ -137,21 +165,23 @@ fn front_options(replica: &Replica) -> FrontOptions {
     }
 }
 
-/// Follows those who lead, and tries to when there is none, until the process shall go.
-async fn take_turns(replica: &Replica) {
+/// Follows the leader, and tries to lead when there is none. A replica that goes follows on until its
+/// front is `drained`: commands that are under way there need the next leader.
+async fn take_turns(replica: &Replica, drained: &CancellationToken) {
     let mut election = Election::new(replica.options.failover_after, clock::now());
     let mut changes = replica.peers.changes();
     // Of the leader that was followed last.
     let mut members = Vec::new();
-    let mut vacant = None;
-    while !replica.stop.is_cancelled() {
+    // Since when it knows no leader, and since when members say that they hear one.
+    let (mut vacant, mut denied) = (None, None);
+    while !drained.is_cancelled() {
         changes.mark_unchanged();
         let (own, peers) = (replica.own.borrow(), replica.peers.heard());
         let random = random::u32().unwrap_or(u32::MAX);
         let are_tried = replica.peers.are_tried();
         let wait_until = match election.next(&own, &peers, are_tried, random, clock::now()) {
             Next::Follow(id) => {
-                vacant = None;
+                (vacant, denied) = (None, None);
                 let leading = peers.iter().find(|it| it.status.id == id);
                 if let Some(Role::Leader(leader)) = leading.map(|it| &it.status.role) {
                     members = leader.members();
@@ -172,17 +202,21 @@ async fn take_turns(replica: &Replica) {
                 let vacant = *vacant.get_or_insert_with(clock::now);
                 let candidacy = Candidacy { replica };
                 if candidacy.may_stand(&members, vacant).await {
+                    denied = None;
                     stand(candidacy, &mut members).await;
                     election.failed(random, clock::now());
                 } else {
-                    election.denied(clock::now());
+                    let now = clock::now();
+                    election.denied(now);
+                    let is_cut_off = now >= *denied.get_or_insert(now) + CUT_OFF_AFTER;
+                    replica.is_cut_off.store(is_cut_off, Relaxed);
                 }
                 continue;
             }
         };
         tokio::select! {
             biased;
-            () = replica.stop.cancelled() => {}
+            () = drained.cancelled() => {}
             _ = changes.changed() => {}
             () = time::sleep_until(wait_until.into()) => {}
         }

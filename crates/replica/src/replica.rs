@@ -2,7 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,7 @@ use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_proxy::Ports;
 use infinicache_remote::{Proxy, ProxyOptions};
-use infinicache_wire::{RunId, Secret};
+use infinicache_wire::{RunId, Secret, control::FailoverCounts};
 use infinicache_witness::Witness;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -40,11 +43,13 @@ pub(crate) struct Replica {
     pub(crate) witness: Arc<dyn Witness>,
     pub(crate) peers: Peers,
     /// What its peers hear of it.
-    pub(crate) own: watch::Sender<Status>,
+    pub(crate) own: Arc<watch::Sender<Status>>,
     /// Whom its front serves clients of.
     pub(crate) leader: watch::Sender<Option<Proxy>>,
     /// Whether the front accepts any: while this replica leads, its proxy does.
     pub(crate) accepts: watch::Sender<bool>,
+    /// Whether members hear a leader that this replica does not.
+    pub(crate) is_cut_off: Arc<AtomicBool>,
     pub(crate) metrics: Arc<Metrics>,
     /// What happens to the sessions of its front.
     pub(crate) sessions: Arc<Counters>,
@@ -80,6 +85,7 @@ impl Replica {
             started_ms: clock::unix_ms(),
             is_draining: false,
             role: Role::Follower,
+            counts: FailoverCounts::default(),
         };
         let sessions = Arc::new(Counters::default());
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);
@@ -87,10 +93,11 @@ impl Replica {
             peers: Peers::new(id, secret.clone(), options.peers.clone()),
             secret,
             witness,
-            own: watch::Sender::new(status),
+            own: Arc::new(watch::Sender::new(status)),
             leader: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
-            metrics: Arc::new(Metrics::new(&sessions)),
+            is_cut_off: Arc::default(),
+            metrics: Arc::new(Metrics::new(sessions.clone())),
             sessions,
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
@@ -128,6 +135,7 @@ impl Replica {
             return self.metrics.lost();
         };
         info!(epoch = leader.epoch, address = %leader.redis, "a proxy leads");
+        self.is_cut_off.store(false, Relaxed);
         self.metrics.found(leader.epoch);
     }
 

@@ -9,7 +9,10 @@
 //! can say who leads, nor repeat what was said.
 
 use infinicache_proxy::NodeAddress;
-use infinicache_wire::{RunId, Secret, control::ProxyRole};
+use infinicache_wire::{
+    RunId, Secret,
+    control::{FailoverCounts, ProxyRole},
+};
 use serde::{Deserialize, Serialize};
 
 /// Most bytes of a line: a leader tells of its members, of which there are hundreds at most.
@@ -28,6 +31,9 @@ pub(crate) struct Status {
     /// It is about to go.
     pub(crate) is_draining: bool,
     pub(crate) role: Role,
+    /// What failovers have cost its clients.
+    #[serde(default)]
+    pub(crate) counts: FailoverCounts,
 }
 
 /// What it does for the pool.
@@ -103,6 +109,7 @@ mod tests {
             id: RunId(7),
             started_ms: 1,
             is_draining: false,
+            counts: FailoverCounts::default(),
             role: Role::Leader(Leadership {
                 epoch: 9,
                 redis_port: 6378,

@@ -113,6 +113,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::NeededMember => replicas::needed_member(world).await,
         Directed::Handover => replicas::handover(world).await,
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
+        Directed::CutOffFollower => replicas::cut_off_follower(world).await,
         Directed::InMinority => replicas::in_minority(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,

@@ -166,6 +166,8 @@ pub enum Directed {
     Handover,
     /// The leader reaches most members, but not the other proxy.
     UnheardLeader,
+    /// The leader reaches all members, but not the other proxy for longer than its clients wait.
+    CutOffFollower,
     /// The leader loses most members while clients of the follower write.
     InMinority,
     /// The leader is killed when it has committed a write of a follower, and not answered it.
@@ -223,6 +225,7 @@ impl Directed {
         Self::NeededMember,
         Self::Handover,
         Self::UnheardLeader,
+        Self::CutOffFollower,
         Self::InMinority,
         Self::Unanswered,
         Self::Uncommitted,
@@ -244,6 +247,7 @@ impl Directed {
             | Self::NeededMember
             | Self::Handover
             | Self::UnheardLeader
+            | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
             | Self::Uncommitted => 2,
@@ -266,6 +270,7 @@ impl Directed {
             | Self::NeededMember
             | Self::Handover
             | Self::UnheardLeader
+            | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
             | Self::Uncommitted => Faults::Within,

@@ -176,6 +176,25 @@ pub struct ProxyStatus {
     pub role: ProxyRole,
     /// Whether it is about to go.
     pub is_draining: bool,
+    /// What failovers have cost its clients.
+    #[serde(default)]
+    pub counts: FailoverCounts,
+}
+
+/// What one of several proxies has counted since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailoverCounts {
+    /// How often it saw another leader take over.
+    pub failovers: u64,
+    /// For how many milliseconds it knew no leader the last time.
+    pub last_failover_ms: u64,
+    /// Sessions that wait for a leader now.
+    pub waiting: u64,
+    /// Commands that it sent again.
+    pub repeated: u64,
+    /// Commands whose outcome is unknown.
+    pub in_doubt: u64,
 }
 
 /// What a proxy is to its pool.

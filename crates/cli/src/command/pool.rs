@@ -99,13 +99,35 @@ fn proxies(view: &PoolStatus) -> String {
         if proxy.is_draining {
             role += ", draining";
         }
-        [proxy.address.clone(), role]
+        let counts = proxy.counts;
+        let last = match counts.failovers {
+            0 => "-".to_owned(),
+            _ => format!("{}ms", counts.last_failover_ms),
+        };
+        [
+            proxy.address.clone(),
+            role,
+            counts.failovers.to_string(),
+            last,
+            counts.waiting.to_string(),
+            counts.repeated.to_string(),
+            counts.in_doubt.to_string(),
+        ]
     };
     if view.proxies.is_empty() {
         return String::new();
     }
     let rows: Vec<_> = view.proxies.iter().map(row).collect();
-    format!("\n{}", table([("proxy", Left), ("role", Left)], &rows))
+    let columns = [
+        ("proxy", Left),
+        ("role", Left),
+        ("failovers", Right),
+        ("last took", Right),
+        ("waiting", Right),
+        ("repeated", Right),
+        ("in doubt", Right),
+    ];
+    format!("\n{}", table(columns, &rows))
 }
 
 /// A table of nodes for each class.
@@ -232,6 +254,13 @@ mod tests {
             address: address.into(),
             role,
             is_draining: role == ProxyRole::Follower,
+            counts: infinicache_wire::control::FailoverCounts {
+                failovers: u64::from(role == ProxyRole::Leader),
+                last_failover_ms: 2040,
+                waiting: 3,
+                repeated: 4,
+                in_doubt: 5,
+            },
         }
     }
 
@@ -264,9 +293,9 @@ mod tests {
         let expected = "\
 a:1, code 2+1
 
-proxy          role
-10.0.0.7:6383  leader, epoch 1
-10.0.0.8:6383  follower, draining
+proxy          role                failovers  last took  waiting  repeated  in doubt
+10.0.0.7:6383  leader, epoch 1             1     2040ms        3         4         5
+10.0.0.8:6383  follower, draining          0          -        3         4         5
 
 node    state                     instance              used    capacity  fill  chunks      heard
 node-0  active, resting           0000000000000000  64.00 MiB  256.00 MiB   25%       3  120ms ago

@@ -12,6 +12,7 @@ use crate::{
     audit,
     clients::{ask_of, reader},
     history::{Completion, Invocation},
+    pages,
     platform::{self, end_run, start_run},
     successor,
     world::{Run, World},
@@ -132,6 +133,26 @@ pub(super) async fn unheard_leader(world: &Arc<World>) {
     until_well(world).await;
     if world.is_fenced(&leader) || world.history().is_led_by(other.id) {
         world.violation("a proxy has disturbed a leader that most members hear".into());
+    }
+}
+
+/// The follower does not reach the leader, which leads on: it is not ready until it does again.
+pub(super) async fn cut_off_follower(world: &Arc<World>) {
+    let [leader, other] = in_use(world).await;
+    let is_ready = async || {
+        let admin = other.admin();
+        let page = reader().spawn(async move { pages::get(admin, "/readyz").await });
+        matches!(page.await, Ok(Ok((200, _))))
+    };
+    cut([&leader, &other].map(|run| run.process.address()));
+    pause(14_000, 15_000).await;
+    if is_ready().await {
+        world.violation("a proxy is ready that does not reach the leader".into());
+    }
+    network::reunite();
+    pause(5_000, 6_000).await;
+    if !is_ready().await {
+        world.violation("a proxy is not ready that reaches the leader again".into());
     }
 }
 
