@@ -35,6 +35,17 @@ pub(crate) struct Load {
     pub(crate) in_doubt: AtomicU64,
 }
 
+impl Load {
+    /// Waits until clients have done so many more rounds.
+    pub(crate) async fn until_more_rounds(&self, more: u64) {
+        let before = self.rounds.load(Relaxed);
+        until("clients go on", async || {
+            (self.rounds.load(Relaxed) >= before + more).then_some(())
+        })
+        .await;
+    }
+}
+
 /// Writes and reads keys of its own; every answer has to be right.
 pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
     let mut redis = Raw::connect(front).await;
@@ -75,11 +86,7 @@ async fn no_answer_is_wrong_and_no_read_fails_while_proxies_are_killed() {
     let clients = (0..CLIENTS).map(|client| work(front.address, client, &load));
     let killing = async {
         for _ in 0..KILLS {
-            let before = load.rounds.load(Relaxed);
-            until("clients go on", async || {
-                (load.rounds.load(Relaxed) >= before + 100).then_some(())
-            })
-            .await;
+            load.until_more_rounds(100).await;
             cluster.restart_proxy().await;
         }
         load.is_over.store(true, Relaxed);

@@ -1,9 +1,12 @@
 //! Several proxies serve one cache: clients of any see the same, and those of the others go on when
 //! the one that leads is lost.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration,
+};
 
 use futures_util::future::join_all;
+use infinicache_wire::control::PoolStatus;
 use rustix::process::Signal;
 use tokio::time;
 
@@ -86,19 +89,12 @@ async fn lose_leader_by(signal: Signal) -> u64 {
     let load = Load::default();
     let clients = (0..6).map(|client| work(others[client % 2].redis, client, &load));
     let losing = async {
-        let rounds = async |more: u64| {
-            let before = load.rounds.load(Relaxed);
-            until("clients go on", async || {
-                (load.rounds.load(Relaxed) >= before + more).then_some(())
-            })
-            .await;
-        };
-        rounds(100).await;
+        load.until_more_rounds(100).await;
         kill(leader.process, signal);
-        rounds(100).await;
+        load.until_more_rounds(100).await;
         if signal == Signal::STOP {
             kill(leader.process, Signal::CONT);
-            rounds(100).await;
+            load.until_more_rounds(100).await;
         }
         load.is_over.store(true, Relaxed);
     };
@@ -130,16 +126,155 @@ async fn a_leader_that_is_told_to_go_leaves_nothing_in_doubt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_that_is_given_any_proxy_finds_the_one_that_leads() {
+async fn no_request_fails_at_the_proxies_that_stay_while_all_restart_in_turn() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
-    let front = Front::start_at(others[0].redis, &[]).await;
-    let (mut client, value) = (front.raw().await, Value::new(1, 5_000_000));
-    client.set("long", &value).await;
-    kill(leader.process, Signal::KILL);
+    let ports = [leader.redis, others[0].redis, others[1].redis];
+    let value = Value::new(1, 5_000_000);
+    Raw::connect(ports[0]).await.set("long", &value).await;
+    for port in ports {
+        let process_at_port = async || {
+            let replicas = cluster.replicas().await;
+            let found = replicas.into_iter().find(|it| it.redis == port);
+            found.map(|it| it.process)
+        };
+        let (load, before) = (Load::default(), process_at_port().await.unwrap());
+        let staying = ports.into_iter().filter(|it| *it != port);
+        let number = |at: SocketAddr| usize::from(port.port()) << 16 | usize::from(at.port());
+        let clients = staying.map(|at| work(at, number(at), &load));
+        let restarting = async {
+            load.until_more_rounds(20).await;
+            kill(before, Signal::TERM);
+            until("it is back", async || {
+                process_at_port().await.filter(|it| *it != before)?;
+                let mut client = Raw::try_connect(port).await?;
+                (client.ask("EXISTS long").await == ":1").then_some(())
+            })
+            .await;
+            load.until_more_rounds(20).await;
+            load.is_over.store(true, Relaxed);
+        };
+        tokio::join!(join_all(clients), restarting);
+        assert_eq!(load.in_doubt.load(Relaxed), 0);
+    }
+    let mut client = Raw::connect(ports[0]).await;
     let length = client.begin_get("long").await.unwrap();
     assert_eq!(client.end_get(length, async || {}).await, value);
-    assert_eq!(client.ask("SET short 1").await, "+OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
+    let cluster = three().await;
+    let (leader, others) = roles(&cluster).await;
+    let mut slow = Raw::connect(others[0].redis).await;
+    let value = Value::new(1, 20_000_000);
+    slow.set("slow", &Value::new(2, value.size)).await;
+    slow.begin_set("slow", value.size).await;
+    slow.send_part(&value, 0, value.size - 1).await;
+    kill(others[0].process, Signal::TERM);
+    until("it drains", async || {
+        cluster.logged().find("front::server: shutdown requested")
+    })
+    .await;
+    kill(leader.process, Signal::KILL);
+    slow.send_part(&value, value.size - 1, value.size).await;
+    slow.end_set().await;
+    let mut client = Raw::connect(others[1].redis).await;
+    let length = client.begin_get("slow").await.unwrap();
+    assert_eq!(client.end_get(length, async || {}).await, value);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_users_and_settings_are_the_same_through_each_proxy() {
+    let cluster = three().await;
+    let (_, others) = roles(&cluster).await;
+    let mut one = Raw::connect(others[0].redis).await;
+    let mut other = Raw::connect(others[1].redis).await;
+    let script = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 app:count";
+    assert_eq!(one.ask(script).await, ":1");
+    assert_eq!(one.ask("CONFIG SET slowlog-max-len 77").await, "+OK");
+    assert_eq!(other.ask("CONFIG GET slowlog-max-len").await, "*2");
+    assert_eq!(strings(&mut other, 2).await, ["slowlog-max-len", "77"]);
+    assert_eq!(
+        one.ask("ACL SETUSER app on >word ~app:* +@all").await,
+        "+OK"
+    );
+    assert_eq!(other.ask("AUTH app word").await, "+OK");
+    assert_eq!(other.ask(script).await, ":2");
+    assert!(other.ask("GET secret").await.starts_with("-NOPERM"));
+}
+
+/// The next so many bulk strings.
+async fn strings(client: &mut Raw, count: usize) -> Vec<String> {
+    let mut strings = Vec::new();
+    for _ in 0..count {
+        client.line().await;
+        strings.push(client.line().await);
+    }
+    strings
+}
+
+/// One step of a scan, whose keys are added to those `seen`; the next cursor.
+async fn scan(client: &mut Raw, cursor: &str, seen: &mut BTreeSet<String>) -> String {
+    assert_eq!(client.ask(&format!("SCAN {cursor} COUNT 10")).await, "*2");
+    let next = strings(client, 1).await.remove(0);
+    let count = client.line().await[1..].parse().unwrap();
+    seen.extend(strings(client, count).await);
+    next
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cursors_watches_and_times_to_live_outlive_the_leader() {
+    let cluster = three().await;
+    let (leader, others) = roles(&cluster).await;
+    let mut one = Raw::connect(others[0].redis).await;
+    let mut other = Raw::connect(others[1].redis).await;
+    for key in 0..100 {
+        assert_eq!(one.ask(&format!("SET {key} 1")).await, "+OK");
+    }
+    assert_eq!(one.ask("EXPIRE 0 5000").await, ":1");
+    assert_eq!(one.ask("WATCH 1").await, "+OK");
+    assert_eq!(other.ask("WATCH 2").await, "+OK");
+    assert_eq!(one.ask("SET 2 changed").await, "+OK");
+    let mut seen = BTreeSet::new();
+    let mut cursor = scan(&mut one, "0", &mut seen).await;
+
+    kill(leader.process, Signal::KILL);
+    while cursor != "0" {
+        cursor = scan(&mut other, &cursor, &mut seen).await;
+    }
+    assert_eq!(seen.len(), 100);
+    let ttl: u32 = other.ask("TTL 0").await[1..].parse().unwrap();
+    assert!((1..=5000).contains(&ttl), "{ttl}");
+    for (client, outcome) in [(&mut one, "*0"), (&mut other, "*-1")] {
+        assert_eq!(client.ask("MULTI").await, "+OK");
+        assert_eq!(client.ask("EXEC").await, outcome);
+    }
+    until("the pool tells of the failover", async || {
+        one.ask("IC.NODES").await;
+        let pool: PoolStatus = serde_json::from_str(&one.line().await).unwrap();
+        let counted = pool.proxies.iter().filter(|it| it.counts.failovers > 0);
+        (counted.count() >= 2).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_front_that_is_given_any_proxy_finds_the_one_that_leads() {
+    for signal in [Signal::KILL, Signal::STOP] {
+        let cluster = three().await;
+        let (leader, others) = roles(&cluster).await;
+        let front = Front::start_at(others[0].redis, &[]).await;
+        let (mut client, value) = (front.raw().await, Value::new(1, 5_000_000));
+        client.set("long", &value).await;
+        kill(leader.process, signal);
+        let length = client.begin_get("long").await.unwrap();
+        assert_eq!(client.end_get(length, async || {}).await, value);
+        assert_eq!(client.ask("SET short 1").await, "+OK");
+        if signal == Signal::STOP {
+            kill(leader.process, Signal::CONT);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
