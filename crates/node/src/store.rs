@@ -466,7 +466,7 @@ impl Store {
             self.free(id);
             expired.dead += 1;
         }
-        self.shrink_table();
+        shrink_table(&mut self.chunks);
         expired
     }
 
@@ -522,14 +522,14 @@ impl Store {
         }
         true
     }
+}
 
-    /// Gives the table's memory back when most of it is empty, since only chunks that are held are accounted for.
-    fn shrink_table(&mut self) {
-        const SMALL: usize = 4096;
-        let held = self.chunks.len();
-        if self.chunks.capacity() > SMALL && self.chunks.capacity() / 4 > held {
-            self.chunks.shrink_to(held * 2);
-        }
+/// Gives the table's memory back when most of it is empty, since only chunks that are held are accounted for.
+fn shrink_table(chunks: &mut IdMap<ChunkId, Chunk>) {
+    const SMALL: usize = 4096;
+    let held = chunks.len();
+    if chunks.capacity() > SMALL && chunks.capacity() / 4 > held {
+        chunks.shrink_to(held * 2);
     }
 }
 
