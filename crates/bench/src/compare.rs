@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::tally::{Kind, Tally};
+use crate::tally::{RequestKind, Tally};
 
 /// What one target did in one round.
 #[derive(Clone, Debug)]
@@ -30,13 +30,13 @@ pub enum Measure {
     /// Bytes of values, a second.
     Bytes,
     /// The time below which this part of the requests of a kind stayed, in thousandths.
-    Latency(Kind, u16),
+    Latency(RequestKind, u16),
 }
 
 impl Measure {
     /// All that is compared.
     pub fn all() -> Vec<Self> {
-        let latencies = [Kind::Get, Kind::Set]
+        let latencies = [RequestKind::Get, RequestKind::Set]
             .into_iter()
             .flat_map(|kind| [500, 990, 999].map(|part| Self::Latency(kind, part)));
         [Self::Requests, Self::Bytes]

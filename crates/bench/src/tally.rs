@@ -17,7 +17,7 @@ const FAILURES: usize = 32;
 
 /// What requests can turn out to be, as far as their times are told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum RequestKind {
     /// A GET with a value.
     Get,
     /// A GET without.
@@ -28,7 +28,7 @@ pub enum Kind {
     Delete,
 }
 
-impl Kind {
+impl RequestKind {
     /// All of them.
     pub const ALL: [Self; 4] = [Self::Get, Self::Miss, Self::Set, Self::Delete];
 
@@ -66,7 +66,7 @@ impl Default for Answered {
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// What succeeded.
-    pub answered: BTreeMap<Kind, Answered>,
+    pub answered: BTreeMap<RequestKind, Answered>,
     /// What failed, by reason.
     pub failed: BTreeMap<String, u64>,
     /// Values of which every byte was checked, whether right or wrong.
@@ -79,10 +79,10 @@ impl Tally {
     /// Counts an answer that took so many nanoseconds.
     pub fn answer(&mut self, outcome: RequestOutcome, nanos: u64) {
         let (kind, bytes) = match outcome {
-            RequestOutcome::Hit(bytes) => (Kind::Get, bytes),
-            RequestOutcome::Miss => (Kind::Miss, 0),
-            RequestOutcome::Stored(bytes) => (Kind::Set, bytes),
-            RequestOutcome::Deleted => (Kind::Delete, 0),
+            RequestOutcome::Hit(bytes) => (RequestKind::Get, bytes),
+            RequestOutcome::Miss => (RequestKind::Miss, 0),
+            RequestOutcome::Stored(bytes) => (RequestKind::Set, bytes),
+            RequestOutcome::Deleted => (RequestKind::Delete, 0),
         };
         let answered = self.answered.entry(kind).or_default();
         answered.bytes += bytes;
@@ -120,7 +120,7 @@ impl Tally {
     }
 
     /// Requests of a kind that succeeded.
-    pub fn count(&self, kind: Kind) -> u64 {
+    pub fn count(&self, kind: RequestKind) -> u64 {
         self.answered
             .get(&kind)
             .map_or(0, |answered| answered.latency.len())
@@ -128,7 +128,10 @@ impl Tally {
 
     /// All requests that succeeded.
     pub fn succeeded(&self) -> u64 {
-        Kind::ALL.into_iter().map(|kind| self.count(kind)).sum()
+        RequestKind::ALL
+            .into_iter()
+            .map(|kind| self.count(kind))
+            .sum()
     }
 
     /// Bytes of all values that came and went.
@@ -182,7 +185,7 @@ mod tests {
             prop_assert_eq!(merged.verified, whole.verified);
             prop_assert_eq!(merged.bytes(), whole.bytes());
             prop_assert_eq!(merged.succeeded() * 2 + merged.failures(), events.len() as u64 * 2);
-            for kind in Kind::ALL {
+            for kind in RequestKind::ALL {
                 let latency = |tally: &Tally| tally.answered.get(&kind).map(|answered| answered.latency.clone());
                 prop_assert_eq!(latency(&merged), latency(&whole));
             }
@@ -204,7 +207,7 @@ mod tests {
         let mut tally = Tally::default();
         tally.answer(RequestOutcome::Miss, u64::MAX);
         tally.answer(RequestOutcome::Miss, 0);
-        assert_eq!(tally.count(Kind::Miss), 2);
-        assert!(tally.answered[&Kind::Miss].latency.max() >= LONGEST);
+        assert_eq!(tally.count(RequestKind::Miss), 2);
+        assert!(tally.answered[&RequestKind::Miss].latency.max() >= LONGEST);
     }
 }

@@ -7,7 +7,7 @@ use std::{thread, time::Duration};
 use infinicache_bench::{
     plan::{Measured, Plan},
     popularity::Popularity,
-    tally::Kind,
+    tally::RequestKind,
     value::Pattern,
     workload::Workload,
 };
@@ -53,7 +53,7 @@ fn failed(measured: &Measured) -> (Vec<(&str, u64)>, u64) {
         .failed
         .iter()
         .map(|(reason, count)| (reason.as_str(), *count));
-    (failed.collect(), tally.count(Kind::Get))
+    (failed.collect(), tally.count(RequestKind::Get))
 }
 
 /// A server that answers the n-th GET with what `get` says.
@@ -139,7 +139,7 @@ fn refusals_and_nonsense_are_told_apart() {
     let measured = measure(&address, workload(6));
     let expected = vec![("protocol violation", 2), ("refused: OOM", 1)];
     assert_eq!(failed(&measured), (expected, 2));
-    assert_eq!(measured.rounds[0].tally.count(Kind::Miss), 1);
+    assert_eq!(measured.rounds[0].tally.count(RequestKind::Miss), 1);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn at_a_rate_a_server_that_stands_still_is_charged_for_all_that_was_due_meanwhil
     };
     let measured = measure(&address, workload);
     let tally = &measured.rounds[0].tally;
-    let latency = &tally.answered[&Kind::Get].latency;
+    let latency = &tally.answered[&RequestKind::Get].latency;
     assert_eq!((latency.len(), tally.unstarted), (150, 0));
     // Half of what was due in that second was late by more than half of it.
     let late = latency.len() - latency.count_between(0, 490_000_000);

@@ -31,7 +31,7 @@ pub struct Problem {
 
 /// What became of a step.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum StepOutcome {
     /// It is done.
     Done,
     /// What it was about has changed meanwhile: it has to be looked at again.
@@ -45,14 +45,14 @@ pub enum Outcome {
 /// # Errors
 ///
 /// If the API does not answer as it should: then it is not known whether the step was taken.
-pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<Outcome, Error> {
+pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<StepOutcome, Error> {
     let (kind, name) = subject(step);
     match take(client, namespace, step).await {
-        Ok(()) => Ok(Outcome::Done),
+        Ok(()) => Ok(StepOutcome::Done),
         Err(Error::Api(status))
             if status.code == 409 && is_of_cache(client, namespace, step).await? =>
         {
-            Ok(Outcome::Stale)
+            Ok(StepOutcome::Stale)
         }
         Err(Error::Api(status)) => match outcome(step, kind, &name, &status) {
             Some(outcome) => Ok(outcome),
@@ -201,23 +201,23 @@ async fn delete(client: &Client, namespace: &str, target: &SeenObject) -> Result
 }
 
 /// What a refusal means; `None` if it says nothing of the step.
-fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<Outcome> {
+fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<StepOutcome> {
     let message = &status.message;
-    let stalled = |reason, message| Some(Outcome::Stalled(Problem { reason, message }));
+    let stalled = |reason, message| Some(StepOutcome::Stalled(Problem { reason, message }));
     let what = format!("{} {name}", kind.kind);
     match (status.code, step) {
         (409, PlanStep::Create(_)) => {
             let message = format!("{what} exists already, and is not of this cache");
             stalled("NameTaken", message)
         }
-        (409 | 404, _) if !matches!(step, PlanStep::Create(_)) => Some(Outcome::Stale),
-        (422, _) if is_of_another(status) => Some(Outcome::Stale),
+        (409 | 404, _) if !matches!(step, PlanStep::Create(_)) => Some(StepOutcome::Stale),
+        (422, _) if is_of_another(status) => Some(StepOutcome::Stale),
         (404, _) if kind == Kind::NODE => stalled("KnativeMissing", KNATIVE_MISSING.into()),
         (403, _) if message.contains("exceeded quota") => {
             stalled("QuotaExceeded", format!("{what}: {message}"))
         }
         // All goes with the namespace.
-        (403, _) if message.contains("is being terminated") => Some(Outcome::Stale),
+        (403, _) if message.contains("is being terminated") => Some(StepOutcome::Stale),
         (403, _) => stalled("Forbidden", format!("{what}: {message}")),
         (400 | 422 | 500, _) if status.code != 500 || is_unasked(status) => {
             let is_node = kind == Kind::NODE;

@@ -12,7 +12,7 @@ use serde_json::json;
 use tracing::{debug, info};
 
 use crate::{
-    act::{Outcome, Problem, act},
+    act::{Problem, StepOutcome, act},
     desired::{Desired, secrets::Fresh},
     events::{self, Happening},
     metrics::OperatorMetrics,
@@ -134,9 +134,9 @@ async fn carry_out(
     let mut problems = Vec::new();
     for step in &plan.steps {
         match act(&context.client, namespace, step).await? {
-            Outcome::Done => done += 1,
-            Outcome::Stale => debug!("what was to be changed has changed"),
-            Outcome::Stalled(problem) => problems.push(problem),
+            StepOutcome::Done => done += 1,
+            StepOutcome::Stale => debug!("what was to be changed has changed"),
+            StepOutcome::Stalled(problem) => problems.push(problem),
         }
     }
     if done > 0 {

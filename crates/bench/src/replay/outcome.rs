@@ -10,7 +10,7 @@ use crate::{
         document::{Latency, latency},
         text::figure,
     },
-    tally::{Kind, Tally},
+    tally::{RequestKind, Tally},
 };
 
 /// What came of a replay.
@@ -72,8 +72,9 @@ impl ReplayOutcome {
     pub fn new(target: String, trace: &Trace, played: &Played, cost: Cost) -> Self {
         let mut all = Tally::default();
         played.by_size.values().for_each(|tally| all.merge(tally));
-        let bytes = |kind: Kind| all.answered.get(&kind).map_or(0, |answered| answered.bytes);
-        let (hits, misses) = (all.count(Kind::Get), all.count(Kind::Miss));
+        let bytes =
+            |kind: RequestKind| all.answered.get(&kind).map_or(0, |answered| answered.bytes);
+        let (hits, misses) = (all.count(RequestKind::Get), all.count(RequestKind::Miss));
         let part =
             |part: u64, rest: u64| (part + rest > 0).then(|| part as f64 / (part + rest) as f64);
         Self {
@@ -86,9 +87,9 @@ impl ReplayOutcome {
             hits,
             misses,
             hit_ratio: part(hits, misses),
-            byte_hit_ratio: part(bytes(Kind::Get), played.missed_bytes),
-            bytes_out: bytes(Kind::Get),
-            bytes_in: bytes(Kind::Set),
+            byte_hit_ratio: part(bytes(RequestKind::Get), played.missed_bytes),
+            bytes_out: bytes(RequestKind::Get),
+            bytes_in: bytes(RequestKind::Set),
             most_held_bytes: played.most_held,
             late: played.late,
             latest_seconds: played.latest.as_secs_f64(),

@@ -27,11 +27,11 @@ const LEAST_LIMIT: u64 = 1 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     are_some: AtomicBool,
-    limits: RwLock<Limits>,
+    limits: RwLock<QuotaLimits>,
 }
 
 #[derive(Debug, Default)]
-struct Limits {
+struct QuotaLimits {
     of_all: Option<Arc<Quota>>,
     of_tenants: PerTenant<Arc<Quota>>,
     of_policies: PerTenant<Arc<Quota>>,
@@ -139,16 +139,16 @@ impl Quotas {
             .collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Limits> {
+    fn read(&self) -> RwLockReadGuard<'_, QuotaLimits> {
         self.limits.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Limits> {
+    fn write(&self) -> RwLockWriteGuard<'_, QuotaLimits> {
         self.limits.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Limits {
+impl QuotaLimits {
     fn are_some(&self) -> bool {
         self.of_all.is_some() || !self.of_tenants.is_empty() || !self.of_policies.is_empty()
     }

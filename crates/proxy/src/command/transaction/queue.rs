@@ -40,10 +40,10 @@ pub(super) struct CommandQueue<S: Store> {
 /// A command that waits for `EXEC`.
 pub(super) struct Queued<S: Store> {
     pub(super) spec: &'static Spec,
-    pub(super) arguments: Arguments<S>,
+    pub(super) arguments: QueuedArguments<S>,
 }
 
-pub(super) enum Arguments<S: Store> {
+pub(super) enum QueuedArguments<S: Store> {
     Held(Vec<Bytes>),
     /// A value that the store has received.
     Set(Box<ReceivedSet<S>>),
@@ -61,7 +61,7 @@ impl<S: Store> Default for CommandQueue<S> {
     }
 }
 
-impl<S: Store> Arguments<S> {
+impl<S: Store> QueuedArguments<S> {
     /// Bytes that they take in this process.
     fn cost(&self) -> usize {
         match self {
@@ -87,9 +87,9 @@ impl<S: Store> Queued<S> {
     pub(super) fn call(&self) -> Cow<'_, [Bytes]> {
         let name = self.spec.name;
         match &self.arguments {
-            Arguments::Held(args) => args.into(),
-            Arguments::Set(received) => received.call(name).into(),
-            Arguments::MSet(received) => received.call(name).into(),
+            QueuedArguments::Held(args) => args.into(),
+            QueuedArguments::Set(received) => received.call(name).into(),
+            QueuedArguments::MSet(received) => received.call(name).into(),
         }
     }
 
@@ -98,9 +98,9 @@ impl<S: Store> Queued<S> {
         let here = *database;
         let mut name = |key: &Bytes| keys.push((here, key.clone()));
         let args = match &self.arguments {
-            Arguments::Held(args) => args,
-            Arguments::Set(received) => return name(&received.key),
-            Arguments::MSet(received) => return received.keys().for_each(name),
+            QueuedArguments::Held(args) => args,
+            QueuedArguments::Set(received) => return name(&received.key),
+            QueuedArguments::MSet(received) => return received.keys().for_each(name),
         };
         self.spec.keys.among(args).for_each(name);
         match self.spec.verb {
@@ -141,11 +141,11 @@ impl<S: Store> CommandQueue<S> {
         let arguments = match (spec.verb, command.large) {
             (Verb::Values(ValueVerb::Set(form)), _) if set::is_value_large(form, &command) => {
                 let received = set::receive(store, connection, spec.name, form, command).await?;
-                received.map(|received| Arguments::Set(Box::new(received)))
+                received.map(|received| QueuedArguments::Set(Box::new(received)))
             }
             (Verb::Values(ValueVerb::MSet(form)), Some(_)) => {
                 let received = mset::receive(store, connection, spec.name, form, command);
-                received.await?.map(Arguments::MSet)
+                received.await?.map(QueuedArguments::MSet)
             }
             _ => match connection.whole(command).await? {
                 Some(args) => hold(store, spec, args, self.bytes >= HELD).await,
@@ -184,14 +184,14 @@ async fn hold<S: Store>(
     spec: &Spec,
     args: Vec<Bytes>,
     are_many: bool,
-) -> Result<Arguments<S>, ErrorReply> {
+) -> Result<QueuedArguments<S>, ErrorReply> {
     if are_many
         && let Verb::Values(ValueVerb::Set(form)) = spec.verb
         && let Ok(set) = set::parse(spec.name, form, &args, store.now())
         && set.length() >= WORTH_SENDING
     {
         let received = set.send(store).await?;
-        return Ok(Arguments::Set(Box::new(received)));
+        return Ok(QueuedArguments::Set(Box::new(received)));
     }
-    Ok(Arguments::Held(args))
+    Ok(QueuedArguments::Held(args))
 }

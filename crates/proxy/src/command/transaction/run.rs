@@ -18,7 +18,7 @@ use super::{
         spec::{PubSubVerb, Spec, Topic, ValueVerb, Verb},
         store::{Store, until_open},
     },
-    queue::{Arguments, Queued},
+    queue::{Queued, QueuedArguments},
     watched::WatchedKeys,
 };
 use crate::metadata::key_changes;
@@ -192,7 +192,7 @@ async fn run_one<S: Store, R: Input, W: Output>(
 ) -> Outcome<S> {
     let is_seen = session.presence.hub.monitors.are_some();
     let seen = is_seen.then(|| queued.arguments.seen(queued.spec));
-    if let Arguments::Held(args) = &queued.arguments {
+    if let QueuedArguments::Held(args) = &queued.arguments {
         session.presence.track_reads(queued.spec, args);
     }
     let outcome = match session.presence.author(queued.spec.name) {
@@ -214,9 +214,9 @@ async fn perform<S: Store, R: Input, W: Output>(
 ) -> Outcome<S> {
     let spec = queued.spec;
     let args = match queued.arguments {
-        Arguments::Held(args) => args,
-        Arguments::Set(received) => return received.commit(&session.store).await,
-        Arguments::MSet(received) => return received.commit(&session.store).await,
+        QueuedArguments::Held(args) => args,
+        QueuedArguments::Set(received) => return received.commit(&session.store).await,
+        QueuedArguments::MSet(received) => return received.commit(&session.store).await,
     };
     let begun = clock::now();
     if let Verb::Values(verb) = spec.verb {
@@ -251,7 +251,7 @@ impl<S: Store> Queued<S> {
     /// What is run on which arguments, if it needs nothing but the store.
     fn on_values(&self) -> Option<(&Spec, ValueVerb, &[Bytes])> {
         match (&self.arguments, self.spec.verb) {
-            (Arguments::Held(args), Verb::Values(verb)) => Some((self.spec, verb, args)),
+            (QueuedArguments::Held(args), Verb::Values(verb)) => Some((self.spec, verb, args)),
             _ => None,
         }
     }
