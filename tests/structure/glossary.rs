@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use super::without_tests;
+
 /// The modules of the crates below `crates` that are not for tests only, such as `proxy::pool`,
 /// with their files.
 pub(crate) fn modules(crates: &Path) -> BTreeMap<String, PathBuf> {
@@ -65,7 +67,7 @@ pub(crate) fn types(crates: &Path) -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut types: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
     for path in modules(crates).into_values() {
         let source = fs::read_to_string(&path).unwrap();
-        let code = source.split("#[cfg(test)]\nmod ").next().unwrap();
+        let code = without_tests(&source);
         for name in code.lines().filter_map(defined) {
             types.entry(name).or_default().insert(path.clone());
         }

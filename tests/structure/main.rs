@@ -17,6 +17,27 @@ fn crates() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// A source up to its inline module of tests. A `mod model;` that is for tests does not end it.
+fn without_tests(source: &str) -> &str {
+    const FOR_TESTS: &str = "\n#[cfg(test)]\n";
+    let is_inline_module = |at: &usize| {
+        let item = source[at + FOR_TESTS.len()..].lines().next();
+        item.is_some_and(|it| it.ends_with('{') && it.split(' ').any(|word| word == "mod"))
+    };
+    let mut attributes = source.match_indices(FOR_TESTS).map(|(at, _)| at);
+    &source[..attributes.find(is_inline_module).unwrap_or(source.len())]
+}
+
+#[test]
+fn only_an_inline_module_of_tests_ends_the_code() {
+    let code = "mod part;\n#[cfg(test)]\nmod model;\n#[cfg(test)]\nimpl Pool {\n}\nfn work() {}";
+    assert_eq!(without_tests(code), code);
+    for module in ["mod tests", "pub(crate) mod tests"] {
+        let source = format!("{code}\n#[cfg(test)]\n{module} {{\n}}\n");
+        assert_eq!(without_tests(&source), code);
+    }
+}
+
 #[test]
 fn no_modules_of_a_crate_import_each_other_in_a_circle() {
     let imports = Imports::of_files(&crates());

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::glossary;
+use super::{glossary, without_tests};
 
 /// Most methods of a type.
 const MOST: usize = 25;
@@ -24,7 +24,7 @@ fn methods(crates: &Path) -> BTreeMap<String, usize> {
 /// The same of one source, by the name of the type.
 fn counted(source: &str) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
-    let code = source.split("#[cfg(test)]\nmod ").next().unwrap();
+    let code = without_tests(source);
     let (mut of_type, mut is_for_tests) = (None, false);
     for line in code.lines() {
         match line.strip_prefix("    ") {

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, env, fs};
 
-use crate::{crates, documents::root, glossary::modules};
+use crate::{crates, documents::root, glossary::modules, without_tests};
 
 /// What a line begins, and where it stands.
 enum Place {
@@ -19,7 +19,7 @@ enum Place {
 
 /// The public items of a source, each as one line.
 fn items(source: &str) -> BTreeSet<String> {
-    let code = source.split("#[cfg(test)]\nmod ").next().unwrap();
+    let code = without_tests(source);
     let (mut items, mut place) = (BTreeSet::new(), Place::Elsewhere);
     let mut lines = code.lines();
     while let Some(line) = lines.next() {

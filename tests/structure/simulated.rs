@@ -2,6 +2,8 @@
 
 use std::{fs, path::Path};
 
+use super::without_tests;
+
 /// What is not to be used, and what is instead.
 const BANNED: &[(&str, &str)] = &[
     ("Instant::now()", "host::clock"),
@@ -20,8 +22,7 @@ const BANNED: &[(&str, &str)] = &[
 
 /// The parts of the sources of a file that are not tests, with the numbers of their lines.
 fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.lines().take_while(|line| *line != "#[cfg(test)]");
-    (1..).zip(lines)
+    (1..).zip(without_tests(text).lines())
 }
 
 /// What a file uses that a simulation cannot stand for.
@@ -70,7 +71,17 @@ fn look(folder: &Path, found: &mut Vec<String>) {
 fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut found = Vec::new();
-    for name in ["client", "engine", "membership", "node", "proxy", "tiers"] {
+    for name in [
+        "client",
+        "engine",
+        "front",
+        "membership",
+        "node",
+        "proxy",
+        "remote",
+        "replica",
+        "tiers",
+    ] {
         look(&crates.join(name).join("src"), &mut found);
     }
     assert!(found.is_empty(), "{found:#?}");
