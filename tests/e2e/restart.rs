@@ -150,7 +150,7 @@ async fn a_second_proxy_is_refused_and_ends_and_takes_nothing_from_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_was_superseded_ends_and_is_refused_when_it_is_started_again() {
+async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_SECRET", SECRET)
             .env("INFINICACHE_LEASE", "2s")

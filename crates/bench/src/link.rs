@@ -20,7 +20,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 
 /// What all users of a target share.
 #[derive(Debug)]
-pub struct Door {
+pub struct SharedTarget {
     target: Target,
     timeout: Duration,
     /// The client, if it is by our protocol.
@@ -31,7 +31,7 @@ pub struct Door {
     pub pattern: Pattern,
 }
 
-impl Door {
+impl SharedTarget {
     /// Prepares to use a target, with `users` at once.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl Door {
 /// One user.
 #[derive(Debug)]
 pub struct Link {
-    door: Arc<Door>,
+    shared: Arc<SharedTarget>,
     connection: Option<RespConnection>,
     /// In a row.
     failures: u32,
@@ -77,9 +77,9 @@ impl Link {
     /// # Errors
     ///
     /// If that fails, or is not done in time.
-    pub async fn open(door: Arc<Door>) -> Result<Self, Failure> {
+    pub async fn open(shared: Arc<SharedTarget>) -> Result<Self, Failure> {
         let mut link = Self {
-            door,
+            shared,
             connection: None,
             failures: 0,
         };
@@ -114,15 +114,15 @@ impl Link {
         requests: &[Request],
         mut told: impl FnMut(usize, Result<RequestOutcome, Failure>),
     ) {
-        let door = self.door.clone();
-        let (keys, pattern) = (&door.keys, &door.pattern);
-        if let Some(client) = &door.client {
+        let shared = self.shared.clone();
+        let (keys, pattern) = (&shared.keys, &shared.pattern);
+        if let Some(client) = &shared.client {
             let mut is_told = vec![false; requests.len()];
             let exchange = native::exchange(client, requests, keys, pattern, |place, outcome| {
                 is_told[place] = true;
                 told(place, outcome);
             });
-            if time::timeout(door.timeout, exchange).await.is_err() {
+            if time::timeout(shared.timeout, exchange).await.is_err() {
                 let rest = (0..requests.len()).filter(|place| !is_told[*place]);
                 rest.for_each(|place| told(place, Err(Failure::TimedOut)));
             }
@@ -137,7 +137,7 @@ impl Link {
             };
             connection.exchange(requests, keys, pattern, tell).await
         };
-        let ended = time::timeout(door.timeout, exchange).await;
+        let ended = time::timeout(shared.timeout, exchange).await;
         if let Err(failure) = ended.unwrap_or(Err(Failure::TimedOut)) {
             self.connection = None;
             (answered..requests.len()).for_each(|place| told(place, Err(failure.clone())));
@@ -146,9 +146,9 @@ impl Link {
 
     /// The connection, which is made if there is none; none if the client makes its own.
     async fn connect(&mut self) -> Result<Option<&mut RespConnection>, Failure> {
-        if let (Target::Redis(address), None) = (&self.door.target, &self.connection) {
+        if let (Target::Redis(address), None) = (&self.shared.target, &self.connection) {
             let opening = RespConnection::open(address);
-            let opened = time::timeout(self.door.timeout, opening).await;
+            let opened = time::timeout(self.shared.timeout, opening).await;
             self.connection = Some(opened.map_err(|_| Failure::TimedOut)??);
         }
         Ok(self.connection.as_mut())

@@ -14,7 +14,7 @@ use tokio::{
 use crate::{
     drive::{Notes, Run},
     keys::Keys,
-    link::{Door, Link},
+    link::{Link, SharedTarget},
     memory::Memory,
     request::{Failure, Operation, Request, RequestOutcome},
     tally::Tally,
@@ -80,11 +80,12 @@ impl TargetSession {
                 .build(),
         }?;
         let links = runtime.block_on(async {
-            let door = Door::open(target.clone(), users as usize, timeout, keys, pattern).await?;
-            let door = Arc::new(door);
+            let shared =
+                SharedTarget::open(target.clone(), users as usize, timeout, keys, pattern).await?;
+            let shared = Arc::new(shared);
             let mut links = Vec::new();
             for _ in 0..users {
-                links.push(Link::open(door.clone()).await?);
+                links.push(Link::open(shared.clone()).await?);
             }
             Ok(links)
         });

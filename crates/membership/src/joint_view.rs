@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_without_those_that_are_gone_is_not_forced() {
+    fn a_quorum_without_those_that_are_gone_is_not_unsafe() {
         let mut view = of(5);
         view.lost(3);
         view.lost(4);

@@ -95,21 +95,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_holds_nothing_goes_at_once() {
-        let (_keeper, linked) = watch::channel(false);
+        let (_sender, linked) = watch::channel(false);
         let gone = drained(ready(()), linked, timeouts(LONG, LONG)).await;
         assert_eq!(gone, Drained::Emptied);
     }
 
     #[tokio::test]
     async fn a_node_waits_for_its_proxy_to_take_what_it_holds_until_its_time_is_over() {
-        let (_keeper, linked) = watch::channel(true);
+        let (_sender, linked) = watch::channel(true);
         let gone = drained(pending(), linked, timeouts(Duration::ZERO, SHORT)).await;
         assert_eq!(gone, Drained::TimedOut);
     }
 
     #[tokio::test]
     async fn a_node_whose_proxy_does_not_come_back_goes_with_what_it_holds() {
-        let (_keeper, linked) = watch::channel(false);
+        let (_sender, linked) = watch::channel(false);
         let gone = drained(pending(), linked, timeouts(SHORT, LONG)).await;
         assert_eq!(gone, Drained::NoProxy);
     }

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_a_pass_for_is_allowed_and_nothing_else() {
+    fn what_there_is_a_token_for_is_allowed_and_nothing_else() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
         assert!(!tokens.allow(&get(1)));
         tokens
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_of_the_past_or_for_somebody_else_is_refused() {
+    fn a_token_of_the_past_or_for_somebody_else_is_refused() {
         let mut tokens = Tokens::default();
         let old = token(1, Permission::Get, clock::unix_ms());
         assert!(tokens.show(&old, &identity()).is_err());
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn passes_take_bounded_memory() {
+    fn tokens_take_bounded_memory() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
         for sequence in 0..=MOST as u64 {
             tokens

@@ -1,4 +1,4 @@
-//! Couriers: chunks on their way to another node.
+//! Transfers: chunks on their way to another node.
 //!
 //! There is one for each node that something goes to: a task with a connection
 //! that stays open for a while. It puts the units of one chunk after the other,

@@ -236,7 +236,7 @@ fn token(link: &Link, sequence: u64, right: Permission, with: &Secret) -> Token 
 }
 
 #[tokio::test]
-async fn a_client_exchanges_the_units_that_it_has_passes_for() {
+async fn a_client_exchanges_the_units_that_it_has_tokens_for() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;
@@ -299,7 +299,7 @@ async fn what_a_client_puts_for_an_earlier_proxy_counts_as_dead() {
 }
 
 #[tokio::test]
-async fn a_client_whose_pass_is_no_good_gets_nothing() {
+async fn a_client_whose_token_is_no_good_gets_nothing() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;

@@ -111,7 +111,7 @@ async fn a_wake_of_an_earlier_epoch_is_refused_with_proof_of_the_later_one() {
         let wake = proxy.wake(session);
         let (status, body) = node.wake(&wake).await;
         assert_eq!(status, 409);
-        assert_eq!(refusal(&body).supersedes(&wake, &secret()), Some(7));
+        assert_eq!(refusal(&body).fencing_epoch(&wake, &secret()), Some(7));
     }
     link.report().await;
     proxy.epoch = 7;
@@ -130,7 +130,7 @@ async fn of_two_proxies_that_go_by_the_same_epoch_one_is_followed() {
     let wake = second.wake("s2");
     let (status, body) = node.wake(&wake).await;
     assert_eq!(status, 409);
-    assert_eq!(refusal(&body).supersedes(&wake, &secret()), Some(1));
+    assert_eq!(refusal(&body).fencing_epoch(&wake, &secret()), Some(1));
     link.report().await;
     second.epoch = 2;
     assert_eq!(node.wake(&second.wake("s2")).await.0, 200);
@@ -156,7 +156,7 @@ async fn a_second_proxy_is_refused_while_the_first_one_leads_and_is_heard_from()
     let (status, body) = node.wake(&wake).await;
     assert_eq!(status, 409);
     assert_eq!(refusal(&body).led_by(&wake, &secret()), Some(1));
-    assert_eq!(refusal(&body).supersedes(&wake, &secret()), None);
+    assert_eq!(refusal(&body).fencing_epoch(&wake, &secret()), None);
     assert_eq!(node.wake(&first.wake("s1")).await.0, 200);
 
     // A run that has lost its majority leads no more.

@@ -109,7 +109,7 @@ pub(crate) struct Settings {
     /// The longest value that is stored in one exchange, and kept in the hot cache.
     pub(crate) small_value: u64,
     /// Bytes of the hot cache.
-    pub(crate) shelf_bytes: u64,
+    pub(crate) hot_cache_bytes: u64,
     /// The proxies of the pool, if there are several.
     pub(crate) proxies: watch::Receiver<Vec<ProxyStatus>>,
     pub(crate) policies: Arc<Policies>,
@@ -153,7 +153,7 @@ impl Cache {
     ) -> Self {
         let hot_cache = Arc::new(HotCache::new(
             settings.small_value,
-            settings.shelf_bytes,
+            settings.hot_cache_bytes,
             metrics.served().hot_cache_lookups(),
         ));
         let metadata = Arc::new(Metadata::new(
@@ -388,7 +388,7 @@ impl Cache {
     ///
     /// [`Error::TimedOut`] if it is not known whether it is gone for good.
     pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
         self.0.metadata.admit_change(key).await?;
         // They would be found when this one is gone.
         if !fail_point("tombstones_stay_covered") {
@@ -429,10 +429,10 @@ impl Cache {
         if at_ms.is_some_and(|at| at <= self.0.metadata.now_ms()) {
             return self.delete(key).await;
         }
-        let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
         self.0.metadata.admit_change(key).await?;
         let Some(ObjectRef(object)) = self.0.metadata.find(key) else {
-            // A later run may know of one: it took a while until it was this command's turn.
+            // A later run may know of one: it took a while until this command had the key's lock.
             self.0.quorum.confirm_lease().await?;
             return Ok(false);
         };
@@ -478,7 +478,7 @@ impl Cache {
             let (objects, next) = self.0.metadata.catalog.walk(prefix, slot, BATCH);
             let mut keys = Vec::with_capacity(objects.len());
             for object in objects.into_iter().filter(is_wanted) {
-                let _turn = self.1.lock(&self.0.metadata.key_locks, object.key()).await;
+                let _lock = self.1.lock(&self.0.metadata.key_locks, object.key()).await;
                 self.0.metadata.admit_change(object.key()).await?;
                 self.0.deletes.until_done(object.key()).await?;
                 // It may have moved meanwhile.
@@ -612,10 +612,7 @@ impl Pool for Cache {
         size: u64,
         terms: &Terms,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
-        self.0
-            .commits
-            .commit_in_turn(write, size, terms, &self.1)
-            .await
+        self.0.commits.commit(write, size, terms, &self.1).await
     }
 
     fn abort(&self, write: WriteId) {

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shelf_of_no_bytes_keeps_nothing() {
+    fn a_hot_cache_of_no_bytes_keeps_nothing() {
         for hot_cache in [hot_cache(0, 4096), hot_cache(16, 0)] {
             hot_cache.keep(write(1), Bytes::from_static(b"value"));
             assert_eq!(hot_cache.get(write(1), 5), None);

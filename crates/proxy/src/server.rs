@@ -315,7 +315,7 @@ async fn commands<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     place: &mut ConnectionPlace,
 ) -> Result<Flow, Error> {
-    let mut suits_lane = Habit::default();
+    let mut suits_event_loop = Habit::default();
     command::limit_unknown(session);
     loop {
         session.send_replies().await?;
@@ -336,7 +336,7 @@ async fn commands<S: Store, R: Input, W: Output>(
             return Ok(flow);
         }
         let is_alone = is_first && !session.connection.is_ready() && !session.is_behind();
-        if suits_lane.was(is_alone && flow == Flow::Immediate) {
+        if suits_event_loop.was(is_alone && flow == Flow::Immediate) {
             return Ok(Flow::Immediate);
         }
     }

@@ -212,7 +212,7 @@ pub(crate) struct History {
     /// Why values may have vanished: counted by the proxies.
     pub(crate) losses: u64,
     pub(crate) undecided: u64,
-    pub(crate) forced: u64,
+    pub(crate) unsafe_view_changes: u64,
     pub(crate) acknowledged: u64,
     pub(crate) hits: u64,
 }

@@ -70,8 +70,8 @@ pub struct Outcome {
     pub losses: u64,
     /// Runs of the proxy that could not tell what there is.
     pub undecided: u64,
-    /// Rosters that too few members stored.
-    pub forced: u64,
+    /// Views that too few members stored.
+    pub unsafe_view_changes: u64,
     /// What went wrong after that: nothing is promised from then on.
     pub excused: u64,
     /// How often the programs came by each fail point.
@@ -88,7 +88,7 @@ impl Outcome {
         self.unclear += other.unclear;
         self.losses += other.losses;
         self.undecided += other.undecided;
-        self.forced += other.forced;
+        self.unsafe_view_changes += other.unsafe_view_changes;
         self.excused += other.excused;
         for (point, times) in &other.reached {
             *self.reached.entry(point).or_default() += times;
@@ -161,7 +161,7 @@ fn play(scenario: &Scenario) -> Outcome {
     let is_explained =
         |it: &String| it.contains("cannot be answered") || it.contains("is answered beside");
     let is_excused = scenario.faults != Faults::Within
-        && history.forced > 0
+        && history.unsafe_view_changes > 0
         && history.violations.iter().all(is_explained);
     let excused = if is_excused {
         history.violations.drain(..).count()
@@ -178,7 +178,7 @@ fn play(scenario: &Scenario) -> Outcome {
         unclear,
         losses: history.losses,
         undecided: history.undecided,
-        forced: history.forced,
+        unsafe_view_changes: history.unsafe_view_changes,
         excused: excused as u64,
         reached: ran.reached,
     }

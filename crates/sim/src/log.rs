@@ -136,17 +136,19 @@ impl Log {
                 if line.field("members") == "0" {
                     self.memberless().insert(run_of_process());
                 } else if !Process::current().is_some_and(|it| self.is_fenced(&it)) {
-                    history.forced += 1;
+                    history.unsafe_view_changes += 1;
                 }
             }
             "the backing store is open" => _ = self.log_readers().insert(run_of_process()),
-            // The store loses nothing. Beside a view that was forced, two runs may think that they lead.
+            // The store loses nothing. After an unsafe view change, two runs may think that they lead.
             "parked object lost" | "the log of the backing store cannot be opened"
-                if history.forced == 0 =>
+                if history.unsafe_view_changes == 0 =>
             {
                 history.violations.push(line.message.clone());
             }
-            "node joined" if self.memberless().remove(&run_of_process()) => history.forced += 1,
+            "node joined" if self.memberless().remove(&run_of_process()) => {
+                history.unsafe_view_changes += 1
+            }
             "a node follows a later run of the proxy" => {
                 let proxy = Process::current().map(|it| it.whole().name().to_owned());
                 let mut fenced = self.0.fenced.lock().expect("plain data");

@@ -122,7 +122,7 @@ pub(crate) fn witnesses(world: &World) -> Vec<Instance> {
 pub(crate) fn look(world: &World, key: u8) {
     let is_excused = {
         let history = world.history();
-        world.faults != Faults::Within && history.forced + history.undecided > 0
+        world.faults != Faults::Within && history.unsafe_view_changes + history.undecided > 0
     };
     if is_excused {
         return;

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_reads_back_and_is_good_until_its_time() {
+    fn a_token_reads_back_and_is_good_until_its_time() {
         let read = Token::from_frame(&token().to_frame()).unwrap();
         assert_eq!(read, token());
         assert!(read.is_good(&secret(), NODE, 999));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_that_is_made_while_the_secret_is_rotated_is_good_for_those_who_know_either() {
+    fn a_token_that_is_made_while_the_secret_is_rotated_is_good_for_those_who_know_either() {
         let (old, new) = (secret(), secret());
         new.rotate(b"a secret that is new", Some(b"0123456789abcdef"))
             .unwrap();
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_is_good_for_nothing_else() {
+    fn a_token_is_good_for_nothing_else() {
         let other = Secret::new(b"fedcba9876543210").unwrap();
         assert!(!token().is_good(&other, NODE, 0));
         assert!(!token().is_good(&secret(), InstanceId(8), 0));
@@ -208,7 +208,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_frames_are_no_pass_and_never_panic(
+        fn arbitrary_frames_are_no_token_and_never_panic(
             chunk: u8,
             payload in prop::collection::vec(any::<u8>(), 0..100),
         ) {

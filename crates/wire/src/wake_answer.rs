@@ -230,9 +230,9 @@ impl WakeRefusal {
         Self { proof, ..refusal }
     }
 
-    /// The epoch that supersedes that of `wake`, if it is proven that one does: a later one, or the
+    /// The epoch that fences that of `wake`, if it is proven that one does: a later one, or the
     /// same if the node follows another run of it.
-    pub fn supersedes(&self, wake: &Wake, secret: &Secret) -> Option<u64> {
+    pub fn fencing_epoch(&self, wake: &Wake, secret: &Secret) -> Option<u64> {
         let epoch = self.epoch.to_le_bytes();
         let is_so = self.refused == WakeRefusalKind::Fenced
             && self.epoch >= wake.epoch
@@ -382,23 +382,23 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_superseded_only_by_proof() {
+    fn a_proxy_is_fenced_only_by_proof() {
         let refusal = WakeRefusal::fenced(&wake(), 9, &secret());
         let read = WakeRefusal::parse(&refusal.to_line()).unwrap();
-        assert_eq!(read.supersedes(&wake(), &secret()), Some(9));
+        assert_eq!(read.fencing_epoch(&wake(), &secret()), Some(9));
         let stranger = Secret::new(b"fedcba9876543210").unwrap();
-        assert_eq!(read.supersedes(&wake(), &stranger), None);
+        assert_eq!(read.fencing_epoch(&wake(), &stranger), None);
         let other = Wake {
             session: "t".into(),
             ..wake()
         };
-        assert_eq!(read.supersedes(&other, &secret()), None);
+        assert_eq!(read.fencing_epoch(&other, &secret()), None);
         let later = WakeRefusal { epoch: 10, ..read };
-        assert_eq!(later.supersedes(&wake(), &secret()), None);
+        assert_eq!(later.fencing_epoch(&wake(), &secret()), None);
         let same = WakeRefusal::fenced(&wake(), 7, &secret());
-        assert_eq!(same.supersedes(&wake(), &secret()), Some(7));
+        assert_eq!(same.fencing_epoch(&wake(), &secret()), Some(7));
         let earlier = WakeRefusal::fenced(&wake(), 6, &secret());
-        assert_eq!(earlier.supersedes(&wake(), &secret()), None);
+        assert_eq!(earlier.fencing_epoch(&wake(), &secret()), None);
     }
 
     #[test]

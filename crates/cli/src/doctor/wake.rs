@@ -97,8 +97,8 @@ mod tests {
             WakeSeen::Answered(401, "who are you".into())
         );
         assert!(matches!(read(200, &refusal), WakeSeen::Answered(200, _)));
-        let superseded = WakeRefusal::new(WakeRefusalKind::OtherNode, "other").to_line();
-        assert!(matches!(read(409, &superseded), WakeSeen::Answered(409, _)));
+        let other_node = WakeRefusal::new(WakeRefusalKind::OtherNode, "other").to_line();
+        assert!(matches!(read(409, &other_node), WakeSeen::Answered(409, _)));
     }
 
     #[test]

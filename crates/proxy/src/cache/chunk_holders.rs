@@ -41,7 +41,7 @@ impl ChunkHolders {
     /// happens to the key meanwhile, and a member of which it is not known is removed.
     pub(crate) async fn enter(&self, object: &Arc<Object>, index: usize, member: &Member) -> bool {
         stall_point("complete_rebuilt").await;
-        let _turn = self.metadata.key_locks.lock(object.key()).await;
+        let _lock = self.metadata.key_locks.lock(object.key()).await;
         let is_dead = object.is_dead() && !fail_point("repair_if_current");
         // What an earlier attempt left there has the same id: its Free would take this chunk.
         let is_doomed = self.reclaimer.has(object.chunk(index), member.id);

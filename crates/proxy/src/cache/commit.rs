@@ -92,7 +92,7 @@ pub(super) struct Commits {
 
 impl Commits {
     /// Decides a commit, one at a time for each key. The caller may hold the key.
-    pub(super) async fn commit_in_turn(
+    pub(super) async fn commit(
         &self,
         write: WriteId,
         size: u64,
@@ -125,7 +125,7 @@ impl Commits {
             return Err(Error::OutOfMemory(text.into()));
         }
 
-        let _turn = held.lock(&self.metadata.key_locks, &write.key).await;
+        let _lock = held.lock(&self.metadata.key_locks, &write.key).await;
         let keeps_version = write.state().keeps_version;
         let current = if keeps_version {
             self.metadata.peek(&write.key)

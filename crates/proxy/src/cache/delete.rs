@@ -209,7 +209,7 @@ impl Deletes {
         let copy = residence
             .copy()
             .filter(|_| residence.is_backed_up() && !residence.is_parked());
-        let (Some(copy), Some(_turn)) = (copy, self.metadata.key_locks.try_lock(key)) else {
+        let (Some(copy), Some(_lock)) = (copy, self.metadata.key_locks.try_lock(key)) else {
             return false;
         };
         let expiration = object.expiration().entry().into();
@@ -233,11 +233,11 @@ impl Deletes {
     /// whether it did.
     pub(crate) fn discard(&self, object: &Arc<Object>, reason: &'static str) -> bool {
         let (key, metadata) = (object.key(), &self.metadata);
-        let turn = metadata
+        let lock = metadata
             .key_locks
             .try_lock(key)
             .filter(|_| !metadata.tombstones.has(key));
-        let is_removed = turn.is_some() && metadata.catalog.evict_one(object);
+        let is_removed = lock.is_some() && metadata.catalog.evict_one(object);
         if is_removed {
             self.delete_in_background(object, reason);
         }

@@ -36,7 +36,7 @@ impl OneNode {
             presumed_capacity: 1 << 30,
             place_deadline: Duration::from_secs(8),
             small_value: 16 << 10,
-            shelf_bytes: 1 << 20,
+            hot_cache_bytes: 1 << 20,
             proxies: watch::channel(Vec::new()).1,
             policies: Arc::default(),
             log: None,

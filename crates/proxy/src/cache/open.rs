@@ -644,7 +644,7 @@ mod tests {
             .cache
             .0
             .commits
-            .commit_in_turn(write, 600 * MIB, &terms, &HeldKeys::default())
+            .commit(write, 600 * MIB, &terms, &HeldKeys::default())
             .await;
         assert!(matches!(refused, Err(Error::OutOfMemory(_))), "{refused:?}");
         assert!(

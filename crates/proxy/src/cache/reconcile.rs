@@ -90,7 +90,7 @@ impl Reconciler {
             }
         };
         // While a command holds the key's lock, it is not known which value the chunk is of.
-        let _turn = self.metadata.key_locks.lock(&key).await;
+        let _lock = self.metadata.key_locks.lock(&key).await;
         // An open write frees what it has moved elsewhere when it ends.
         if self.open.get(chunk.write).is_some() {
             return Some(false);

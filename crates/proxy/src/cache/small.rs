@@ -2,7 +2,7 @@
 //!
 //! A large value is sent unit by unit and completed at its commit. Here the value is at hand, and
 //! its terms are known: so each member is sent the one unit that there is, already labelled with
-//! what it is to be, and has a complete chunk when it answers. All that happens in the key's turn.
+//! what it is to be, and has a complete chunk when it answers. All that happens under the key lock.
 //!
 //! Where that does not go smoothly nothing has happened, as far as anybody can tell, and the value
 //! goes the long way, which knows what to do about members that fail.
@@ -85,7 +85,7 @@ impl Cache {
             return Ok(None);
         }
         let _memory = reserve(&self.0.budget, value.len()).await?;
-        let _turn = self.1.lock(&self.0.metadata.key_locks, key).await;
+        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
         self.0.metadata.admit_change(key).await?;
         let current = self.0.metadata.find(key);
         if !terms.hold(current.is_some()) {

@@ -51,21 +51,21 @@ pub(crate) const TOO_LONG: &str = "it is too long";
 const PIECE: usize = 100_000;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FakeStore(Arc<Mutex<Fakes>>, Turns, KeySpace);
+pub(crate) struct FakeStore(Arc<Mutex<Fakes>>, FakeLock, KeySpace);
 
 /// One at a time changes values, or holds them: all there are.
 #[derive(Clone, Debug, Default)]
-struct Turns {
-    turn: Arc<tokio::sync::Mutex<()>>,
+struct FakeLock {
+    mutex: Arc<tokio::sync::Mutex<()>>,
     held: Option<Arc<OwnedMutexGuard<()>>>,
 }
 
-impl Turns {
-    /// Waits for its turn, unless that is held.
+impl FakeLock {
+    /// Waits for the lock, unless that is held.
     async fn wait(&self) -> Option<OwnedMutexGuard<()>> {
         match self.held {
             Some(_) => None,
-            None => Some(self.turn.clone().lock_owned().await),
+            None => Some(self.mutex.clone().lock_owned().await),
         }
     }
 }
@@ -220,8 +220,8 @@ impl Store for FakeStore {
     async fn hold_all(&self, _: &[(Database, Bytes)]) -> Self {
         let held = self.1.wait().await.map(Arc::new);
         let held = held.or_else(|| self.1.held.clone());
-        let turn = self.1.turn.clone();
-        Self(self.0.clone(), Turns { turn, held }, self.2.clone())
+        let mutex = self.1.mutex.clone();
+        Self(self.0.clone(), FakeLock { mutex, held }, self.2.clone())
     }
 
     async fn watch(&self, key: &[u8]) -> FakeWatch {
@@ -232,7 +232,7 @@ impl Store for FakeStore {
     }
 
     async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<Value>>, Error> {
-        let _turn = self.1.wait().await;
+        let _lock = self.1.wait().await;
         Ok(keys.iter().map(|key| self.live(key)).collect())
     }
 
@@ -345,7 +345,7 @@ impl Store for FakeStore {
     }
 
     async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        let _turn = self.1.wait().await;
+        let _lock = self.1.wait().await;
         let stored = self.2.stored(key);
         if self.live(key).is_none() {
             return Ok(false);
@@ -356,7 +356,7 @@ impl Store for FakeStore {
     }
 
     async fn set_expiry(&self, key: &[u8], at: Option<u64>) -> Result<bool, Error> {
-        let _turn = self.1.wait().await;
+        let _lock = self.1.wait().await;
         let mut fakes = self.0.lock().unwrap();
         let stored = self.2.stored(key);
         let Some(value) = fakes.values.get_mut(&*stored) else {
@@ -490,7 +490,7 @@ impl Upload for Received {
     }
 
     async fn commit(self, terms: Terms) -> Result<SetOutcome<Value>, Error> {
-        let _turn = self.store.1.wait().await;
+        let _lock = self.store.1.wait().await;
         let previous = self.store.live(&self.key);
         if !terms.hold(previous.is_some()) {
             return Ok(SetOutcome::ConditionFailed { current: previous });

@@ -68,15 +68,15 @@ impl KeyLocks {
             entry.users += 1;
             entry.mutex.clone()
         };
-        let mut turn = KeyGuard {
+        let mut lock = KeyGuard {
             locks: self.clone(),
             key: key.into(),
             guard: None,
         };
         if !fail_point("one_change_at_a_time") {
-            turn.guard = Some(mutex.lock_owned().await);
+            lock.guard = Some(mutex.lock_owned().await);
         }
-        turn
+        lock
     }
 
     /// The lock of `key`, if no command has it or waits for it.
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn turns_at_one_key_follow_each_other_and_leave_nothing_behind() {
+    async fn locks_of_one_key_follow_each_other_and_leave_nothing_behind() {
         let key_locks = KeyLocks::default();
         let first = key_locks.lock(b"key").await;
         let second = tokio::spawn({

@@ -37,7 +37,7 @@ pub(crate) struct MembershipMetrics {
     incompatible: Counter,
     pub(super) members: Gauge,
     pending: Gauge,
-    pub(super) forced: Gauge,
+    pub(super) unsafe_view_changes: Gauge,
     pub(super) is_leader: Gauge,
     pub(super) tombstone: Gauge,
     recovery: Gauge<f64, AtomicU64>,
@@ -59,7 +59,11 @@ impl MembershipMetrics {
         let help = "Whether a change of the view waits for a quorum to store it";
         registry.register("view_change_pending", help, self.pending.clone());
         let help = "Changes of the view that fewer than a quorum stored, as no more were left";
-        registry.register("unsafe_view_changes", help, self.forced.clone());
+        registry.register(
+            "unsafe_view_changes",
+            help,
+            self.unsafe_view_changes.clone(),
+        );
         let help = "Whether the proxy knows what there is and may answer";
         registry.register("leader", help, self.is_leader.clone());
         let help = "Removed objects that are not gone from enough members yet";
@@ -105,7 +109,7 @@ impl MembershipMetrics {
     pub(crate) fn refresh(&self, view: ViewFigures, is_leader: bool, tombstone: usize) {
         self.members.set(view.members as i64);
         self.pending.set(i64::from(!view.is_stable));
-        self.forced.set(view.unsafe_changes as i64);
+        self.unsafe_view_changes.set(view.unsafe_changes as i64);
         self.is_leader.set(i64::from(is_leader));
         self.tombstone.set(tombstone as i64);
     }

@@ -31,7 +31,7 @@ pub(crate) enum AdmissionError {
     #[error("node {0} has another instance by now")]
     Replaced(String),
     #[error("node {node} follows a later run of the proxy, {epoch}")]
-    Superseded { node: String, epoch: u64 },
+    Fenced { node: String, epoch: u64 },
 }
 
 /// An instance that may come in.
@@ -139,7 +139,7 @@ impl Admission {
             return Ok(());
         }
         self.metrics.membership().fenced();
-        Err(AdmissionError::Superseded {
+        Err(AdmissionError::Fenced {
             node: hello.node.clone(),
             epoch: hello.epoch,
         })

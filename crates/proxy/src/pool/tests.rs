@@ -463,7 +463,7 @@ async fn an_instance_that_joins_anew_counts_as_the_member_that_it_is_now_alone()
 }
 
 #[tokio::test]
-async fn expelling_who_is_gone_takes_nothing() {
+async fn removing_a_member_that_is_gone_takes_nothing() {
     let pool = Pool::new(TIMING).await;
     let nobody = MemberId(pool.awake().await.id.0 + 1);
     assert!(pool.nodes.membership().remove_silent(&[nobody]).await);

@@ -52,7 +52,7 @@ struct LastDone {
     held_up: Instant,
     attended: Instant,
     sought: Instant,
-    /// For how long the run has been superseded, and could not answer.
+    /// For how long the run has been fenced, and could not answer.
     fenced: Duration,
 }
 

@@ -177,7 +177,7 @@ impl WakeClient {
     fn refused(&self, status: StatusCode, body: &[u8], wake: &Wake) -> WakeError {
         let refusal = WakeRefusal::parse(body);
         if let Some(refusal) = refusal.as_ref().filter(|_| status == StatusCode::CONFLICT) {
-            if let Some(epoch) = refusal.supersedes(wake, &self.secret) {
+            if let Some(epoch) = refusal.fencing_epoch(wake, &self.secret) {
                 return WakeError::Fenced(epoch);
             }
             if let Some(epoch) = refusal.led_by(wake, &self.secret) {

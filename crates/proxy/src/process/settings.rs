@@ -123,7 +123,7 @@ pub(super) fn cache(
         presumed_capacity: config.node_memory.0,
         place_deadline: config.wake_deadline + PLACING,
         small_value: config.small_value_max.0,
-        shelf_bytes: config.small_values_bytes.0,
+        hot_cache_bytes: config.small_values_bytes.0,
     })
 }
 

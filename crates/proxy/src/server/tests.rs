@@ -152,7 +152,8 @@ fn ok() -> BytesFrame {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_what_is_at_hand_is_served_by_a_lane_until_it_asks_for_more() {
+async fn a_client_that_asks_for_what_is_at_hand_is_served_by_an_event_loop_until_it_asks_for_more()
+{
     let server = Running::start().await;
     let mut peer = settled(&server).await;
     assert_eq!(peer.ask("GET nothing").await, BytesFrame::Null);
@@ -184,7 +185,7 @@ async fn commands_that_come_together_are_left_to_the_workers() {
 }
 
 #[tokio::test]
-async fn a_client_on_a_lane_sees_the_server_end_and_its_own_errors() {
+async fn a_client_on_an_event_loop_sees_the_server_end_and_its_own_errors() {
     let server = Running::start().await;
     let mut broken = settled(&server).await;
     broken.send(b"*1\r\n$-9\r\n").await;

@@ -113,7 +113,7 @@ async fn back_up(
 
     stall_point("record_backup").await;
     let (key, metadata) = (object.key(), cache.metadata());
-    let _turn = metadata.key_locks.lock(key).await;
+    let _lock = metadata.key_locks.lock(key).await;
     // Once this one is parked, nothing on the nodes covers earlier values.
     cache.deletes().until_done(key).await?;
     metadata.catalog.while_current(object, || {

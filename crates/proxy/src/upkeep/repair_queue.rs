@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_done_in_one_lane_changes_nothing_for_what_failed_in_the_other() {
+    async fn what_is_done_in_one_queue_changes_nothing_for_what_failed_in_the_other() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         let began = Instant::now();
         queue.add(&it, QueueKind::Draining);

@@ -160,7 +160,7 @@ impl Accounts {
 
     /// Gives the user `default` this password, and no other.
     pub(crate) fn set_default_password(&self, password: &[u8]) {
-        let _turn = self.write();
+        let _lock = self.write();
         let before = self.0.default.user().unwrap_or_default();
         let user = (*before).clone().with_password(password);
         self.0.default.become_user(Some(user));

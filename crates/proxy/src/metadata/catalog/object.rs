@@ -92,17 +92,17 @@ impl Object {
 
     /// An object that was found on its members.
     pub(crate) fn found(
-        survivor: RecoveredObject<MemberId>,
+        recovered: RecoveredObject<MemberId>,
         reclaimer: Arc<dyn ChunkReclaimer>,
     ) -> Arc<Self> {
-        let holders = survivor.holders.iter();
+        let holders = recovered.holders.iter();
         Self::new(
-            survivor.key,
-            survivor.write,
-            survivor.version,
-            survivor.geometry,
+            recovered.key,
+            recovered.write,
+            recovered.version,
+            recovered.geometry,
             holders.map(|holder| holder.unwrap_or(NOBODY)).collect(),
-            Expiration::new(survivor.expires_at, survivor.expiry_sequence),
+            Expiration::new(recovered.expires_at, recovered.expiry_sequence),
             reclaimer,
         )
     }

@@ -156,8 +156,8 @@ async fn nobody_there_is_unreachable() {
 
 #[tokio::test]
 async fn a_refusal_because_of_a_later_epoch_is_told_apart() {
-    let superseded = WakeRefusal::fenced(&wake(false), 9, &secret());
-    let url = server("409 Conflict", superseded.to_line(), Then::Close).await;
+    let fenced = WakeRefusal::fenced(&wake(false), 9, &secret());
+    let url = server("409 Conflict", fenced.to_line(), Then::Close).await;
     let error = post(&url, false, LONG).await.unwrap_err();
     assert!(matches!(error, WakeError::Fenced(9)), "{error}");
 
