@@ -102,8 +102,8 @@ pub async fn serve(
     }
     let ended = async { while lives.join_next().await.is_some() {} };
     // A process that is still there so long after SIGKILL is stuck in the kernel.
-    let patience = config.timing.stop_grace + Duration::from_secs(5);
-    if time::timeout(patience, ended).await.is_err() {
+    let stop_timeout = config.timing.stop_grace + Duration::from_secs(5);
+    if time::timeout(stop_timeout, ended).await.is_err() {
         warn!("node processes are left behind");
     }
     Ok(())

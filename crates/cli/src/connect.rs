@@ -32,7 +32,7 @@ const FRONT_PAUSE: Duration = Duration::from_millis(500);
 const THREADS: usize = 4;
 
 /// How long taking leave may take.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which cache, and how patiently.
 #[derive(Args, Clone, Debug)]
@@ -190,7 +190,7 @@ fn run<T>(
             outcome = operation(&cache) => outcome,
             stopped = &mut stop => Err(stopped.into()),
         };
-        let _ = time::timeout(FAREWELL, leave(&cache)).await;
+        let _ = time::timeout(CLOSE_TIMEOUT, leave(&cache)).await;
         outcome
     });
     // A name that is still being looked up is of no interest any more.

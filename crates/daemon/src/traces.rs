@@ -90,8 +90,8 @@ pub(crate) fn export(url: &str, ratio: f64) -> anyhow::Result<(TraceLayer, Trace
 impl Drop for TraceExporter {
     fn drop(&mut self) {
         // A collector that is away does not keep the process.
-        let patience = std::time::Duration::from_secs(2);
-        let _ = self.provider.shutdown_with_timeout(patience);
+        let timeout = std::time::Duration::from_secs(2);
+        let _ = self.provider.shutdown_with_timeout(timeout);
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long a client is held.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long is waited before a proxy that was not reached is asked for again.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -48,7 +48,7 @@ impl Host {
             return Ok(());
         };
         let began = clock::now();
-        let mut proxy = match time::timeout(PATIENCE, self.reach(&greeting)).await {
+        let mut proxy = match time::timeout(HOLD_TIMEOUT, self.reach(&greeting)).await {
             Ok(Ok(Reached::Joined(proxy))) => proxy,
             Ok(Ok(Reached::Refused(why))) => return client.write_all(&why).await,
             _ => {

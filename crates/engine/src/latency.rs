@@ -1,10 +1,10 @@
 //! How quick members are with their answers, and which are late too often.
 //!
 //! A read waits for a unit only [`hedge_delay`](LatencyTracker::hedge_delay) long before it
-//! asks for another in its place. Patience follows what units took lately, so a
+//! asks for another in its place. That delay follows what units took lately, so a
 //! busy machine is not mistaken for a broken one. A member whose unit was late
 //! is avoided for a while; if it is late again when it is tried next, for twice
-//! as long. Each [level](NodeClass::level) has its own patience: a disk is not late for being one.
+//! as long. Each [level](NodeClass::level) has its own delay: a disk is not late for being one.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -17,8 +17,8 @@ use infinicache_wire::{MemberId, NodeClass};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
 
-/// How patience follows latencies.
-const PATIENCE: Bounds = Bounds {
+/// How the hedge delay follows latencies.
+const HEDGE_DELAY: Bounds = Bounds {
     first: Duration::from_millis(100),
     // Less would hedge against the scheduler's noise.
     least: Duration::from_millis(20),
@@ -28,7 +28,7 @@ const PATIENCE: Bounds = Bounds {
     recent: Duration::MAX,
 };
 
-/// After how many answers patience is told anew: every read asks for it.
+/// After how many answers the hedge delay is told anew: every read asks for it.
 const REFRESH: usize = 32;
 
 /// How long a member is avoided after a late answer.
@@ -40,18 +40,18 @@ pub struct LatencyTracker(Mutex<LatencyState>);
 
 #[derive(Debug)]
 struct LatencyState {
-    levels: [Patience; NodeClass::LEVELS],
+    levels: [LevelLatencies; NodeClass::LEVELS],
     late: IdMap<MemberId, Lateness>,
 }
 
 impl LatencyState {
-    fn of(&mut self, level: u8) -> &mut Patience {
+    fn of(&mut self, level: u8) -> &mut LevelLatencies {
         &mut self.levels[usize::from(level).min(NodeClass::LEVELS - 1)]
     }
 }
 
 #[derive(Debug)]
-struct Patience {
+struct LevelLatencies {
     latencies: AdaptiveTimeout,
     /// How many there were since `hedge_delay` was told.
     since: usize,
@@ -68,10 +68,10 @@ struct Lateness {
 impl Default for LatencyTracker {
     fn default() -> Self {
         Self(Mutex::new(LatencyState {
-            levels: std::array::from_fn(|_| Patience {
-                latencies: AdaptiveTimeout::new(PATIENCE),
+            levels: std::array::from_fn(|_| LevelLatencies {
+                latencies: AdaptiveTimeout::new(HEDGE_DELAY),
                 since: 0,
-                hedge_delay: PATIENCE.first,
+                hedge_delay: HEDGE_DELAY.first,
             }),
             late: IdMap::default(),
         }))
@@ -113,7 +113,7 @@ impl LatencyTracker {
         }
     }
 
-    /// A unit of `member` had not come when patience ended.
+    /// A unit of `member` had not come when the hedge delay ended.
     pub fn was_late(&self, member: MemberId, now: Instant) {
         let mut state = self.state();
         let lateness = state.late.entry(member).or_insert(Lateness {
@@ -165,21 +165,21 @@ mod tests {
     }
 
     #[test]
-    fn patience_follows_recent_latencies_within_bounds() {
+    fn the_hedge_delay_follows_recent_latencies_within_bounds() {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         let answers = |millis| {
-            for _ in 0..PATIENCE.window {
+            for _ in 0..HEDGE_DELAY.window {
                 latencies.answered(0, MEMBER, Duration::from_millis(millis), now);
             }
             latencies.hedge_delay(0)
         };
-        assert_eq!(answers(0), PATIENCE.least);
+        assert_eq!(answers(0), HEDGE_DELAY.least);
         assert_eq!(answers(10), Duration::from_millis(40));
-        assert_eq!(answers(9_000), PATIENCE.most);
+        assert_eq!(answers(9_000), HEDGE_DELAY.most);
     }
 
     #[test]
-    fn slow_disks_leave_the_patience_with_memory_as_it_is() {
+    fn slow_disks_leave_the_hedge_delay_of_memory_as_it_is() {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         for _ in 0..REFRESH {
             latencies.answered(0, MemberId(1), Duration::from_millis(1), now);
@@ -187,7 +187,7 @@ mod tests {
         }
         assert_eq!(
             [0, 1].map(|it| latencies.hedge_delay(it)),
-            [PATIENCE.least, PATIENCE.most]
+            [HEDGE_DELAY.least, HEDGE_DELAY.most]
         );
     }
 }

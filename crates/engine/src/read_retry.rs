@@ -48,7 +48,7 @@ impl From<Error> for ReadError {
 
 /// Until when a value is followed that is replaced before it is read.
 #[derive(Clone, Copy, Debug)]
-enum Patience {
+enum RetryLimit {
     Times(u32),
     Until(Instant),
 }
@@ -56,7 +56,7 @@ enum Patience {
 /// What has gone wrong with one read so far.
 #[derive(Clone, Debug)]
 pub struct ReadRetry {
-    patience: Patience,
+    limit: RetryLimit,
     replaced: u32,
     paused: usize,
 }
@@ -64,19 +64,19 @@ pub struct ReadRetry {
 impl Default for ReadRetry {
     /// A read that follows a value for a number of times.
     fn default() -> Self {
-        Self::new(Patience::Times(MOST_REPLACED))
+        Self::new(RetryLimit::Times(MOST_REPLACED))
     }
 }
 
 impl ReadRetry {
     /// A read that follows a value until `deadline`, however often it is replaced.
     pub fn until(deadline: Instant) -> Self {
-        Self::new(Patience::Until(deadline))
+        Self::new(RetryLimit::Until(deadline))
     }
 
-    fn new(patience: Patience) -> Self {
+    fn new(limit: RetryLimit) -> Self {
         Self {
-            patience,
+            limit,
             replaced: 0,
             paused: 0,
         }
@@ -91,9 +91,9 @@ impl ReadRetry {
         match failed {
             ReadError::Replaced(error) => {
                 self.replaced += 1;
-                let is_given_up = match self.patience {
-                    Patience::Times(most) => self.replaced > most,
-                    Patience::Until(deadline) => now >= deadline,
+                let is_given_up = match self.limit {
+                    RetryLimit::Times(most) => self.replaced > most,
+                    RetryLimit::Until(deadline) => now >= deadline,
                 };
                 if is_given_up {
                     return Err(error);

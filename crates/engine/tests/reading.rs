@@ -153,17 +153,17 @@ async fn a_chunk_that_its_member_lost_is_made_up_for_and_noted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_node_costs_its_patience_once_and_is_avoided_then() {
+async fn a_frozen_node_costs_the_hedge_delay_once_and_is_avoided_then() {
     let pool = FakePool::new("10+2", 0);
     let value = value(6 * stripe(10) + 5);
     let found = put(&pool, "key", &value).await.unwrap();
     pool.nodes()[3].set(Mood::Frozen);
 
-    let patience = pool.latencies().hedge_delay(0);
+    let hedge_delay = pool.latencies().hedge_delay(0);
     let begun = Instant::now();
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert!(
-        begun.elapsed() < patience + Duration::from_millis(5),
+        begun.elapsed() < hedge_delay + Duration::from_millis(5),
         "{:?}",
         begun.elapsed()
     );

@@ -44,7 +44,7 @@ pub(crate) enum Drained {
     TimedOut,
 }
 
-/// Waits until a node may go: it is `until_empty`, or out of patience.
+/// Waits until a node may go: it is `until_empty`, or its time is up.
 pub(crate) async fn drained(
     until_empty: impl Future<Output = ()>,
     linked: watch::Receiver<bool>,

@@ -58,7 +58,7 @@ const MAX_DEFERRED: usize = 256;
 const DISK_WEIGHT: usize = 8;
 
 /// How long the last replies and the goodbye may take to be written.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a link is over.
 #[derive(Debug, thiserror::Error)]
@@ -201,7 +201,7 @@ impl Link {
                     self.progress = clock::now();
                     self.outbox.push(reason.to_frame());
                 }
-                LinkNotice::StallCheck => notices.push(stall_check(self.patience()?)),
+                LinkNotice::StallCheck => notices.push(stall_check(self.until_stalled()?)),
                 LinkNotice::Exit => break,
             }
         }
@@ -209,7 +209,7 @@ impl Link {
             self.outbox.push(ByeReason::Terminated.to_frame());
         }
         // Nothing is lost by giving up: the proxy notices that the link is gone.
-        let _ = timeout(FAREWELL_TIMEOUT, self.end()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.end()).await;
         Ok(())
     }
 
@@ -284,7 +284,7 @@ impl Link {
     }
 
     /// For how much longer the other side may make no progress.
-    fn patience(&self) -> Result<Duration, LinkError> {
+    fn until_stalled(&self) -> Result<Duration, LinkError> {
         if matches!(self.rights, Rights::Proxy) && !self.outbox.has_remaining() {
             return Ok(STALL_TIMEOUT);
         }

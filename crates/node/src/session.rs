@@ -5,7 +5,7 @@
 //! (idle) -----------> pursuing -------------> linked
 //!    ^                 |  ^  ^                   |
 //!    |  out of         |  |  |       lost        |
-//!    |  patience       |  |  +-------------------+
+//!    |  time           |  |  +-------------------+
 //!    +-----------------+  | failed: later, with back-off
 //! ```
 //!
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_come_ever_later_up_to_a_limit_until_patience_ends() {
+    fn attempts_come_ever_later_up_to_a_limit_until_the_time_is_up() {
         let (mut session, start) = (Session::default(), Instant::now());
         session.woken(wake("s"), &free(), start).unwrap();
         let mut now = start;

@@ -25,7 +25,7 @@ use tracing::info;
 const LISTED: Duration = Duration::from_secs(20);
 
 /// How long it serves those who are in after that.
-const FAREWELL: Duration = Duration::from_secs(35);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Makes the Cache resources of a cluster true, and says what is wrong with them.
 #[derive(Parser)]
@@ -109,6 +109,6 @@ async fn answer_for_caches(client: Client, admin: Listener, stopped: impl Future
         () = is_off_the_lists => {}
         () = doorman::run(client, admin, lobby.clone()) => {}
     }
-    let _ = time::timeout(FAREWELL, lobby.emptied()).await;
+    let _ = time::timeout(DRAIN_TIMEOUT, lobby.emptied()).await;
     info!("doorman ended");
 }

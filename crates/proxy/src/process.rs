@@ -313,7 +313,7 @@ fn run_tiers(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) {
     let stripes = config.buffer_bytes.0 as usize / cache.full_stripe();
     let demotion = tiers::demotion::Demotion {
         cache: cache.clone(),
-        patience: options.demotion_wait,
+        wait_limit: options.demotion_wait,
         // Each holds some stripes on their way in, and some on their way out.
         parallel: (stripes / 32).clamp(1, 8),
     };

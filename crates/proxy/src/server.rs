@@ -140,17 +140,17 @@ impl<S: Store, T> Server<S, T> {
     /// Returns once no connection runs commands any more: clients end first, and peers, which it is
     /// `accepting` until then, last.
     async fn drain(&self, accepting: impl Future<Output = Infallible>) {
-        let (draining, patience) = (&self.draining, self.config.drain_timeout);
+        let (draining, timeout) = (&self.draining, self.config.drain_timeout);
         draining.clients.cancel();
         self.state.call_all();
         let clients = tokio::select! {
             biased;
-            ended = time::timeout(patience, draining.end_clients()) => ended,
+            ended = time::timeout(timeout, draining.end_clients()) => ended,
             never = accepting => match never {},
         };
         draining.peers.cancel();
         self.state.call_all();
-        let peers = time::timeout(patience, draining.end_peers()).await;
+        let peers = time::timeout(timeout, draining.end_peers()).await;
         if clients.and(peers).is_err() {
             warn!("drain timed out");
             self.abandoned.cancel();

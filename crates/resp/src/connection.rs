@@ -178,11 +178,11 @@ impl<R: Input, W: Output> Connection<R, W> {
     /// # Cancellation
     ///
     /// Safe: what was not sent stays queued.
-    pub async fn flush_if_due(&mut self, patience: Duration) -> Result<bool, Error> {
+    pub async fn flush_if_due(&mut self, timeout: Duration) -> Result<bool, Error> {
         self.held = Default::default();
         let is_due = self.is_reply_due();
         match &mut self.writer {
-            Some(writer) if is_due => writer.send_for(&mut self.replies, patience).await,
+            Some(writer) if is_due => writer.send_for(&mut self.replies, timeout).await,
             _ => Ok(true),
         }
     }

@@ -72,11 +72,11 @@ impl<W: Output> Writer<W> {
     pub(super) async fn send_for(
         &mut self,
         replies: &mut Outbox,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<bool, Error> {
         while replies.has_remaining() {
             let write = self.socket.write_buf(replies);
-            match time::timeout(patience, write).await {
+            match time::timeout(timeout, write).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 Ok(written) => written?,
                 Err(_) => return Ok(false),

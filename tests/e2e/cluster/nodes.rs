@@ -88,7 +88,7 @@ impl Cluster {
 }
 
 impl Node {
-    /// Ends all its processes, without a word of farewell.
+    /// Ends all its processes, without warning.
     pub(crate) fn kill(&self) {
         self.pids.iter().for_each(|pid| kill(*pid, Signal::KILL));
     }

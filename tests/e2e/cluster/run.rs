@@ -27,7 +27,7 @@ use crate::{
 pub(crate) const SECRET: &str = "a secret that is only for tests";
 
 impl Cluster {
-    /// Ends the proxy without a word of farewell, and waits until another one answers.
+    /// Ends the proxy without warning, and waits until another one answers.
     pub(crate) async fn restart_proxy(&self) {
         let old = self.proxy().await;
         kill(old, Signal::KILL);

@@ -11,7 +11,7 @@ use super::Cluster;
 use crate::processes::{is_running, kill};
 
 /// How long the end may take: more than all graces of `up` together.
-const FAREWELL: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How much of the log is shown if the test failed.
 const LAST_LINES: usize = 200;
@@ -32,7 +32,7 @@ impl Drop for Cluster {
             return;
         };
         kill(up, Signal::TERM);
-        let ended = within(FAREWELL, || {
+        let ended = within(STOP_TIMEOUT, || {
             self.up.try_wait().is_ok_and(|status| status.is_some())
         });
         let left = within(Duration::from_secs(1), || children(up).is_empty());

@@ -376,7 +376,7 @@ impl Platform {
         self.api.apply(deployment);
     }
 
-    /// Ends the proxy without a word of farewell.
+    /// Ends the proxy without warning.
     pub(crate) async fn kill_proxy(&mut self) {
         let mut proxy = self.proxy.take().expect("it runs");
         proxy.kill().await.unwrap();

@@ -19,7 +19,7 @@ use crate::{http, launcher};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 
 /// How long one such question may take: a stopped process accepts connections and says nothing.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is told about a process.
 pub(super) enum News {
@@ -67,7 +67,7 @@ pub(super) async fn watch(
 /// Waits until `GET /healthz` is answered with 200.
 async fn healthy(address: SocketAddr) {
     for failures in 0.. {
-        match http::get(address, "/healthz", PATIENCE).await {
+        match http::get(address, "/healthz", PROBE_TIMEOUT).await {
             Ok((StatusCode::OK, _)) => return,
             Ok(_) | Err(_) => time::sleep(BACKOFF.wait(failures)).await,
         }

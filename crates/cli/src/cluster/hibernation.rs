@@ -26,7 +26,7 @@ use crate::http;
 const ASKING: Duration = Duration::from_millis(500);
 
 /// How long such a question may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ports of all proxies, and who answers there while these sleep.
 pub(super) struct Hibernation {
@@ -155,7 +155,7 @@ impl Hibernation {
 }
 
 async fn page<T: DeserializeOwned>(address: SocketAddr, path: &str) -> Option<T> {
-    let page = http::get(address, path, PATIENCE).await;
+    let page = http::get(address, path, PROBE_TIMEOUT).await;
     let (_, text) = page.ok().filter(|(status, _)| *status == StatusCode::OK)?;
     serde_json::from_slice(&text).ok()
 }

@@ -36,7 +36,7 @@ const SETTLED: Duration = Duration::from_secs(30);
 const ASKING: Duration = Duration::from_millis(20);
 
 /// How long one such question may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A proxy process of this machine.
 pub(super) struct ProxyProcess {
@@ -194,7 +194,7 @@ impl ProxyProcess {
 /// Waits until the admin address says that the proxy is ready.
 async fn ready(admin: SocketAddr) {
     while !matches!(
-        http::get(admin, "/readyz", PATIENCE).await,
+        http::get(admin, "/readyz", PROBE_TIMEOUT).await,
         Ok((StatusCode::OK, _))
     ) {
         time::sleep(ASKING).await;

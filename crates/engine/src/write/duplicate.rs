@@ -41,12 +41,12 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
     let mut lacking: Vec<usize> = (0..upload.chunks.len()).collect();
     loop {
         // As many as a value can do without do not hold it up.
-        let patience = if asked.len() > geometry.code().parity() {
+        let timeout = if asked.len() > geometry.code().parity() {
             STALL_TIMEOUT
         } else {
             STRAGGLER_TIMEOUT
         };
-        match time::timeout(patience, asked.next()).await {
+        match time::timeout(timeout, asked.next()).await {
             Ok(Some((index, Reply::Done { .. }))) => lacking.retain(|it| *it != index),
             Ok(Some((index, reply))) => {
                 debug!(write = %upload.write, index, ?reply, "chunk not duplicated");

@@ -37,7 +37,7 @@ pub(crate) struct Pressure {
 
 #[derive(Debug, Default)]
 struct PressureState {
-    patience: Duration,
+    wait_limit: Duration,
     distrusted_until: Option<Instant>,
     wanted: u64,
 }
@@ -51,8 +51,8 @@ impl Pressures {
 
 impl Pressure {
     /// From now on a write waits so long at most; at first it does not.
-    pub(crate) fn set_patience(&self, patience: Duration) {
-        self.state().patience = patience;
+    pub(crate) fn set_wait_limit(&self, wait_limit: Duration) {
+        self.state().wait_limit = wait_limit;
     }
 
     /// The most bytes that a write has wanted of a member since this was asked last.
@@ -84,10 +84,10 @@ impl Pressure {
 
 impl PressureState {
     fn admit(&mut self, bytes: u64, since: Instant, now: Instant, evicts: bool) -> bool {
-        if self.patience.is_zero() || self.distrusted_until > Some(now) {
+        if self.wait_limit.is_zero() || self.distrusted_until > Some(now) {
             return false;
         }
-        if now - since >= self.patience {
+        if now - since >= self.wait_limit {
             if evicts {
                 warn!("the next class of nodes does not keep up: values are evicted instead");
                 self.distrusted_until = Some(now + DISTRUST);
@@ -110,7 +110,7 @@ mod tests {
             !state.admit(1, start, start, true),
             "there is no next class"
         );
-        state.patience = Duration::from_secs(2);
+        state.wait_limit = Duration::from_secs(2);
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(
             !state.admit(1, at(0), at(2), false),

@@ -132,15 +132,15 @@ impl<S: Store, W: Output> Sending<S, W> {
         }
     }
 
-    /// The sending half of the connection, if all is sent within `patience`; else the rest is sent
+    /// The sending half of the connection, if all is sent within `timeout`; else the rest is sent
     /// by a task.
     pub(super) async fn finish(
         mut self,
-        patience: Duration,
+        timeout: Duration,
         unread: Unread,
         capacity: impl FnOnce() -> u64,
     ) -> Result<Result<Writer<W>, Error>, Backlog<S, W>> {
-        match time::timeout(patience, &mut self.work).await {
+        match time::timeout(timeout, &mut self.work).await {
             Ok(sent) => Ok(sent),
             Err(_) => Err(Backlog {
                 queue: self.queue,

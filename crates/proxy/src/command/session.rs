@@ -45,7 +45,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use tokio_util::sync::CancellationToken;
 
 /// How long a client may take nothing of its replies before more of its commands are run.
-const PATIENCE: Duration = Duration::from_millis(50);
+const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Bytes of replies that every connection may have queued. For more there has to be memory.
 const QUEUED: usize = 64 << 10;
@@ -352,7 +352,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         if let Some(front) = &mut self.front {
             front.mark(&mut self.connection, || self.store.committed());
         }
-        let are_taken = self.connection.flush_if_due(PATIENCE).await?;
+        let are_taken = self.connection.flush_if_due(SEND_TIMEOUT).await?;
         if are_taken {
             self.queued = MemoryClaim::default();
         }
@@ -442,7 +442,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         }
         // It is the value of this moment, whatever is run before all of it is sent.
         value.value = value.value.begun(&self.store).await;
-        self.send_on(Some(value), PATIENCE).await
+        self.send_on(Some(value), SEND_TIMEOUT).await
     }
 
     /// Puts the replies that are queued behind those that the client does not read yet, if it has
@@ -462,12 +462,12 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         Ok(())
     }
 
-    /// Sends all that is queued, and then a value; what takes longer than `patience` is sent while
+    /// Sends all that is queued, and then a value; what takes longer than `timeout` is sent while
     /// other commands are run.
     async fn send_on(
         &mut self,
         value: Option<PendingValue<S>>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Error> {
         let Some(writer) = self.connection.lend() else {
             return Err(io::Error::from(io::ErrorKind::NotConnected).into());
@@ -482,7 +482,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         let sending = Sending::new(store, observer, sender, value, claim);
         let capacity = || state.observer.figures().capacity_bytes;
         match sending
-            .finish(patience, state.unread.clone(), capacity)
+            .finish(timeout, state.unread.clone(), capacity)
             .await
         {
             Ok(writer) => self.connection.take_back(writer?),

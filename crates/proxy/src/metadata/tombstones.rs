@@ -158,11 +158,11 @@ impl Tombstones {
         self.keys.contains_key(key)
     }
 
-    /// Keys whose values have been on their way out for longer than `patience`.
-    pub(crate) fn overdue(&self, now: Instant, patience: Duration) -> Vec<Arc<KeyTombstones>> {
+    /// Keys whose values have been on their way out for longer than `limit`.
+    pub(crate) fn overdue(&self, now: Instant, limit: Duration) -> Vec<Arc<KeyTombstones>> {
         self.keys
             .iter()
-            .filter(|it| it.is_overdue(now, patience))
+            .filter(|it| it.is_overdue(now, limit))
             .map(|it| it.clone())
             .collect()
     }
@@ -187,10 +187,10 @@ impl KeyTombstones {
         &self.acknowledged
     }
 
-    /// Whether a value has been on its way out for longer than `patience`.
-    pub(crate) fn is_overdue(&self, now: Instant, patience: Duration) -> bool {
+    /// Whether a value has been on its way out for longer than `limit`.
+    pub(crate) fn is_overdue(&self, now: Instant, limit: Duration) -> bool {
         let tombstones = self.tombstones();
-        tombstones.iter().any(|it| now >= it.since + patience)
+        tombstones.iter().any(|it| now >= it.since + limit)
     }
 
     /// Which chunks have not been let go, and by whom.

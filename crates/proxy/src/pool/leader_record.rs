@@ -70,7 +70,7 @@ pub(super) struct LastRecord {
 
 impl LastRecord {
     /// How long after its last change it is out of use.
-    fn patience(&self) -> Duration {
+    fn unused_after(&self) -> Duration {
         let lease = Duration::from_millis(self.record.lease_ms);
         match self.record.electorate {
             Electorate::Nobody => lease,
@@ -203,7 +203,7 @@ impl LeaderRecord {
         }
         loop {
             let last = self.last().clone();
-            let unused_at = last.map_or_else(clock::boottime, |it| it.since + it.patience());
+            let unused_at = last.map_or_else(clock::boottime, |it| it.since + it.unused_after());
             let left = if fail_point("record_out_of_use") {
                 Duration::ZERO
             } else {

@@ -19,7 +19,7 @@ use super::{
 use crate::{metrics::Metrics, pool_clock::PoolClock};
 
 /// How long a preflight waits for its answer, by how long pings took lately.
-const PATIENCE: Bounds = Bounds {
+const PREFLIGHT_TIMEOUT: Bounds = Bounds {
     first: Duration::from_secs(1),
     // Schedulers alone may hold a process up for as long.
     least: Duration::from_millis(300),
@@ -46,7 +46,7 @@ pub(crate) struct Pings {
 impl Pings {
     /// None has been answered, so nothing is known of how long that takes.
     pub(super) fn no_timeouts_yet() -> Mutex<AdaptiveTimeout> {
-        Mutex::new(AdaptiveTimeout::new(PATIENCE))
+        Mutex::new(AdaptiveTimeout::new(PREFLIGHT_TIMEOUT))
     }
 
     /// Asks a member how it is.
@@ -88,7 +88,7 @@ impl Pings {
             }
             pings.conclude(index, id, sent, &link);
             if !over {
-                // So that patience grows with latencies, and the caller that waits learns of the
+                // So that the timeout grows with latencies, and the caller that waits learns of the
                 // answer.
                 exchange.await;
             }

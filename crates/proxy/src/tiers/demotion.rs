@@ -41,7 +41,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 pub(crate) struct Demotion {
     pub(crate) cache: Cache,
     /// How long a write waits for it.
-    pub(crate) patience: Duration,
+    pub(crate) wait_limit: Duration,
     /// Values of a class that move at once.
     pub(crate) parallel: usize,
 }
@@ -72,7 +72,11 @@ impl Demotion {
             behind.retain(|it| *it > class);
             // One round fails when a node dies.
             let works = !behind.is_empty() && failures < 3;
-            pressure.set_patience(if works { self.patience } else { Duration::ZERO });
+            pressure.set_wait_limit(if works {
+                self.wait_limit
+            } else {
+                Duration::ZERO
+            });
             let is_due = !behind.is_empty() && self.cache.is_open().is_ok();
             match is_due
                 .then(|| self.coldest(class, pressure.take_wanted()))
