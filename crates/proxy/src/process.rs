@@ -94,20 +94,12 @@ async fn serve(
 ) -> anyhow::Result<()> {
     memory::decay();
     let code = config.code()?;
-    let watched = if config.discovery.is_on() {
-        Some(Watched::new(&config.discovery).await?)
-    } else {
-        None
-    };
+    let watched = watch_platform(&config).await?;
     let secret = config.secret.load()?;
     let access = config.access.load()?;
     let max_connections = connection_limit::affordable(&config, files::limit());
 
-    let witness = term.as_ref().map(|it| it.witness.clone());
-    let proxies = term.as_ref().map(|it| it.proxies.clone());
-    let node_port = NodePort::bind(&config).await?;
-    let pool = settings::pool(&config, code, &secret, node_port.advertise, witness)?;
-    let cache = cache(&config, code, pool, proxies)?;
+    let (cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
     let queue = Arc::new(RepairQueue::default());
     if let Some(timeouts) = settings::prepare_timeouts(&config, term.is_some()) {
         recovery::prepare(&cache, config.nodes.len(), timeouts);
@@ -115,7 +107,7 @@ async fn serve(
     let mut tasks = BackgroundTasks::default();
     follow_cache(&mut tasks, &cache, &queue);
     tasks.spawn(config.secret.clone().follow(secret.clone()));
-    run_pool(&mut tasks, cache.nodes(), node_port.listener);
+    run_pool(&mut tasks, cache.nodes(), node_listener);
     discover(&mut tasks, &cache, watched);
     let open = recover(&mut tasks, &config, &cache);
     run_upkeep(&mut tasks, &config, &cache, &queue);
@@ -124,41 +116,21 @@ async fn serve(
     let slow_log = shown.slow_log.clone();
     let admin = Admin::start(shown, &ports, term.as_ref());
 
-    let (shutdown, beside_others) = (shutdown.shared(), term.is_some());
-    let term = term.map(Arc::new);
-    if let Some(term) = &term {
-        tasks.spawn(follow_term(term.clone(), cache.clone()));
-        tasks.spawn(term::end_when_fenced(cache.nodes().clone()));
-        let ended = tokio::select! {
-            biased;
-            () = shutdown.clone() => Some(Ok(())),
-            why = cache.nodes().termination().over() => Some(Err(why.into())),
-            () = open.cancelled() => None,
-        };
-        if let Some(ended) = ended {
-            return ended;
-        }
+    let (shutdown, term) = (shutdown.shared(), term.map(Arc::new));
+    if let Some(term) = &term
+        && let Some(ended) = begin_term(&mut tasks, term, &cache, open, shutdown.clone()).await
+    {
+        return ended;
     }
-    let (address, nodes, kernel) = (
-        ports.redis[0].listener.local_addr()?,
-        config.nodes.len(),
-        Kernel::detect(),
-    );
-    info!(%address, nodes, %code, kernel = kernel.name(), "serving");
-    let metrics = cache.metrics().clone();
-    let told = move |is_followed| metrics.users_followed(is_followed);
-    tasks.spawn(access.clone().follow(told));
-    if !beside_others {
-        // A replica does so, whether it leads or not.
-        tasks.spawn(ports.follow_certificate());
-    }
+    log_serving(&config, &ports, code)?;
+    follow_access(&mut tasks, &cache, &access, &ports, term.is_some());
     let clients = Clients {
         cache: &cache,
         config: &config,
         max_connections,
         secret,
         slow_log,
-        beside_others,
+        beside_others: term.is_some(),
     };
     let resigning = resign(&cache, tasks, term.as_deref());
     clients
@@ -167,6 +139,73 @@ async fn serve(
     admin.stop().await;
     info!("stopped");
     Ok(())
+}
+
+/// The watch of what the platform tells of nodes, if discovery is on.
+async fn watch_platform(config: &Config) -> anyhow::Result<Option<Watched>> {
+    if !config.discovery.is_on() {
+        return Ok(None);
+    }
+    let watched = Watched::new(&config.discovery).await?;
+    Ok(Some(watched))
+}
+
+/// Binds the port that nodes dial, and makes the cache over their pool.
+async fn bind_pool(
+    config: &Config,
+    code: Code,
+    secret: &Secret,
+    term: Option<&Term>,
+) -> anyhow::Result<(Cache, Listener)> {
+    let witness = term.map(|it| it.witness.clone());
+    let proxies = term.map(|it| it.proxies.clone());
+    let node_port = NodePort::bind(config).await?;
+    let pool = settings::pool(config, code, secret, node_port.advertise, witness)?;
+    Ok((cache(config, code, pool, proxies)?, node_port.listener))
+}
+
+/// Follows the term of a replica, and waits until the cache is `open`; how the run ended, if it did
+/// before that.
+async fn begin_term(
+    tasks: &mut BackgroundTasks,
+    term: &Arc<Term>,
+    cache: &Cache,
+    open: CancellationToken,
+    shutdown: impl Future<Output = ()>,
+) -> Option<anyhow::Result<()>> {
+    tasks.spawn(follow_term(term.clone(), cache.clone()));
+    tasks.spawn(term::end_when_fenced(cache.nodes().clone()));
+    tokio::select! {
+        biased;
+        () = shutdown => Some(Ok(())),
+        why = cache.nodes().termination().over() => Some(Err(why.into())),
+        () = open.cancelled() => None,
+    }
+}
+
+/// Logs where clients are served, and with what.
+fn log_serving(config: &Config, ports: &Ports, code: Code) -> anyhow::Result<()> {
+    let address = ports.redis[0].listener.local_addr()?;
+    let (nodes, kernel) = (config.nodes.len(), Kernel::detect());
+    info!(%address, nodes, %code, kernel = kernel.name(), "serving");
+    Ok(())
+}
+
+/// Users and the certificate are kept as their files are.
+fn follow_access(
+    tasks: &mut BackgroundTasks,
+    cache: &Cache,
+    access: &Access,
+    ports: &Ports,
+    beside_others: bool,
+) {
+    let metrics = cache.metrics().clone();
+    let told = move |is_followed| metrics.users_followed(is_followed);
+    tasks.spawn(access.clone().follow(told));
+    if !beside_others {
+        // A replica does so, whether it leads or not.
+        tasks.spawn(ports.follow_certificate());
+    }
 }
 
 /// Finds out what there is, if that has to be done, and goes on telling the witness who leads, and the
