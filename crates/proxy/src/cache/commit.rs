@@ -112,7 +112,11 @@ impl Commits {
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         let write = self.writes.open().get(write).ok_or(Error::NoWrite)?;
-        if size > self.writes.max_object_bytes || write.size.is_some_and(|told| told != size) {
+        if let Err(too_long) = self.writes.check_length(size) {
+            self.writes.give_up(write.id);
+            return Err(too_long);
+        }
+        if write.size.is_some_and(|told| told != size) {
             self.writes.give_up(write.id);
             return Err(Error::Refused(
                 "the value is not as long as it may be".into(),
