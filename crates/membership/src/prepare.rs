@@ -264,10 +264,12 @@ impl Prepare {
             let settled = lease_ends.max(all_told);
             // Where none was there to be heard, the others may be as late as the first.
             let first = self.responders.all().map(|it| it.heard).min();
-            let timeout = match heard + self.parity < expected {
-                _ if !self.timeouts.has_members => self.timeouts.deadline,
-                true => self.timeouts.dead_after,
-                false => self.timeouts.longest_deadline,
+            let timeout = if !self.timeouts.has_members {
+                self.timeouts.deadline
+            } else if heard + self.parity < expected {
+                self.timeouts.dead_after
+            } else {
+                self.timeouts.longest_deadline
             };
             let end = first.map_or(end, |first| end.max(first + timeout));
             if heard < expected && (heard == 0 || now < end) {
