@@ -115,18 +115,18 @@ impl<P: Pool> StripePart<P> {
 
 /// The first stripe of several, given as it comes.
 struct FirstStripe {
-    units: mpsc::UnboundedReceiver<Vec<Bytes>>,
+    units: mpsc::Receiver<Vec<Bytes>>,
     end: Pending<()>,
 }
 
 impl FirstStripe {
     fn of<P: Pool>(mut part: StripePart<P>) -> Self {
-        // No more than one stripe is ever in it.
-        let (sender, units) = mpsc::unbounded_channel();
+        // Each message has a unit at least, so there is room for all and the sender never waits.
+        let (sender, units) = mpsc::channel(part.cuts.len().max(1));
         let end = beside(async move {
             while let Some(units) = part.next().await? {
                 // The receiver is gone only when this is about to be aborted.
-                let _ = sender.send(units);
+                let _ = sender.send(units).await;
             }
             Ok(())
         });
