@@ -9,7 +9,7 @@ use std::{error::Error as _, fmt::Debug, io, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_client::{Client, ClientOptions, Error, ErrorKind, PutOptions};
-use infinicache_engine::PAUSES;
+use infinicache_engine::retry_pauses;
 use infinicache_remote::{ProxyOptions, ProxySet};
 use proxy::{FakeProxy, LEASES};
 use support::{FakePool, Mood, stripe, value};
@@ -249,7 +249,11 @@ async fn a_value_of_which_too_much_is_gone_is_lost() {
     let failed = client.get("key").await;
     assert_eq!(kind(failed), ErrorKind::Lost);
     let asked = proxy.received("IC.LOCATE").len();
-    assert_eq!(asked, 2 + PAUSES.len(), "a few times, and not for ever");
+    assert_eq!(
+        asked,
+        2 + retry_pauses().len(),
+        "a few times, and not for ever"
+    );
 }
 
 #[tokio::test]

@@ -46,7 +46,7 @@ pub use link::NodeLink;
 pub use mux::{Mux, MuxLink, ask_at_once};
 pub use pool::{CommitOutcome, Holders, Incident, Pool};
 pub use read::Reader;
-pub use read_retry::{PAUSES, ReadError, ReadRetry};
+pub use read_retry::{ReadError, ReadRetry, retry_pauses};
 pub use source::{Pieces, Source, Stream};
 pub use write::{
     Upload,

@@ -7,20 +7,23 @@
 
 use std::time::{Duration, Instant};
 
+use infinicache_backoff::Backoff;
 use infinicache_host::clock;
 use tokio::time;
 
 use crate::error::Error;
 
+/// How the pauses of one read grow.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
+
+/// How many pauses one read makes.
+const MOST_PAUSES: u32 = 5;
+
 /// How long to wait before a value whose nodes cannot be reached is tried again: a link that broke
 /// is dialled anew, and a node that ended is succeeded, within a second or two.
-pub const PAUSES: [Duration; 5] = [
-    Duration::from_millis(50),
-    Duration::from_millis(100),
-    Duration::from_millis(200),
-    Duration::from_millis(400),
-    Duration::from_millis(800),
-];
+pub fn retry_pauses() -> impl ExactSizeIterator<Item = Duration> {
+    (0..MOST_PAUSES).map(|before| BACKOFF.wait(before))
+}
 
 /// How often a value is located again that was replaced.
 const MOST_REPLACED: u32 = 16;
@@ -101,7 +104,7 @@ impl ReadRetry {
                 Ok(Duration::ZERO)
             }
             ReadError::Unsettled(error) => {
-                let pause = PAUSES.get(self.paused).copied().ok_or(error)?;
+                let pause = retry_pauses().nth(self.paused).ok_or(error)?;
                 self.paused += 1;
                 Ok(pause)
             }
@@ -159,7 +162,7 @@ mod tests {
     #[test]
     fn what_is_unsettled_is_waited_for_with_the_pauses_of_the_whole_read() {
         let (mut retry, now) = (ReadRetry::default(), Instant::now());
-        for pause in PAUSES {
+        for pause in [50, 100, 200, 400, 800].map(Duration::from_millis) {
             assert_eq!(retry.after(unreachable(), now).unwrap(), pause);
             assert_eq!(retry.after(replaced(), now).unwrap(), Duration::ZERO);
         }

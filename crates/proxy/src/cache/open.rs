@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, PAUSES};
+use infinicache_engine::{Error, retry_pauses};
 use infinicache_erasure::Code;
 use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_wire::{
@@ -346,9 +346,9 @@ impl Writes {
     /// Finds another member for a chunk whose member failed.
     pub(super) async fn substitute(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = retry_pauses();
         // Other chunks of the write are placed at the same time, perhaps on the same node.
-        for _ in 0..write.code.width() + PAUSES.len() {
+        for _ in 0..write.code.width() + pauses.len() {
             let substitute = self.place_beside(&write, index).await?;
             stall_point("substitute").await;
             if write.is_on(index, substitute.id) {
