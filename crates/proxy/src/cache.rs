@@ -243,7 +243,7 @@ impl Cache {
         Self(Arc::new(parts), HeldKeys::default(), None)
     }
 
-    /// The same cache, in which nobody else changes `keys` until the answer and its clones are
+    /// The same cache, in which no other caller changes `keys` until the answer and its clones are
     /// dropped.
     pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
         let held = self.0.metadata.key_locks.hold(keys, &self.1).await;

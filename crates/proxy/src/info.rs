@@ -1,8 +1,8 @@
 //! What `INFO` tells.
 //!
-//! The fields are those of Redis that monitoring and clients read. What Redis has and the proxy has
-//! not, such as replicas or files, is told as by a Redis that makes no use of it; ratios of the
-//! memory of one process, which a pool of nodes has not, are left out.
+//! The fields are those of Redis that monitoring and clients read. The proxy reports what only Redis
+//! has, such as replicas or files, like a Redis that makes no use of it. It leaves out ratios of the
+//! memory of one process, which a pool of nodes has not.
 
 mod activity;
 mod figures;
@@ -18,10 +18,10 @@ pub(crate) use self::{
     told::{REDIS_VERSION, Told},
 };
 
-/// A section's name, when it is told, and what writes its lines.
+/// A section's name, when the proxy reports it, and what writes its lines.
 type Section = (&'static str, Occasion, fn(&Told<'_>, &mut Lines));
 
-/// When a section is told that is not asked for by its name.
+/// When the proxy reports a section that the client does not name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Occasion {
     Default,
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_sections_that_are_named_are_told() {
+    fn the_proxy_reports_only_the_sections_that_a_client_names() {
         let mut figures = Figures::default();
         figures.databases[2] = KeyCount {
             keys: 3,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_is_told_what_it_has_itself_and_others_what_all_have() {
+    fn a_tenant_sees_what_it_has_itself_and_others_what_all_have() {
         let usage = |(prefix, keys): (&str, u64)| {
             let mut tally = Tally::default();
             tally.databases[1].keys = keys;

@@ -2,7 +2,7 @@
 //!
 //! A `Lifecycle` decides, one for each node; the parts of this module carry its
 //! decisions out. Each has its own state, and is given the parts that it needs (`parts`): none
-//! knows the whole, which is [`Nodes`]. From those that need nobody down:
+//! knows the whole, which is [`Nodes`]. From those that need no other part down:
 //!
 //! - `settings`, `lifecycle` (the pure state machine), `member`, `member_link` and `member_memory` (one
 //!   instance while its chunks count), `events` (what happens to members, for the rest of the proxy),

@@ -133,7 +133,7 @@ async fn look(cache: &Cache, timeouts: Duration) {
         let nodes = nodes.list().listed();
         info!(nodes, all_pods, "the platform has told of the nodes");
     }
-    // What was waited for so far is no time that anybody had.
+    // The wait so far does not count as time that the members had to answer.
     nodes.prepare_phase().restart();
 }
 
@@ -276,7 +276,7 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
         // The run above which it was raised may have changed what there is.
         return Err(Unsettled::TurnedAway);
     }
-    // Of what was lost nobody knows whether it was removed before.
+    // If values were lost, the proxy cannot know whether a command had removed them before.
     let removed = heard.iter().map(|member| member.removed);
     let removed = removed
         .reduce(|one, other| Some(one?.max(other?)))

@@ -627,7 +627,7 @@ mod tests {
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]
-    async fn what_the_cache_knows_is_told_without_a_wait() {
+    async fn the_store_answers_without_a_wait_what_the_cache_knows() {
         let one = OneNode::new().await;
         let store = Keyspace::new(one.cache);
         assert!(store.is_open().now_or_never().is_some());

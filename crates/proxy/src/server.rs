@@ -286,7 +286,7 @@ async fn serve_one<S: Store>(
                 () = server.take_over.take_over(parts, place.end().clone()) => {}
             }
         }
-        // Not even an answer to what came before is for whoever it is.
+        // The proxy sends this peer nothing more, not even answers to earlier commands.
         Ok(Flow::HangUp) => {}
         Ok(flow) => {
             command::leave(&mut session, flow != Flow::Away);

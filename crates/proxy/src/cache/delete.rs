@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_is_remembered_if_nobody_waits_until_its_members_have_let_go_of_it() {
+    async fn a_value_is_remembered_until_its_members_have_let_go_of_it_if_no_caller_waits() {
         let node = OneNode::new().await;
         let object = node.object(100);
         node.pool.fall_silent();

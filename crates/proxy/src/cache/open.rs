@@ -762,7 +762,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tenant_over_its_quota_loses_what_it_has_not_used_lately_and_nobody_else_does() {
+    async fn only_the_tenant_over_its_quota_loses_what_it_has_not_used_lately() {
         let node = OneNode::new().await;
         let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
         let quota = |bytes| {

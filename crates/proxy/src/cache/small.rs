@@ -4,8 +4,8 @@
 //! its terms are known: so each member is sent the one unit that there is, already labelled with
 //! what it is to be, and has a complete chunk when it answers. All that happens under the key lock.
 //!
-//! Where that does not go smoothly nothing has happened, as far as anybody can tell, and the value
-//! goes the long way, which knows what to do about members that fail.
+//! Where that does not go smoothly, no client sees a change, and the value goes the long way, which
+//! knows what to do about members that fail.
 
 use std::{convert::Infallible, ops::Range};
 

@@ -47,7 +47,7 @@ enum AclSubcommand {
     Help,
 }
 
-/// Entries of the log that are told if it is not said how many.
+/// How many entries of the log the proxy returns if the client names no count.
 const ENTRIES: usize = 10;
 
 /// Bits of the longest password that is made, and of one whose length is not given.

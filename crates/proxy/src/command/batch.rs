@@ -41,7 +41,7 @@ mod tests {
     use crate::command::table;
 
     #[test]
-    fn a_batch_takes_what_nobody_in_it_writes() {
+    fn a_batch_takes_what_none_of_its_commands_writes() {
         let mut batch = Batch::default();
         let mut takes = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();

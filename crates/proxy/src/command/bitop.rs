@@ -158,7 +158,7 @@ mod tests {
 
     /// Bits are those of one value alone, of two, or of none.
     #[test]
-    fn each_operation_is_told_by_what_it_does_with_three_values() {
+    fn each_operation_gives_its_own_result_for_three_values() {
         let values = [0b1111_0000, 0b1100_1100, 0b1010_1010];
         for (name, expected) in [
             ("and", 0b1000_0000),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn who_calls_it_with_too_few_or_too_many_values_is_told_how_many() {
+    fn a_client_that_names_too_few_or_too_many_values_learns_how_many_it_needs() {
         let refused = |name: &'static str, values| BitOperation::parse(&name.into(), values).err();
         let text = "ERR BITOP NOT must be called with a single source key.";
         assert_eq!(refused("not", 2), Some(ErrorReply::text(text)));

@@ -15,8 +15,8 @@
 //! them and do to them.
 //!
 //! - [`filter`]: which clients are meant;
-//! - [`list`]: what is told of each;
-//! - [`caching`]: how a client is told of keys.
+//! - [`list`]: what the proxy reports of each;
+//! - [`caching`]: how the proxy tells a client of changed keys.
 //!
 //! `NO-EVICT` and `NO-TOUCH` are noted and change nothing; no command blocks, so none is unblocked.
 

@@ -3,12 +3,13 @@
 //! ```
 //!
 //! What follows are the commands of a client that has connected to a front from that address; the
-//! front says by [references](infinicache_wire::front) where long values are, and is told so. The
-//! client is as unknown as if it had connected here, unless its session is restored before.
+//! front says by [references](infinicache_wire::front) where long values are, and the proxy answers in
+//! the same way. The client is as unknown as if it had connected here, unless its session is restored
+//! before.
 //!
 //! - [`turn`]: one command, with what a front asks for besides; [`again`]: whether one may be run that
 //!   another proxy was sent; [`ahead`]: what those behind it may have changed;
-//! - [`link`]: what the front is told between replies; [`description`]: how the session can be
+//! - [`link`]: what the proxy tells the front between replies; [`description`]: how the session can be
 //!   restored;
 //! - [`peer`]: a front that knows the pool's secret.
 
@@ -33,7 +34,7 @@ use super::{
     store::Store,
 };
 
-/// The longest address that is told on.
+/// The longest address of a client that the proxy takes from a front.
 const LONGEST: usize = 128;
 
 pub(super) fn run<S: Store, R: Input, W: Output>(
@@ -55,7 +56,7 @@ pub(super) fn run<S: Store, R: Input, W: Output>(
     ))
 }
 
-/// No one is served over this connection who does not know the pool's secret.
+/// The proxy serves this connection only once the other side proves that it knows the pool's secret.
 pub(crate) fn expect_peer<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
     session.proof.is_needed = true;
 }
@@ -65,7 +66,7 @@ pub(crate) fn is_of_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> boo
     session.proof.is_given
 }
 
-/// A client that has yet to say who it is may send little; its front is told, if it comes through one.
+/// A client that has yet to say who it is may send little; the proxy tells its front, if it has one.
 pub(crate) fn limit_unknown<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) {
     let is_known = session.is_known() && !session.proof.is_missing();
     session.connection.limits().is_unknown = !is_known;

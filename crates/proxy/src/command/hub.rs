@@ -38,7 +38,7 @@ pub(super) struct Hub {
 }
 
 impl Hub {
-    /// Clients are told of these changes of keys.
+    /// The hub tells clients of these changes of keys.
     pub(super) fn new(key_changes: KeyChanges) -> Self {
         let clients = Arc::<ClientRegistry>::default();
         let channels = Arc::<Channels>::default();

@@ -10,7 +10,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::{arguments::word, error_reply::Answer, session::ServerContext, store::Store};
 use crate::info::{self, Told};
 
-/// A tenant is told of the keys that are its own.
+/// The proxy reports to a tenant only the tenant's own keys.
 pub(super) fn run<S: Store>(state: &ServerContext<S>, store: &S, args: &[Bytes]) -> Answer {
     let sections: Vec<String> = args[1..].iter().map(|arg| word(arg)).collect();
     let mut reading = state.meter.read(state.observer.figures());

@@ -1,7 +1,8 @@
 //! How commands use their keys, as `COMMAND GETKEYSANDFLAGS` tells it.
 //!
 //! `RO`: the value stays; `RW`: it is changed; `OW`: it is overwritten, whatever it was; `RM`: it is
-//! removed. What follows tells whether its bytes are told or copied (`access`), and what is done.
+//! removed. What follows tells whether the command returns or copies its bytes (`access`), and what it
+//! does.
 
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 //! MEMORY STATS | DOCTOR | PURGE | MALLOC-STATS | HELP
 //! ```
 //!
-//! What a key takes is told as its own bytes and those of its value; parity comes on top of that.
+//! The proxy reports the size of a key as its own bytes and those of its value; parity comes on top.
 //! The memory of the pool is that of its nodes, which give back by themselves what they do not use.
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@
 //! *  any bytes    ?  one byte    [abc]  [^a]  [a-z]  one of these    \x  x itself
 //! ```
 
-/// Whether upper and lower case are told apart.
+/// Whether a match tells upper from lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Case {
     Sensitive,

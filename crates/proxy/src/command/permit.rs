@@ -120,7 +120,7 @@ pub(super) fn note<S: Store>(
     denials.add(refused, line, state.store.now());
 }
 
-/// What a client is told that it may not do.
+/// How the proxy tells a client what it may not do.
 fn summary(client: &Client, args: &[Bytes], denied: Denied) -> Cow<'static, [u8]> {
     match denied {
         Denied::Command => may_not_run(client.account.name(), name(args)).into(),
@@ -129,7 +129,7 @@ fn summary(client: &Client, args: &[Bytes], denied: Denied) -> Cow<'static, [u8]
     }
 }
 
-/// What an administrator is told that a user may not do.
+/// How the proxy tells an administrator what a user may not do.
 pub(super) fn explain(user: &[u8], args: &[Bytes], denied: Denied) -> Vec<u8> {
     let (what, object) = match denied {
         Denied::Command => return may_not_run(user, name(args)),

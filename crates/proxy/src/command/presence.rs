@@ -141,7 +141,7 @@ impl Presence {
         }
     }
 
-    /// Monitors are told of a command that was run.
+    /// Tells the monitors of a command that the proxy has run.
     pub(super) fn show(&self, command: &SeenCommand) {
         if self.hub.monitors.are_some() {
             self.hub.monitors.tell(&self.hub.clients, command);
@@ -170,8 +170,8 @@ impl Presence {
         };
     }
 
-    /// Whose command it is, if anybody minds: it does not want to be told of keys that it has
-    /// changed itself, or events are published.
+    /// Whose command it is, if a listener needs that: the client does not want to hear of keys that it
+    /// has changed itself, or the proxy publishes events.
     pub(super) fn author(&self, command: &'static str) -> Option<Author> {
         let skips_own = self.tracking.as_ref().is_some_and(|it| it.skips_own);
         let is_minded = skips_own || self.hub.key_events.are_wanted();
@@ -226,7 +226,7 @@ impl Presence {
         }
     }
 
-    /// It is told of keys as it wants to be from now on, or not any more.
+    /// From now on the client hears of keys as `tracking` says, or not any more.
     pub(super) fn track(&mut self, tracking: Option<Tracking>) {
         self.tracking = tracking.map(Arc::new);
         self.client.about().tracking = self.tracking.clone();
@@ -242,7 +242,7 @@ impl Presence {
         }
     }
 
-    /// It is told of all commands from now on; whether it was not before.
+    /// The client hears of all commands from now on; whether it did not before.
     pub(super) fn monitor(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.is_monitor, true);
         if is_new {

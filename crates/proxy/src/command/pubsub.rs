@@ -120,7 +120,7 @@ const HELP: [&str; 11] = [
     "    Return the number of subscribers for the specified shard level channel(s)",
 ];
 
-/// A client is told of the channels that it can name.
+/// The proxy tells a client only of the channels that the client can name.
 fn ask(hub: &Hub, prefix: &Prefix, args: &[Bytes]) -> Answer {
     const QUESTIONS: [subcommand::Subcommand<Question>; 6] = [
         ("CHANNELS", -2, Question::Names(Topic::Channel)),

@@ -3,8 +3,8 @@
 //! WAIT numreplicas timeout
 //! ```
 //!
-//! The proxy has no replicas: a write is acknowledged once the members have it. So a client that
-//! waits for replicas is told at once that there is none, whatever its time-out.
+//! The proxy has no replicas: it acknowledges a write once the members have it. So it tells a client
+//! that waits for replicas at once that there is none, whatever the time-out.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;

@@ -4,8 +4,8 @@
 //! RANDOMKEY
 //! ```
 //!
-//! `SCAN` gives some keys and the cursor to go on with, which is 0 at the end. As in Redis, whoever
-//! goes on until then is given each key that has had a value all the time, perhaps twice.
+//! `SCAN` gives some keys and the cursor to go on with, which is 0 at the end. As in Redis, a client
+//! that goes on until then gets each key that has had a value all the time, perhaps twice.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;

@@ -1,5 +1,5 @@
-//! The `IC.*` commands of smart clients, which code and place by themselves. Their grammar and
-//! what they mean is told in [`infinicache_wire::control`]; they are done in [`crate::control`].
+//! The `IC.*` commands of smart clients, which code and place by themselves.
+//! [`infinicache_wire::control`] gives their grammar and meaning; [`crate::control`] runs them.
 
 use bytes::Bytes;
 use infinicache_wire::control::{CommandError, ControlCommand};

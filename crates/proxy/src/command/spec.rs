@@ -230,7 +230,7 @@ impl Spec {
         !is_refused && !self.flags.contains(&"noscript")
     }
 
-    /// The places of its keys as clients are told them: none, if it takes the arguments to know them.
+    /// The places of its keys as the proxy reports them: none, if it takes the arguments to know them.
     pub(super) fn known_keys(&self) -> KeyPlaces {
         match self.verb {
             Verb::Memory | Verb::Values(ValueVerb::Object) if self.is_container() => {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::info::CommandFigures;
 
-/// Times are told apart by their highest bit, and two more.
+/// The proxy tells times apart by their highest bit, and two more.
 const PARTS: usize = 4;
 
 /// Different words that are counted, and how long they may be: scripts make some up.

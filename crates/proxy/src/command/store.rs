@@ -76,9 +76,9 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
     /// For how long the value of a key has not been used. To ask is no use.
     fn idle(&self, key: &[u8]) -> impl Future<Output = Result<Option<Duration>, Error>> + Send;
 
-    /// The same store, in which nobody else changes `keys` until the answer and its clones are
-    /// dropped, and what it changes is seen as a whole. So commands change a value by what it was,
-    /// or several keys at once.
+    /// The same store, in which no other caller changes `keys` until the answer and its clones are
+    /// dropped, and what it changes is seen as a whole. So commands change a value by what it was, or
+    /// several keys at once.
     ///
     /// What holds some already holds these too. Two such can wait for each other: both need a
     /// deadline.
@@ -235,7 +235,7 @@ pub(crate) enum KeyHistory {
     Absent,
     /// It may have got another value.
     Changed,
-    /// It has got another value, which then was told to expire at another time.
+    /// It has got another value, and a command has then changed when that value expires.
     ChangedAndDated,
 }
 

@@ -4,7 +4,7 @@
 //! ```
 //!
 //! The time by which keys expire, as seconds since 1970 and microseconds. Nothing is saved: the
-//! last save is told to be the start of the proxy, as Redis does until it has saved.
+//! proxy reports its start as the last save, as Redis does until it has saved.
 
 use redis_protocol::resp2::types::BytesFrame;
 

@@ -3,10 +3,10 @@
 //! WATCH key [key ...]    UNWATCH
 //! ```
 //!
-//! Commands between `MULTI` and `EXEC` are queued, and run one after the other while nobody else
-//! changes their keys; others see all that they change, or nothing. If a key that was watched has
-//! been changed before, none is run. Commands of which none could see what another does are run at
-//! the same time.
+//! The proxy queues the commands between `MULTI` and `EXEC`, and runs them one after the other while no
+//! other client changes their keys; others see all that they change, or nothing. If a key that was
+//! watched has been changed before, none is run. Commands of which none could see what another does are
+//! run at the same time.
 //!
 //! A large value is not held until then: the store receives it when it comes, and `EXEC` makes it
 //! its key's.

@@ -41,7 +41,7 @@ pub(crate) struct Reading {
     /// Totals are those since the last reset.
     pub(crate) figures: Figures,
     pub(crate) rates: Rates,
-    /// The most bytes that were used whenever somebody asked.
+    /// The most bytes in use that the meter has seen at any reading.
     pub(crate) most_used: u64,
 }
 

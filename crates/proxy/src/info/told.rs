@@ -11,7 +11,7 @@ pub(crate) struct Told<'a> {
     pub(crate) commands: Vec<CommandFigures>,
     /// By their first word.
     pub(crate) errors: Vec<(Box<str>, u64)>,
-    /// Clients whose command waits for a pause to end, and those that are told of keys.
+    /// Clients whose command waits for a pause to end, and those that track keys.
     pub(crate) blocked_clients: usize,
     pub(crate) tracking_clients: usize,
     /// How many scripts are kept, and the bytes that they take.

@@ -1,7 +1,7 @@
 //! Changes of keys, for those who want to hear of them.
 //!
 //! `WATCH` asks of a few keys whether they have changed since ([`KeyChanges::watch`]). Client-side
-//! caching is told of each change as it happens ([`KeyListener`]). While nobody asks for either, a
+//! caching hears of each change as it happens ([`KeyListener`]). While no client asks for either, a
 //! change costs a look at one number.
 
 use std::sync::{
@@ -18,7 +18,7 @@ use infinicache_host::hash::DashMap;
 use crate::tenant::Prefix;
 
 tokio::task_local! {
-    /// Whose command this task runs, if anybody minds.
+    /// Whose command this task runs, if a listener needs to know.
     static AUTHOR: Author;
 }
 
@@ -43,13 +43,14 @@ pub(crate) enum Change {
     Expired,
     /// There was no room for its value, or it was lost.
     Evicted,
-    /// All keys are removed. Listeners are told that once.
+    /// All keys are removed. Listeners hear of that once.
     Flushed,
 }
 
 /// Hears of changes.
 pub(crate) trait KeyListener: Send + Sync {
-    /// A key has changed; `author` is whose command that did, if anybody [minds](on_behalf_of).
+    /// A key has changed; `author` is whose command did that, if the caller has [named
+    /// it](on_behalf_of).
     fn changed(&self, key: &[u8], change: Change, author: Option<Author>);
 
     /// All keys may be gone that begin with this, whichever their databases.
@@ -75,7 +76,7 @@ struct KeyWatchers {
     changes: Arc<AtomicU64>,
 }
 
-/// While it lives, listeners and watchers are told of changes.
+/// While it lives, listeners and watchers hear of changes.
 pub(crate) struct Interest(KeyChanges);
 
 /// A key that is watched, until this is dropped.
@@ -92,7 +93,7 @@ pub(crate) struct WatchedKey {
 /// All keys with a prefix are being removed, until this is dropped.
 pub(crate) struct Flushing(KeyChanges, Prefix);
 
-/// Runs a command, of whose changes somebody minds whose they are.
+/// Runs a command so that listeners learn the author of its changes.
 pub(crate) async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Output {
     AUTHOR.scope(author, work).await
 }
@@ -155,7 +156,8 @@ impl KeyChanges {
         }
     }
 
-    /// All keys with a prefix are about to be removed: listeners are told once that is over, however it ends.
+    /// The caller is about to remove all keys with a prefix: listeners hear of it once that is over,
+    /// however it ends.
     pub(crate) fn flushing(&self, prefix: Prefix) -> Flushing {
         Flushing(self.clone(), prefix)
     }
@@ -213,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    /// What a listener was told.
+    /// What a listener has heard.
     #[derive(Default)]
     struct Told(Mutex<Vec<String>>);
 
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_listener_is_told_who_changed_a_key_and_once_that_all_are_gone() {
+    async fn a_listener_hears_who_changed_a_key_and_once_that_all_are_gone() {
         let (key_changes, listener) = told();
         key_changes.changed(b"unheard", Change::Deleted);
         let interest = key_changes.interest();

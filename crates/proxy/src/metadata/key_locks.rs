@@ -1,8 +1,8 @@
 //! Key locks: changes of a key happen one at a time, in order of arrival.
 //!
 //! A command that changes a value by what it was, or several keys at once, holds their locks while
-//! it looks and writes. Who only reads waits for no lock, but for those of several keys: their
-//! changes are seen together.
+//! it looks and writes. A reader waits for no lock, except for those of several keys: it sees their
+//! changes together.
 
 use std::sync::{
     Arc,
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_who_gives_up_waiting_holds_nobody_up() {
+    async fn a_caller_that_gives_up_waiting_holds_up_no_other() {
         let key_locks = KeyLocks::default();
         let first = key_locks.lock(b"key").await;
         {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keys_that_are_held_together_are_held_whoever_comes_in_which_order() {
+    async fn callers_hold_keys_together_in_whichever_order_they_name_them() {
         let key_locks = KeyLocks::default();
         let keys = |names: [&'static str; 3]| names.map(Bytes::from);
         let quiet = key_locks.quiet();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_holds_some_keys_can_hold_more() {
+    async fn a_caller_that_holds_some_keys_can_hold_more() {
         let key_locks = KeyLocks::default();
         let keys = ["a", "b"].map(Bytes::from);
         let some = key_locks.hold(&keys[..1], &HeldKeys::default()).await;

@@ -2,8 +2,8 @@
 //!
 //! A command that a run of the proxy did not answer may have set a value, and another may have
 //! removed it. If nothing that was committed since the command was sent has been removed, it did
-//! not. So members are told the latest removal of this run with each chunk that they let go of, and
-//! tell the next run. What was evicted does not count: it may come back at any time.
+//! not. So the proxy tells members the latest removal of this run with each chunk that they let go of,
+//! and they tell the next run. What was evicted does not count: it may come back at any time.
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,
@@ -25,7 +25,7 @@ pub(crate) struct Removals {
 /// What earlier runs have committed, and is gone.
 #[derive(Debug, Default)]
 struct Earlier {
-    /// The latest version that is; none if nobody knows.
+    /// The latest version that is gone; none if this run does not know.
     removed: Option<Version>,
     /// The latest one whose place was taken by a value of this run.
     replaced: Option<Version>,
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_runs_have_committed_is_told_from_what_this_one_has() {
+    fn the_proxy_keeps_what_earlier_runs_have_committed_apart_from_what_this_one_has() {
         let removals = Removals::default();
         assert!(!removals.none_after(version(1, 9)), "it is not known");
         removals.begin(2, Some(version(1, 5)));

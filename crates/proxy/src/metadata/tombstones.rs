@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn looking_in_vain_wakes_nobody() {
+    async fn looking_in_vain_wakes_no_waiting_task() {
         let tombstones = Tombstones::default();
         tombstones.begin(b"key", WRITE, 1, holders(), Instant::now());
         let key_tombstones = tombstones.of(b"key").unwrap();

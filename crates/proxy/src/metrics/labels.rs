@@ -1,4 +1,4 @@
-//! By what the counters of a family are told apart, and how times are counted.
+//! The labels that tell the counters of a family apart, and how the proxy counts times.
 
 use prometheus_client::{
     encoding::EncodeLabelSet,

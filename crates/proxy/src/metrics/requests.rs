@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_that_are_told_together_count_like_those_told_one_by_one() {
+    fn commands_count_the_same_whether_a_caller_reports_them_together_or_one_by_one() {
         let answered = |name, result, bytes| CommandRecord {
             name,
             result,

@@ -1,7 +1,7 @@
 //! What happens to members, for the rest of the proxy.
 //!
-//! An event says that something is so, and whoever takes it looks at how it is by then. So one
-//! that waits already is not told again: at most one of each kind waits for each member.
+//! An event says that something is so, and the task that takes it looks at how it is by then. So the
+//! pool does not queue an event that waits already: at most one of each kind waits for each member.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -26,7 +26,7 @@ pub(crate) enum PoolEvent {
     Returned,
 }
 
-/// Events that were told and not taken.
+/// Events that the pool has queued and no task has taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct PoolEvents {
     waiting: Mutex<WaitingEvents>,
@@ -52,7 +52,7 @@ impl PoolEvents {
         self.told.notify_one();
     }
 
-    /// Waits for the event that was told first, and takes it. For one who follows.
+    /// Waits for the oldest event, and takes it. For the one task that follows the events.
     pub(crate) async fn next(&self) -> (PoolEvent, Arc<Member>) {
         loop {
             if let Some(event) = self.take() {
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_event_of_a_member_waits_once_and_is_told_again_once_it_was_taken() {
+    fn each_event_of_a_member_waits_once_and_can_wait_again_once_a_task_has_taken_it() {
         let events = PoolEvents::default();
         let [one, other] = [1, 2].map(|id| Arc::new(Member::of(MemberId(id))));
         for _ in 0..1000 {

@@ -167,8 +167,8 @@ impl LeaderRecord {
         }
     }
 
-    /// A majority of the members follows this run, which needs nobody else; but if the run before has
-    /// gone on without them meanwhile, what these hold is out of date.
+    /// A majority of the members follows this run, which needs no other support; but if the run before
+    /// has gone on without them meanwhile, what these hold is out of date.
     async fn enter_with_members(&self) -> Result<(), StepDown> {
         let (lease, until) = (self.witness.lease(), clock::now() + ENTERING);
         let is_entered = |it: &LastRecord| it.record.run == self.run;

@@ -147,8 +147,7 @@ impl Lifecycle {
         self.active().is_some() || !self.backoff.waits(now)
     }
 
-    /// The proxy itself was paused for so long: that nothing was heard of anybody meanwhile
-    /// says nothing.
+    /// The proxy itself was paused for so long: that it heard from no node meanwhile says nothing.
     pub(crate) fn held_up(&mut self, by: Duration) {
         if let LifecyclePhase::Member(it) = &mut self.phase {
             it.heard += by;

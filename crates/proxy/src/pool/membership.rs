@@ -53,7 +53,7 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Nobody counts yet.
+    /// No member counts yet.
     pub(super) fn new(
         settings: &Settings,
         lease: &Arc<AnswerLease>,

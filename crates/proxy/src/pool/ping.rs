@@ -23,7 +23,7 @@ const PREFLIGHT_TIMEOUT: Bounds = Bounds {
     first: Duration::from_secs(1),
     // Schedulers alone may hold a process up for as long.
     least: Duration::from_millis(300),
-    // Whoever waits for the answer has better things to do.
+    // The caller that waits for the answer has better things to do.
     most: Duration::from_secs(2),
     window: 128,
     recent: Duration::from_secs(60),

@@ -37,7 +37,7 @@ impl PreVote {
         self.granted >= fence(self.asked)
     }
 
-    /// Whether nobody knows of a leader, though too few are there to be sure.
+    /// Whether no member that has answered hears from a leader, though too few may be there to be sure.
     pub fn is_unopposed(&self) -> bool {
         self.denied == 0
     }

@@ -179,7 +179,7 @@ impl Pool {
         *self.whims.inventory.lock().unwrap() = inventory;
     }
 
-    /// How many chunks it was told to free.
+    /// How many chunks the proxy has told the node to free.
     pub(crate) fn freed(&self) -> usize {
         self.whims.freed.load(Relaxed)
     }
@@ -338,7 +338,7 @@ async fn dial(wake: Wake, whims: Arc<Whims>) {
                         }
                         Reply::Done { bytes, checksum: 0 }
                     }
-                    other => panic!("nobody asks for {other:?} here"),
+                    other => panic!("the proxy never asks for {other:?} here"),
                 };
                 if !whims.is_silent.load(Relaxed) {
                     send(&mut stream, reply.into_frame(id)).await;
@@ -382,7 +382,7 @@ async fn a_node_is_woken_once_for_all_who_need_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_dials_back_holds_nobody_up_and_is_told_of() {
+async fn a_node_that_never_dials_back_holds_up_no_caller_and_the_proxy_reports_it() {
     let hasty = LifecycleTimings {
         wake_deadline: Duration::from_millis(300),
         ..TIMING
@@ -503,7 +503,7 @@ async fn a_silent_member_is_pinged_then_woken_and_is_the_member_that_it_was() {
     .await;
     assert!(
         pool.nodes.availability().link(member.id).is_some(),
-        "nobody waits"
+        "the caller does not wait"
     );
     pool.until("it is woken", |pool| pool.whims.wakes() == 2)
         .await;
@@ -541,13 +541,13 @@ async fn a_member_that_rests_is_woken_over_the_link_that_is_there_when_it_is_nee
     let pool = Pool::new(TIMING).await;
     let member = pool.resting().await;
     assert_eq!(pool.view().state, NodeState::Active);
-    assert_eq!(pool.whims.wakes(), 1, "nobody needs it");
+    assert_eq!(pool.whims.wakes(), 1, "no caller needs it");
 
     let link = pool
         .nodes
         .availability()
         .link(member.id)
-        .expect("nobody waits");
+        .expect("the caller does not wait");
     pool.until("it is woken", |pool| pool.whims.wakes() == 2)
         .await;
     let resumed = "infinicache_proxy_wakes_total{result=\"resumed\"}";
@@ -568,7 +568,7 @@ async fn an_instance_that_answers_in_a_members_place_comes_with_a_session_of_its
     pool.nodes
         .availability()
         .link(first.id)
-        .expect("nobody waits");
+        .expect("the caller does not wait");
     pool.until("it dials with the session that is taken", |pool| {
         pool.whims.refusals.load(Relaxed) == 1
     })

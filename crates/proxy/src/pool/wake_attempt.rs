@@ -195,7 +195,7 @@ struct WakeAttempt {
     wakes: Arc<Wakes>,
     index: usize,
     purpose: WakePurpose,
-    /// Who is to answer, if it is anybody in particular.
+    /// The instance that is to answer, if the proxy expects a particular one.
     member: Option<InstanceId>,
 }
 

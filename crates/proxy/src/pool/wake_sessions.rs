@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_comes_to_a_node_that_was_not_woken() {
+    fn the_proxy_admits_no_instance_of_a_node_that_it_has_not_woken() {
         let mut wake_sessions = WakeSessions::default();
         assert!(!wake_sessions.admits("", FIRST));
         assert!(!wake_sessions.admits_again("", FIRST));

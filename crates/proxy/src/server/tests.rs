@@ -59,7 +59,7 @@ async fn a_connection_that_does_not_end_in_time_is_abandoned() {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_told_so() {
+async fn the_proxy_tells_a_connection_too_many_why_it_closes_it() {
     let max_connections = 1;
     let server = Running::start_with(ServerConfig {
         max_connections,

@@ -191,7 +191,7 @@ impl User {
         std::iter::once(&self.selector).chain(&self.others)
     }
 
-    /// What is told of it besides its passwords and selectors.
+    /// What the proxy lists of the user besides its passwords and selectors.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let sanitizing = if self.skips_sanitizing {
             "skip-sanitize-payload"

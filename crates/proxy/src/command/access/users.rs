@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_line_by_line_and_no_password_with_it() {
+    fn the_parser_reports_each_wrong_line_and_no_password_with_it() {
         let wrong = "user a on >hunter2 ~* ~b\nuser a\n# none\nuser b +nosuch\nuser c (+get\n\
             user d !hunter2";
         let told = Users::parse(wrong.as_bytes()).unwrap_err();

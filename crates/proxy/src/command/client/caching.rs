@@ -4,7 +4,8 @@
 //! CLIENT GETREDIR | TRACKINGINFO
 //! ```
 //!
-//! How a client is told of keys, so that it can cache their values; [`Tracking`] has the options.
+//! How the proxy tells a client of changed keys, so that the client can cache their values;
+//! [`Tracking`] has the options.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -50,7 +51,8 @@ pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
     Err(ErrorReply::text(refused))
 }
 
-/// Who is told of keys instead of the client: 0 is nobody, -1 that it is not told either.
+/// The id of the client that hears of keys instead of this one: 0 if this one hears of them itself, -1
+/// if it tracks no keys.
 pub(super) fn redirect(tracking: Option<&Tracking>) -> i64 {
     tracking.map_or(-1, |tracking| {
         tracking.redirect.map_or(0, |client| client as i64)

@@ -1,4 +1,4 @@
-//! What is told of a client: a line of names and values.
+//! What the proxy reports of a client: a line of names and values.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,7 +13,7 @@ use super::{
     caching::redirect,
 };
 
-/// What is told of a client, as a line.
+/// What the proxy reports of a client, as a line.
 pub(in crate::command) fn line(client: &ClientEntry) -> String {
     let (age, idle) = client.ages(clock::now());
     let [channels, patterns, shard_channels] =

@@ -64,7 +64,7 @@ pub(super) struct Invocation<'a> {
 }
 
 impl Invocation<'_> {
-    /// Runs it while nobody else changes its keys.
+    /// Runs it while no other client changes its keys.
     pub(super) async fn run<S: Store>(self, call: Call<'_, S>) -> Answer {
         let Call {
             state,

@@ -121,7 +121,7 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
     Some(())
 }
 
-/// None if another client is told, which has another id elsewhere.
+/// None if the client redirects to another client, which has another id elsewhere.
 fn describe_tracking(tracking: &Tracking, description: &mut Description) -> Option<()> {
     if tracking.redirect.is_some() {
         return None;

@@ -23,17 +23,17 @@ pub(crate) struct FrontLink {
     is_awaited: bool,
     /// Commands that are the front's own.
     own: u64,
-    /// Commands of the client of which it was told that they were answered.
+    /// How many commands of the client the proxy has reported to the front as answered.
     told: u64,
     /// The number of the client's `MULTI`, while it is open.
     transaction: Option<u64>,
-    /// Whether the client may send values, and what the front was told of that.
+    /// Whether the client may send values, and what the proxy last told the front of that.
     is_known: (bool, bool),
     /// How the session can be restored, if it can be; and whether that is to be told.
     session: (Option<Bytes>, bool),
     /// Whether the client wants no replies.
     pub(super) is_silent: bool,
-    /// The last commit that it was told of.
+    /// The last commit that the proxy has reported to the front.
     committed: Version,
     /// The next command may have been run after this commit.
     pub(super) again: Option<Version>,
@@ -146,7 +146,7 @@ impl FrontLink {
         let first = self.transaction.filter(|first| *first <= answered);
         let waiting = first.map_or(0, |first| (answered + 1 - first) as usize);
         match (commands, waiting) {
-            // What is told most often takes no thought.
+            // The proxy sends this mark most often, so it has the bytes ready.
             (1, 0) => replies.reference(b"+1"),
             _ => mark(replies, &Mark::Answered { commands, waiting }),
         }

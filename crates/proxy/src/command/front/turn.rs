@@ -289,7 +289,7 @@ fn begin<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) -> 
     front.describe(described);
     front.is_silent = is_silent;
     if session.presence.tracking.is_some() {
-        // Nobody has told it of what has changed meanwhile.
+        // No proxy has told the client which keys changed meanwhile.
         session.presence.client.send(Message::Invalidated {
             keys: None,
             is_of_other: false,

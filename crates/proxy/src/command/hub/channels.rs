@@ -1,8 +1,9 @@
 //! Channels: what is published on one goes to all who have subscribed to it, or to a pattern that
 //! fits its name.
 //!
-//! Nothing is kept: who is not there misses it. Shard channels are names of their own. Names are
-//! those that others see of a [tenant](crate::tenant), which is told its own.
+//! The proxy keeps no message: a client that is not there misses it. Shard channels are names of their
+//! own. Names are those that others see of a [tenant](crate::tenant); the tenant sees them without its
+//! prefix.
 
 use std::{
     collections::BTreeMap,
@@ -105,7 +106,7 @@ impl Channels {
         })
     }
 
-    /// The names of a topic that somebody has subscribed to.
+    /// The names of a topic that at least one client has subscribed to.
     pub(in crate::command) fn names(&self, topic: Topic) -> Vec<Bytes> {
         self.subscribed(topic).keys().cloned().collect()
     }

@@ -1,7 +1,7 @@
 //! Keyspace notifications: what happens to keys, on channels.
 //!
-//! As `notify-keyspace-events` has it, `__keyspace@0__:key` is told the event, and
-//! `__keyevent@0__:event` the key. Clients that keep copies or sessions wait for `expired`.
+//! As `notify-keyspace-events` has it, the proxy publishes the event on `__keyspace@0__:key`, and the
+//! key on `__keyevent@0__:event`. Clients that keep copies or sessions wait for `expired`.
 
 use std::sync::{
     Arc, Mutex, PoisonError, RwLock,

@@ -93,8 +93,8 @@ impl Message {
 
     /// Appends it to `replies`.
     ///
-    /// Where the protocol has no pushes, a client is told of keys that another has cached, if it
-    /// `subscribes` to channels: as if that was published.
+    /// Where the protocol has no pushes, the proxy tells a client of keys that another has cached, if
+    /// it `subscribes` to channels: as if that was published.
     pub(in crate::command) fn send(self, replies: &mut Outbox, subscribes: bool) {
         let has_pushes = replies.protocol() == Protocol::Resp3;
         match self {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn without_pushes_a_client_is_told_of_what_others_cache_if_it_subscribes() {
+    fn without_pushes_a_client_hears_of_what_others_cache_if_it_subscribes() {
         let keys = BytesFrame::Array(vec![BytesFrame::BulkString("k".into())]);
         let keys = MessageMemory::default().share(encoded(&keys));
         let invalidated = |is_of_other| Message::Invalidated {

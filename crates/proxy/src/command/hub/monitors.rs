@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_told_but_no_passwords() {
+    fn a_monitor_sees_arguments_but_no_passwords() {
         assert_eq!(shown(&["GET", "a b\x01\"\n"]), r#""GET" "a b\x01\"\n""#);
         assert_eq!(
             shown(&["auth", "x", "y"]),

@@ -1,8 +1,8 @@
 //! Which clients may have cached which keys, to tell them when these change.
 //!
 //! A key is remembered before it is read, and forgotten with the first change: a client that reads
-//! it again is told again. What clients are told waits in their [inboxes](super::inbox) until the
-//! reply is queued that is being made, so no value comes after the word that it is old.
+//! it again hears of it again. Messages for clients wait in their [inboxes](super::inbox) until the
+//! proxy has queued the reply that it is making, so no value comes after the word that it is old.
 //!
 //! As Redis has it, keys of one name are one key here, whichever their databases.
 
@@ -29,14 +29,14 @@ use crate::{
     tenant::Prefix,
 };
 
-/// Bytes that the keys may take. Beyond that, all clients are told to begin anew.
+/// Bytes that the keys may take. Beyond that, the proxy tells all clients to begin anew.
 const MOST_BYTES: usize = 64 << 20;
 
 /// What a key takes besides its bytes, and a client with each of its keys.
 const OVERHEAD: usize = 64;
 const OF_CLIENT: usize = 8;
 
-/// Who is told of which keys.
+/// Which clients hear of which keys.
 pub(in crate::command) struct TrackedKeys {
     key_changes: KeyChanges,
     clients: Arc<ClientRegistry>,
@@ -46,9 +46,9 @@ pub(in crate::command) struct TrackedKeys {
 
 #[derive(Default)]
 struct Trackers {
-    /// They are told of what they have read.
+    /// These clients hear of the keys that they have read.
     readers: BTreeMap<u64, Tracker>,
-    /// They are told of all keys, or of those with some prefixes.
+    /// These clients hear of all keys, or of those with some prefixes.
     broadcasts: BTreeMap<u64, Tracker>,
 }
 
@@ -105,7 +105,7 @@ impl TrackedKeys {
         among.insert(client.id, tracker);
     }
 
-    /// How many clients are told.
+    /// How many clients track keys.
     pub(in crate::command) fn clients(&self) -> usize {
         let trackers = self.trackers();
         trackers.readers.len() + trackers.broadcasts.len()
@@ -139,7 +139,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Tells a client, or who is told instead of it, that some keys have changed, or all.
+    /// Tells a client, or the client that it redirects to, that some keys have changed, or all.
     fn tell(&self, tracker: &Tracker, keys: Option<SharedBytes>) {
         let Tracker {
             client,
@@ -187,7 +187,7 @@ impl KeyListener for TrackedKeys {
             let own = tracker.prefix.own(key);
             own.is_some_and(|key| tracker.tracking.broadcasts(key))
         });
-        // As each of them knows the key, of which it is told less if its prefix is longer.
+        // Each client gets the key as it knows it: the longer its prefix, the shorter the key.
         let mut told: Vec<(usize, SharedBytes)> = Vec::new();
         for tracker in readers.chain(broadcasts) {
             if tracker.tracking.skips_own && author.is_some_and(|it| it.client == tracker.client.id)

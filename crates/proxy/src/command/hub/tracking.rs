@@ -15,19 +15,19 @@ use super::super::{
 /// Prefixes that a client may name.
 const MOST_PREFIXES: usize = 1_000;
 
-/// How a client wants to be told.
+/// How a client wants to hear of changed keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::command) struct Tracking {
     pub(in crate::command) mode: TrackingMode,
-    /// Who is told instead of it.
+    /// The client that hears of them instead.
     pub(in crate::command) redirect: Option<u64>,
-    /// It does not want to be told of what it has changed itself.
+    /// The client does not want to hear of what it has changed itself.
     pub(in crate::command) skips_own: bool,
-    /// What is told of keys that begin with one of these, if it is told of all such.
+    /// In broadcast mode, the client hears of all keys that begin with one of these.
     pub(in crate::command) prefixes: Vec<Bytes>,
 }
 
-/// Of which keys it is told.
+/// Of which keys the client hears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum TrackingMode {
     /// Those that it has read.
@@ -102,7 +102,7 @@ impl Tracking {
         })
     }
 
-    /// Whether the client is told of this key because all are told that it has changed.
+    /// Whether the client hears of each change of this key, even if it has not read the key.
     pub(in crate::command) fn broadcasts(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn all_keys_are_told_of_unless_there_are_prefixes() {
+    fn a_broadcast_covers_all_keys_unless_there_are_prefixes() {
         let all = parse("BCAST redirect 7", None).unwrap();
         assert!(all.broadcasts(b"any") && all.redirect == Some(7));
         let some = parse("bcast PREFIX a PREFIX b", None).unwrap();

@@ -30,7 +30,7 @@ fn forbidden_key() -> BytesFrame {
 }
 
 #[tokio::test]
-async fn a_user_may_do_what_its_rules_allow_and_is_told_what_it_may_not() {
+async fn a_user_may_do_what_its_rules_allow_and_learns_what_it_may_not() {
     let (server, mut admin, mut user) = with_user("~app:* +@read +set +client|id").await;
     assert_eq!(user.ask("ACL WHOAMI").await, {
         error("NOPERM User app has no permissions to run the 'acl|whoami' command")
@@ -288,7 +288,7 @@ const SESSION: &str = "a ACL|a ACL NOSUCH|a ACL WHOAMI x|a ACL WHOAMI|a ACL USER
     a ACL SETUSER default on|u PING";
 
 #[tokio::test]
-async fn users_are_told_what_redis_tells_them() {
+async fn the_proxy_tells_users_what_redis_tells_them() {
     let Some(redis) = Redis::start() else { return };
     let server = Running::start().await;
     let mut ours = [server.connect().await, server.connect().await];

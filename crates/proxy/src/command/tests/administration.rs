@@ -7,7 +7,7 @@ use super::{
     harness::{Peer, Running, bulk, error, simple},
 };
 
-/// Requests that are answered as by a Redis of which nobody has asked anything yet.
+/// Requests that the proxy answers like a Redis that no client has asked anything yet.
 const REQUESTS: &str = "\
 COMMAND GETKEYSANDFLAGS SET a b
 COMMAND GETKEYSANDFLAGS SET a b GET
@@ -290,7 +290,7 @@ async fn what_cannot_be_done_here_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn memory_is_told_of_the_selected_database() {
+async fn memory_usage_looks_at_the_selected_database() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     peer.ask("SELECT 3").await;

@@ -1,4 +1,4 @@
-//! What a front is told, and how it restores the session of a client elsewhere.
+//! What the proxy tells a front, and how the front restores the session of a client elsewhere.
 
 use infinicache_socket::entrance::Entrance;
 use infinicache_wire::{
@@ -101,7 +101,7 @@ impl Front {
 }
 
 #[tokio::test]
-async fn a_front_is_told_how_many_commands_were_answered() {
+async fn the_proxy_tells_a_front_how_many_commands_it_has_answered() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
     assert_eq!(front.answers().await.0, ["@known", "@+0"]);
@@ -118,7 +118,7 @@ async fn a_front_is_told_how_many_commands_were_answered() {
 }
 
 #[tokio::test]
-async fn a_session_is_restored_as_it_is_told() {
+async fn a_front_restores_a_session_as_the_proxy_describes_it() {
     let [one, other] = [Running::start().await, Running::start().await];
     let mut front = Front::begin(&one, b"").await;
     front.answers().await;
@@ -285,7 +285,11 @@ async fn who_knows_the_secret_restores_the_sessions_of_users() {
     assert_eq!(peer.ask("AUTH secret").await, simple("OK"));
 
     let mut front = Front::of_peer(&server, b"").await;
-    assert_eq!(front.answers().await.0, ["@+0"], "the client is nobody yet");
+    assert_eq!(
+        front.answers().await.0,
+        ["@+0"],
+        "the client has not logged in"
+    );
     assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
     front.send(b"AUTH app word\r\n").await;
     let session = front.answers().await.1.unwrap();
@@ -363,7 +367,7 @@ async fn a_proxy_that_stops_sends_sessions_elsewhere() {
 }
 
 #[tokio::test]
-async fn other_clients_are_told_nothing_of_this() {
+async fn other_clients_see_nothing_of_this() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     assert_eq!(peer.ask("SET k v").await, simple("OK"));

@@ -115,7 +115,7 @@ async fn a_transaction_that_is_refused_keeps_nothing() {
 }
 
 #[tokio::test]
-async fn long_replies_that_nobody_reads_leave_no_memory_for_others_until_they_are_read() {
+async fn long_replies_leave_no_memory_for_others_until_their_clients_read_them() {
     const LENGTH: usize = 40 << 20;
     let server = Running::start().await;
     let long = request(&[b"ECHO", &vec![b'.'; LENGTH]]);

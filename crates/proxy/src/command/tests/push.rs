@@ -13,7 +13,7 @@ use super::{against_redis::Redis, harness::Running};
 /// Asked behind each command, to know where its replies end.
 const MARK: &str = "the-end-of-it";
 
-/// What is told of a connection that the server has closed.
+/// What a test client reports of a connection that the server has closed.
 const CLOSED: &str = "(closed)";
 
 /// A client that sees the bytes of any version of the protocol.
@@ -111,12 +111,12 @@ impl Clients {
         client.ask(&command).await
     }
 
-    /// The ids in what was told stand for the names of their clients.
+    /// Replaces the ids in what the server has sent with the names of their clients.
     fn named(&self, mut told: String) -> String {
         for (name, (_, id)) in &self.clients {
             told = told.replace(&format!(":{id}\r\n"), &format!(":@{name}\r\n"));
         }
-        // Monitors are told when, and by which address.
+        // A monitor also sees when a command ran, and from which address.
         let lines = told
             .split("\r\n")
             .map(|line| match line.split_once("] \"") {
@@ -431,7 +431,7 @@ async fn pushes_are_those_of_redis() {
     assert!(wrong.is_empty(), "\n{wrong}");
 }
 
-/// What `s` is told that others do to keys.
+/// What `s` hears of the changes that other clients make to keys.
 const EVENTS: &str = r#"o CONFIG GET notify-keyspace-events
 o CONFIG SET notify-keyspace-events gKE
 o CONFIG GET notify-keyspace-events
@@ -479,7 +479,7 @@ async fn what_happens_to_keys_is_published_as_by_redis() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_does_not_read_is_let_go_and_holds_up_nobody() {
+async fn a_subscriber_that_does_not_read_is_let_go_and_holds_up_no_other_client() {
     let server = Running::start().await;
     let mut stuck = Client::connect(server.address).await;
     let mut reader = Client::connect(server.address).await;
@@ -643,7 +643,7 @@ async fn monitors_are_shown_what_redis_shows_them() {
 }
 
 #[tokio::test]
-async fn a_client_is_told_of_keys_whichever_thread_serves_it() {
+async fn a_client_hears_of_keys_whichever_thread_serves_it() {
     let server = Running::start().await;
     let mut reader = Client::connect(server.address).await;
     let mut listener = Client::connect(server.address).await;

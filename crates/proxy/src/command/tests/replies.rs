@@ -123,7 +123,7 @@ async fn benchmarks_learn_that_nothing_is_saved() {
 }
 
 #[tokio::test]
-async fn the_table_is_told_in_full() {
+async fn the_proxy_reports_the_table_in_full() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
     let BytesFrame::Integer(count) = peer.ask("COMMAND COUNT").await else {

@@ -253,7 +253,7 @@ async fn a_tenant_hears_of_its_own_keys_by_the_names_that_it_knows() {
 }
 
 #[tokio::test]
-async fn a_tenant_that_caches_values_is_told_of_its_own_and_nobody_else_is() {
+async fn a_tenant_that_caches_values_hears_of_its_own_and_no_other_tenant_does() {
     let (server, mut operator, mut acme, mut beta) = with_tenants().await;
     let (mut told_acme, mut told_beta) =
         (tenant(&server, "acme").await, tenant(&server, "beta").await);
@@ -333,7 +333,7 @@ async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
 }
 
 #[tokio::test]
-async fn operators_are_told_whose_tenant_a_user_is_and_may_not_let_two_share_a_key() {
+async fn operators_see_whose_tenant_a_user_is_and_may_not_let_two_share_a_key() {
     let (_server, mut operator, ..) = with_tenants().await;
     let list = told(&mut operator, "ACL LIST").await;
     assert!(

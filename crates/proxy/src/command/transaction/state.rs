@@ -79,7 +79,7 @@ impl<S: Store> Transaction<S> {
         self.watched.continue_from(place, stamp);
     }
 
-    /// Nobody has looked for a while whether the keys were changed that are watched.
+    /// For a while, no proxy has looked whether the watched keys changed.
     pub(in super::super) fn miss(&mut self) {
         self.watched.is_missed = true;
     }

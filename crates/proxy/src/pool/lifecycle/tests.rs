@@ -58,7 +58,7 @@ fn however_many_want_a_sleeping_node_it_is_woken_once() {
 }
 
 #[test]
-fn a_wake_that_nobody_answers_fails_and_is_not_repeated_at_once() {
+fn a_wake_that_no_node_answers_fails_and_is_not_repeated_at_once() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     lifecycle.wanted(start);
@@ -306,7 +306,7 @@ fn a_failure_that_comes_after_the_node_dialled_counts_for_nothing() {
 }
 
 #[test]
-fn why_a_wake_failed_is_told_until_one_succeeds() {
+fn a_lifecycle_reports_why_a_wake_failed_until_one_succeeds() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);
     lifecycle.wanted(start);
@@ -495,7 +495,7 @@ fn a_member_that_rests_is_woken_once_when_it_is_relied_on() {
     lifecycle.rests(SECOND);
     assert!(
         !lifecycle.current().is_some_and(|it| it.resting),
-        "somebody else"
+        "another member rests"
     );
 }
 
@@ -595,7 +595,7 @@ fn an_instance_that_answers_in_a_members_place_gets_a_session_of_its_own() {
 }
 
 #[test]
-fn a_proxy_that_was_held_up_gives_nobody_up_for_it() {
+fn a_proxy_that_was_held_up_gives_up_no_member_for_it() {
     let (mut lifecycle, start) = active();
     let gap = seconds(60);
     lifecycle.held_up(gap);

@@ -143,7 +143,7 @@ async fn a_name_that_is_gone_is_emptied_and_forgotten_once_it_is() {
 }
 
 #[tokio::test]
-async fn nobody_wakes_a_name_that_is_gone() {
+async fn the_proxy_does_not_wake_a_name_that_is_gone() {
     let pool = Pool::found(TIMING, false).await;
     pool.sees(&[("n", pool.service())], &[]);
     pool.sees(&[], &[]);
@@ -174,7 +174,7 @@ async fn a_name_that_is_not_ready_is_listed_and_not_used_until_it_is() {
 }
 
 #[tokio::test]
-async fn a_wake_that_fails_before_the_platform_is_ready_alarms_nobody() {
+async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
     // Where there is but one, tracing asks the thread that comes by first, which may be another.
     let _beside = Dispatch::new(Alarms::default());
     let alarms = Alarms::default();
@@ -344,7 +344,10 @@ async fn a_member_whose_pod_is_deleted_takes_no_chunks_and_is_to_be_emptied() {
     assert!(member.link().is_some(), "it can be read and copied from");
     let told = pool.nodes.events().take();
     assert!(told.is_some_and(|told| told.0 == PoolEvent::Draining && told.1.id == member.id));
-    assert!(pool.nodes.events().take().is_none(), "it is told once");
+    assert!(
+        pool.nodes.events().take().is_none(),
+        "the pool reports it once"
+    );
     // Its process is still there, so a wake brings no other.
     assert!(pool.ensure(Duration::from_millis(200)).await.is_none());
     assert_eq!(pool.view().state, NodeState::Draining);

@@ -103,7 +103,7 @@ async fn a_node_that_signs_its_answer_is_woken() {
 }
 
 #[tokio::test]
-async fn a_200_that_is_no_answer_wakes_nobody() {
+async fn a_200_that_is_no_answer_wakes_no_node() {
     for body in ["", "OK", "<html>welcome</html>", "{}", "{\"version\":1}"] {
         assert_eq!(
             failure("200 OK", body, Then::Close).await,
@@ -136,7 +136,7 @@ async fn an_endless_answer_is_given_up() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_answer_is_waited_for_until_the_deadline() {
+async fn the_proxy_waits_for_a_silent_node_until_the_deadline() {
     let patience = Duration::from_millis(100);
     for (status, body) in [("", ""), ("200 OK", "{\"version\"")] {
         let url = server(status, body, Then::Hang).await;
@@ -146,7 +146,7 @@ async fn whoever_does_not_answer_is_waited_for_until_the_deadline() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_unreachable() {
+async fn an_address_where_no_node_listens_is_unreachable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
@@ -155,7 +155,7 @@ async fn nobody_there_is_unreachable() {
 }
 
 #[tokio::test]
-async fn a_refusal_because_of_a_later_epoch_is_told_apart() {
+async fn the_proxy_tells_a_refusal_because_of_a_later_epoch_from_others() {
     let fenced = WakeRefusal::fenced(&wake(false), 9, &secret());
     let url = server("409 Conflict", fenced.to_line(), Then::Close).await;
     let error = post(&url, false, LONG).await.unwrap_err();
@@ -173,7 +173,7 @@ async fn a_refusal_because_of_a_later_epoch_is_told_apart() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_in_its_own_words_if_they_are_few() {
+async fn the_proxy_quotes_a_refusal_if_its_words_are_few() {
     let refusal = WakeRefusal::new(WakeRefusalKind::Leaving, "going");
     let url = server("503 Busy", refusal.to_line(), Then::Close).await;
     let error = post(&url, false, LONG).await.unwrap_err();
