@@ -1,4 +1,4 @@
-# What looks further than CI, and what changes though nobody changes anything.
+# What looks further than CI, and what changes without a commit.
 name: Nightly
 
 on:

@@ -25,8 +25,8 @@ data:
   INFINICACHE_RECOVERY_DEADLINE: 60s
   # Pods that start all at once on one host take their time.
   INFINICACHE_WAKE_DEADLINE: 15s
-  # Clients need no password, until it is told which (docs/access.md):
+  # Clients need no password, until you give the proxy one (docs/access.md):
   # INFINICACHE_PASSWORD_FILE: /etc/infinicache/secret/password
-  # What goes wrong with the API is told by the proxy itself.
+  # The proxy itself reports what goes wrong with the API.
   INFINICACHE_LOG: info,kube_client=off
   INFINICACHE_LOG_FORMAT: json

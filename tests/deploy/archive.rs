@@ -86,7 +86,7 @@ fn the_same_binary_is_the_same_image() {
 }
 
 #[test]
-fn whoever_does_not_say_what_the_image_is_of_is_told_how() {
+fn a_call_that_does_not_say_what_the_image_is_of_prints_the_usage() {
     let output = outside::run(&mut Command::new(repository("docker/archive")));
     assert_eq!(output.status.code(), Some(2));
     assert!(outside::said(&output).contains("Usage: docker/archive BINARY NAME:TAG"));

@@ -11,13 +11,13 @@ use crate::{
     repository,
 };
 
-/// Everything that anybody listens on, and some where nobody does.
+/// Every port that a party listens on, and some where none does.
 const PORTS: [u64; 22] = [
     22, 53, 80, 443, 5353, 6378, 6379, 6380, 6381, 6382, 6383, 6443, 8008, 8012, 8013, 8022, 8080,
     8081, 8443, 9090, 9091, 16443,
 ];
 
-/// Somebody in the cluster, and the names by which the table speaks of him.
+/// A sender or receiver in the cluster, and the names by which the table speaks of it.
 struct Party {
     name: &'static str,
     roles: Vec<&'static str>,
@@ -136,7 +136,7 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
     ];
     let policies = of_kind(all, "networking.k8s.io/v1", "NetworkPolicy");
     for party in &mut parties {
-        // Ours let nobody in but those that the other rows name.
+        // Ours let in only the parties that the other rows name.
         if !is_ours(party) {
             party.roles.push("any address");
         }

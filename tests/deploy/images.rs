@@ -193,7 +193,7 @@ fn builder_and_runtime_are_of_one_release_of_debian() {
 }
 
 #[test]
-fn images_run_as_nobody_in_particular_and_tell_their_version() {
+fn images_run_as_an_unprivileged_user_and_tell_their_version() {
     for (name, program) in IMAGES {
         let file = file(name);
         assert_eq!(file.all("USER"), ["65532:65532"]);

@@ -1,7 +1,7 @@
 //! What is in `deploy/` and `docker/`, without a cluster.
 //!
-//! Nobody who changes a manifest has a cluster at hand, so that it is one a
-//! cluster would take, and that it does what it is for, is tested here:
+//! A developer who changes a manifest seldom has a cluster at hand. So these tests check that a
+//! cluster would take it, and that it does what it is for:
 //!
 //! - [`kustomize`]: an overlay as `kubectl apply -k` would send it;
 //! - [`shape`]: which fields there may be, as data;

@@ -163,7 +163,7 @@ impl Cluster {
         pool.unwrap()
     }
 
-    /// A connection that does what it is told, byte by byte.
+    /// A connection that sends what the test gives it, byte by byte.
     pub(crate) async fn raw(&self) -> Raw {
         Raw::connect(self.redis).await
     }

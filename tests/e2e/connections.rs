@@ -12,10 +12,10 @@ use crate::{
     values::Value,
 };
 
-/// What a client is told that is one too many.
+/// What the proxy answers a client that is one too many.
 const TOO_MANY: &str = "-ERR max number of clients reached";
 
-/// Connects so many clients, and asks each for a sign of life; what they are told.
+/// Connects so many clients, and asks each for a sign of life; what the proxy answers them.
 async fn crowd(cluster: &Cluster, count: usize) -> (Vec<Raw>, Vec<String>) {
     let (mut clients, mut told) = (Vec::new(), Vec::new());
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Nodes are told to go, and what they hold moves to others first.
+//! Nodes get SIGTERM, and what they hold moves to others first.
 
 use std::time::{Duration, Instant};
 

@@ -22,7 +22,7 @@ const KILLS: usize = 3;
 /// Clients that ask all the time.
 const CLIENTS: usize = 8;
 
-/// What a client is told whose command may have been run.
+/// The error that a client gets whose command may have been run.
 const IN_DOUBT: &str = "-INDOUBT ";
 
 /// What clients do until they are to stop.
@@ -31,7 +31,7 @@ pub(crate) struct Load {
     pub(crate) is_over: AtomicBool,
     /// Rounds of all clients.
     pub(crate) rounds: AtomicU64,
-    /// Commands of which nobody knew whether they were done.
+    /// Commands that a front answered with `INDOUBT`.
     pub(crate) in_doubt: AtomicU64,
 }
 

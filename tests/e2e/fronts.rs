@@ -97,7 +97,7 @@ async fn long_values_pass_the_proxy_by_in_whichever_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_with_a_command_is_told_alike_by_front_and_proxy() {
+async fn front_and_proxy_say_alike_what_is_wrong_with_a_command() {
     let cluster = Cluster::start(|up| up.max_object_bytes("4MiB")).await;
     let front = Front::start(&cluster).await;
     let value = Value::new(1, 200_000);

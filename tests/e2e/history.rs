@@ -65,7 +65,7 @@ pub(crate) enum Outcome {
     Read(Result<Value, String>),
     /// It was not done, and will not be.
     Failed,
-    /// Nobody knows.
+    /// The client does not know whether it was done.
     Unknown,
 }
 

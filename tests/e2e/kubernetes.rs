@@ -83,7 +83,7 @@ async fn a_pod_that_is_deleted_is_emptied_while_it_runs_and_another_takes_its_pl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_are_all_replaced_hand_over_and_are_let_go_though_their_pods_stay() {
-    // Before they are woken again nobody knows that there are others.
+    // Until it wakes them again, the proxy does not know that there are others.
     let platform = Platform::start_with(&[("INFINICACHE_NODE_IDLE_WINDOW", "6s")]).await;
     let mut stored = stored(&platform, 2).await;
     let traffic = Traffic::start(vec![platform.redis().await, platform.redis().await]);
@@ -147,7 +147,7 @@ async fn services_that_are_added_join_and_those_that_are_removed_are_emptied_and
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_nobody() {
+async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_no_client() {
     let mut platform = Platform::start().await;
     let traffic = Traffic::start(vec![platform.redis().await, platform.redis().await]);
     platform.api.stop().await;
@@ -157,7 +157,7 @@ async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_nobody() {
     })
     .await;
     let mut stored = stored(&platform, 1).await;
-    // Nobody is told of that.
+    // No watch reports this to the proxy.
     let old = platform.service("infinicache-node-13");
     platform.api.remove(&old);
     let mut new = old;
@@ -222,7 +222,7 @@ async fn nodes_that_are_all_deleted_are_let_go_with_what_they_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_that_is_rotated_restarts_nobody_and_fails_no_request() {
+async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
     const NEW: &str = "fedcba9876543210fedcba9876543210";
     let platform = Platform::start().await;
     let mut stored = stored(&platform, 1).await;

@@ -29,7 +29,7 @@
 //!   when the proxy is lost; `replicas`: several proxies that take over from each other;
 //! - `connections`: more of them than there may be, and those whose client vanishes;
 //! - `survival`, `frozen`, `half_written`: nodes and clients that fail;
-//! - `evacuation`: nodes that are told to go;
+//! - `evacuation`: nodes that get SIGTERM;
 //! - `restart`: the proxy fails;
 //! - `classes`, `backing_store`, `origin`: what is behind memory; `jobs`: policies with an end;
 //! - `shrunken`: nodes that are gone for good;

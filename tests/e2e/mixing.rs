@@ -1,4 +1,4 @@
-//! Whoever reads while others write gets one value, never parts of several.
+//! A client that reads while others write gets one value, never parts of several.
 
 use std::{
     sync::{
@@ -204,7 +204,7 @@ async fn of_writers_that_overwrite_each_other_every_reader_gets_one() {
     while let Some(ended) = reading.join_next().await {
         ended.unwrap();
     }
-    // Now that nobody writes, all ways lead to the same.
+    // Now that no client writes, all ways lead to the same.
     let client = cluster.client().await;
     for key in 0..KEYS {
         let key = format!("key-{key}");

@@ -119,7 +119,7 @@ async fn it_looks_through_all_keys() {
     assert_eq!(printed(&cluster, &["-n", "4", "DBSIZE"], "").await, "0\n");
 }
 
-/// Somebody at a terminal, in which a program runs until this is dropped.
+/// A user at a terminal, in which a program runs until this is dropped.
 struct Terminal {
     child: Child,
     /// What was shown since what was waited for last.

@@ -107,7 +107,7 @@ async fn what_expires_is_gone() {
     }
     assert_eq!(get(redis, "kept").await.unwrap(), "value");
     assert_eq!(dbsize(redis).await, 2);
-    // Nobody has to ask for a key that it may go.
+    // The proxy removes an expired key though no client asks for it.
     until("expired keys are removed", async || {
         let metrics = cluster.metrics().await;
         let name = "infinicache_proxy_objects_removed_total";

@@ -82,7 +82,7 @@ async fn a_client_of_ours_may_be_given_any_proxy() {
 }
 
 /// Loses the leader by a signal while clients of the other proxies are at work; how many of their
-/// commands nobody knew the outcome of.
+/// commands ended in doubt.
 async fn lose_leader_by(signal: Signal) -> u64 {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
@@ -121,7 +121,7 @@ async fn clients_of_the_others_go_on_when_the_leader_freezes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_told_to_go_leaves_nothing_in_doubt() {
+async fn a_leader_that_gets_sigterm_leaves_nothing_in_doubt() {
     assert_eq!(lose_leader_by(Signal::TERM).await, 0);
 }
 

@@ -25,7 +25,7 @@ impl Raw {
         Self::try_connect(address).await.unwrap()
     }
 
-    /// The same, unless nobody listens there.
+    /// The same, unless no process listens there.
     pub(crate) async fn try_connect(address: SocketAddr) -> Option<Self> {
         let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).unwrap();

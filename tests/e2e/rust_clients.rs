@@ -18,7 +18,7 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Frees a lock, if it is still that of whoever asks.
+/// Frees a lock, if it is still that of the caller.
 const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 

@@ -13,7 +13,7 @@ use crate::{
 const READING: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_that_end_are_followed_by_others_and_nobody_notices() {
+async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_HOLD_WAKES", true)
             .env("INFINICACHE_BILLING_CYCLE", "200ms")

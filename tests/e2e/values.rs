@@ -169,7 +169,7 @@ impl Check {
 }
 
 #[test]
-fn a_value_is_told_from_its_bytes_and_from_no_others() {
+fn a_value_is_recognised_by_its_bytes_and_by_no_others() {
     let value = Value::new(7, 1000).next(1001);
     let bytes = value.bytes();
     assert_eq!(Value::of(&bytes), value);

@@ -5,7 +5,7 @@
 //!      ◀─── lane, with what the node suffers ─────
 //! ```
 //!
-//! Nodes are told to dial a [`Wire`], which passes everything on to the proxy.
+//! The proxy tells nodes to dial a [`Wire`], which passes everything on to the proxy.
 //! What it does besides can be changed at any time, for one node or for all;
 //! all that looks random in it follows from the seed of the test.
 //!
@@ -103,7 +103,7 @@ impl Wire {
         self.harmed.load(Relaxed)
     }
 
-    /// Nobody suffers any more.
+    /// Ends the faults of all nodes.
     pub(crate) fn heal(&self) {
         self.harm_all(Fault::None);
     }

@@ -1,5 +1,5 @@
-//! `crates/client/api.txt` lists what applications see of the Rust client, so that a change of it is
-//! seen by whoever reviews one.
+//! `crates/client/api.txt` lists what applications see of the Rust client, so that a reviewer sees
+//! each change of it.
 //!
 //! The compiler warns of a `pub` that cannot be reached from outside. So the public items are those
 //! that say `pub`, and the impls of traits for them.

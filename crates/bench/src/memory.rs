@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_read_and_what_is_not_is_left_out() {
+    fn figures_that_the_server_reports_are_read_and_the_others_are_left_out() {
         let told =
             "# Memory\r\nused_memory:1024\r\nused_memory_human:1K\r\nused_memory_rss:4096\r\n";
         let memory = Memory {

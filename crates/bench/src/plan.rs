@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_first_is_last_the_next_time() {
+    fn the_target_that_was_first_is_last_the_next_time() {
         let orders = [0, 1, 2].map(|number| plan().order(number));
         assert_eq!(orders, [[0, 1], [1, 0], [0, 1]]);
     }
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_is_not_there_is_told_by_its_name() {
+    fn the_error_names_a_target_that_is_not_there() {
         let error = plan().run(|_| {}).unwrap_err().to_string();
         assert!(error.starts_with("redis://127.0.0.1:1: "), "{error}");
     }

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_by_their_code_only() {
+    fn a_refusal_keeps_only_its_code() {
         for (reply, code) in [
             ("OOM command not allowed", "OOM"),
             ("ERR", "ERR"),

@@ -6,16 +6,16 @@ use hdrhistogram::Histogram;
 
 use crate::request::{Failure, RequestOutcome};
 
-/// The longest time that is told from longer ones, in nanoseconds: an hour.
+/// The longest time that a tally distinguishes from longer ones, in nanoseconds: an hour.
 const LONGEST: u64 = 3_600_000_000_000;
 
 /// Digits of a time that are kept.
 const DIGITS: u8 = 3;
 
-/// Kinds of failures that are told from each other.
+/// How many kinds of failures a tally keeps apart.
 const FAILURES: usize = 32;
 
-/// What requests can turn out to be, as far as their times are told apart.
+/// What requests can turn out to be, as far as a tally keeps their times apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RequestKind {
     /// A GET with a value.

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_user_is_told_and_none_too_early() {
+    async fn every_user_gets_its_ticks_and_none_too_early() {
         let began = Instant::now();
         let (_metronome, ticks) = Ticker::start(began, 1000.0, 30, 3).unwrap();
         for (user, mut ticks) in ticks.into_iter().enumerate() {

@@ -12,7 +12,7 @@ use crate::{popularity::Popularity, random::mix, request::Operation, weights::We
 pub struct Workload {
     /// How large values are. The size of a key is always the same.
     pub sizes: Weights<ByteSize>,
-    /// How many nodes the cache that is asked has, if that is told.
+    /// How many nodes the cache that is asked has, if the plan says so.
     pub nodes: Option<u64>,
     /// What is asked.
     pub mix: Weights<Operation>,
@@ -310,7 +310,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn it_is_told_in_a_line() {
+    fn a_workload_describes_itself_in_a_line() {
         assert_eq!(
             small().describe(),
             "1KiB · get 80%, set 20% · 2 connections · 100 keys"

@@ -128,7 +128,7 @@ fn what_is_not_answered_in_time_fails_and_nothing_waits_for_it() {
 }
 
 #[test]
-fn refusals_and_nonsense_are_told_apart() {
+fn the_report_keeps_refusals_and_nonsense_apart() {
     let address = server(|number, value| match number {
         0 => Reply::Bytes(b"-OOM no room\r\n".to_vec()),
         1 => Reply::Bytes(b"*1\r\n".to_vec()),

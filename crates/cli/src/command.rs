@@ -29,7 +29,8 @@ use infinicache_daemon::{telemetry, traces::TraceOptions};
 #[cfg(not(feature = "kubernetes"))]
 use self::{no_kubernetes as cache, no_kubernetes as doctor};
 
-/// What goes wrong. What a node finds wrong, the proxy tells in terms of objects, and what goes wrong with the API of a cluster, whoever asked.
+/// What goes wrong. The proxy reports what a node finds wrong, in terms of objects. The command that
+/// calls the API of a cluster reports what goes wrong there.
 const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off";
 
 /// An in-memory cache for large objects, erasure-coded over nodes that sleep when they hold nothing.

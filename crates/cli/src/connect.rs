@@ -168,8 +168,8 @@ impl Servers {
     }
 }
 
-/// Connects, runs `operation` to its end or until a signal, and takes leave: what was given up and
-/// what has ended is told in the background, so that proxies need not wait for more of it.
+/// Connects, runs `operation` to its end or until a signal, and takes leave: the client tells
+/// the proxies in the background what it gave up and what has ended, so that they need not wait for it.
 fn run<T>(
     connecting: impl Future<Output = Result<T>>,
     operation: impl AsyncFnOnce(&T) -> Result<()>,
@@ -211,7 +211,7 @@ fn stop() -> io::Result<impl Future<Output = Ending>> {
     })
 }
 
-/// Reads an address, so that a slip, such as a word alone, is told before anything is tried.
+/// Reads an address, so that the command reports a slip, such as a word alone, before it connects.
 fn address(text: &str) -> Result<Address, String> {
     let after_host = text.rsplit(']').next().unwrap_or_default();
     if !text.contains("://") && !after_host.contains(':') {
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_told_in_one_line() {
+    fn a_key_prints_as_one_line() {
         assert_eq!(Key::from(OsString::from("a\nb")).to_string(), r#""a\nb""#);
     }
 }

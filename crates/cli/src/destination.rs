@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_told_by_its_name() {
+    fn the_error_names_what_cannot_be_written() {
         for path in ["/nowhere/file", "/tmp", "/"] {
             let error = Destination::open(Some(Path::new(path))).unwrap_err();
             assert!(error.to_string().ends_with(path), "{error:#}");

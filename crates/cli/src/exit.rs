@@ -60,7 +60,7 @@ impl Ending {
         }
     }
 
-    /// Whether the user knows, because he did it himself or was told.
+    /// Whether the user knows, because they did it or have seen the message.
     fn is_known(&self) -> bool {
         matches!(self, Self::OutputClosed | Self::Signal(_) | Self::Usage)
     }

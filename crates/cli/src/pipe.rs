@@ -39,7 +39,7 @@ pub struct Intake {
 impl Intake {
     /// Begins to read `file` from where it stands.
     ///
-    /// Of one that was told to be `whole`, the last of its bytes are given only if it has not
+    /// If the caller passes `whole`, the intake gives the last bytes only if the file has not
     /// been changed since: what was read of it might never have been in it at once.
     ///
     /// # Errors

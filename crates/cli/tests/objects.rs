@@ -187,7 +187,7 @@ async fn a_part_of_a_value_is_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_miss_is_told_by_the_status_and_leaves_no_file() {
+async fn a_miss_shows_in_the_status_and_leaves_no_file() {
     let cache = Cache::new("miss").await;
     cache.write("file", b"before");
     for line in [
@@ -209,7 +209,7 @@ async fn a_miss_is_told_by_the_status_and_leaves_no_file() {
 }
 
 #[tokio::test]
-async fn conditions_and_deletion_are_told_by_the_status() {
+async fn conditions_and_deletion_show_in_the_status() {
     let cache = Cache::new("conditions").await;
     cache.write("one", b"one");
     cache.write("two", b"two");
@@ -405,7 +405,7 @@ async fn a_cache_is_found_by_the_url_that_redis_clients_are_given() {
 }
 
 #[tokio::test]
-async fn what_is_not_accepted_or_not_there_is_told_apart() {
+async fn the_status_distinguishes_what_is_not_accepted_from_what_is_not_there() {
     let cache = Cache::new("refused").await;
     // Four nodes of 32 MiB.
     let (put, mut input) = cache.begin_put("large", &[7; 1 << 20]).await;

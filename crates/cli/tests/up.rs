@@ -196,7 +196,7 @@ async fn a_program_that_is_replaced_while_it_runs_goes_on() {
 }
 
 #[tokio::test]
-async fn output_that_nobody_reads_ends_it_quietly_and_that_finds_no_room_is_told() {
+async fn a_closed_output_ends_it_quietly_and_a_full_one_with_an_error() {
     for (output, status, says) in [
         (closed_pipe(), 141, ""),
         (full_device(), 1, "cannot write to standard output: "),
@@ -237,7 +237,7 @@ fn full_device() -> Stdio {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_told_with_the_flag_that_changes_it() {
+async fn the_error_for_a_port_in_use_names_the_flag_that_changes_it() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = listener.local_addr().unwrap().port();
     let [free] = ports();

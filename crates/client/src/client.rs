@@ -132,7 +132,7 @@ impl Client {
 
     /// Waits until the proxies have heard which reads have ended and which writes were given up.
     ///
-    /// They are told in the background. A process that is about to exit calls this, or the
+    /// The client tells them in the background. A process that is about to exit calls this, or the
     /// proxies keep what is of no use any more until they find out by themselves.
     pub async fn flush(&self) {
         self.proxies.told().await;

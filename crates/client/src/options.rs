@@ -149,7 +149,7 @@ impl PutOptions {
     /// The value is stored only in the place of this version: compare and set.
     ///
     /// The cache may write a value anew by itself, though seldom, and it has another version then.
-    /// So whoever is refused reads the value again before anything else.
+    /// So after a refusal the caller reads the value again before anything else.
     #[must_use]
     pub fn if_version(self, version: Version) -> Self {
         self.only(Only::Replaces(version))

@@ -1,6 +1,6 @@
 //! Where the pool's secret comes from: a file, or a variable.
 //!
-//! A file is [followed](follow), so that a secret can be rotated and nobody has to be restarted.
+//! A file is [followed](follow), so that a process takes up a rotated secret without a restart.
 
 use std::{
     fmt,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rotation_is_noticed_by_whoever_follows_it() {
+    async fn a_process_that_follows_the_file_notices_a_rotation() {
         let volume = Volume::new("following");
         volume.turn("one", &[("pool-secret", SECRET)]);
         let source = volume.source();

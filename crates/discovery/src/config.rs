@@ -39,7 +39,7 @@ pub enum Platform {
 }
 
 impl Discovery {
-    /// Whether anybody is asked.
+    /// Whether the proxy asks a platform for its nodes.
     pub fn is_on(&self) -> bool {
         self.discover == Platform::Kubernetes
     }

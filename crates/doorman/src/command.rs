@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_told_apart() {
+    fn the_doorman_recognises_what_is_no_command() {
         for odd in [
             &b"*x\r\n"[..],
             b"*1\r\n+PING\r\n",

@@ -31,7 +31,7 @@ pub(crate) struct Greeting<'a> {
     told: BTreeMap<(Rank, String), Vec<u8>>,
 }
 
-/// What is told first: the rest may need it.
+/// What the doorman sends to a proxy first: the rest may need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Login,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_told_the_last_of_each_sort_and_who_it_is_first() {
+    fn a_proxy_gets_the_last_of_each_sort_and_the_login_first() {
         let login = Login::password("p");
         let mut greeting = Greeting::new(&login);
         for line in [

@@ -10,7 +10,7 @@
 //!
 //! Pools of connections connect anew as soon as they are cut, and probes never end. So connections
 //! wake nothing, and neither do the commands that clients begin with: commands do that need the cache.
-//! What was answered here is told to the proxy before the first of them.
+//! Before the first of them, the doorman sends the proxy the commands that it has answered itself.
 //!
 //! - `command`: the first command of what was received: pure;
 //! - `greeting`: what is answered here: pure;

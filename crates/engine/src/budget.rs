@@ -78,7 +78,7 @@ impl Reservation {
         Self(self.0.split(bytes).expect("no more than there are"))
     }
 
-    /// Keeps the reservation for as long as anybody refers to `bytes`.
+    /// Keeps the reservation for as long as a clone or a slice of the returned bytes lives.
     pub fn hold(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(BudgetedBytes {
             bytes,
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_gets_memory_when_it_is_given_back() {
+    async fn a_caller_that_waits_gets_memory_when_it_is_given_back() {
         let budget = Budget::new(100);
         let all = budget.reserve(1_000).await;
         assert_eq!(budget.used(), 100);

@@ -22,13 +22,13 @@ const HEDGE_DELAY: Bounds = Bounds {
     first: Duration::from_millis(100),
     // Less would hedge against the scheduler's noise.
     least: Duration::from_millis(20),
-    // However slow everybody is.
+    // However slow all members are.
     most: Duration::from_millis(400),
     window: 256,
     recent: Duration::MAX,
 };
 
-/// After how many answers the hedge delay is told anew: every read asks for it.
+/// After how many answers the tracker computes the hedge delay anew: every read asks for it.
 const REFRESH: usize = 32;
 
 /// How long a member is avoided after a late answer.
@@ -53,7 +53,7 @@ impl LatencyState {
 #[derive(Debug)]
 struct LevelLatencies {
     latencies: AdaptiveTimeout,
-    /// How many there were since `hedge_delay` was told.
+    /// How many there were since the tracker computed `hedge_delay`.
     since: usize,
     hedge_delay: Duration,
 }

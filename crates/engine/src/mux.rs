@@ -112,7 +112,7 @@ impl Mux {
     }
 
     /// When the last request was made that was answered, by the [clock of leases](clock::boottime):
-    /// whoever answered it took the caller for the one to be answered since.
+    /// the peer that answered it took the caller for the one to be answered since.
     pub fn vouched(&self) -> Option<Instant> {
         self.shared().slots().vouched
     }

@@ -66,7 +66,7 @@ enum Limit<'a> {
     Any,
     /// So many. A domain that is not known may be one that is full.
     Bound(usize),
-    /// Of nodes of this rank as many as are told by its name, and `more`; of lower ranks any, and
+    /// Of nodes of this rank as many as `of` has for its name, and `more`; of lower ranks any, and
     /// of higher ones none.
     Quota {
         of: &'a IdMap<&'a str, usize>,

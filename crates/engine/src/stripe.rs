@@ -26,7 +26,7 @@ enum Unit {
 /// Who can give a unit, as far as the caller knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// Nobody.
+    /// No member.
     Nobody,
     /// No member needs to: the unit has no bytes.
     Empty,

@@ -1,4 +1,4 @@
-//! What is buffered is bounded, and nobody waits for memory that only they hold.
+//! What is buffered is bounded, and no read or write waits for memory that only it holds.
 
 mod support;
 

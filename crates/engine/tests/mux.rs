@@ -130,7 +130,7 @@ fn call(link: &MuxLink, request: Request) -> tokio::task::JoinHandle<Reply> {
 }
 
 #[tokio::test]
-async fn answers_that_come_in_any_order_reach_whoever_asked() {
+async fn answers_that_come_in_any_order_reach_their_callers() {
     let (mux, mut peer) = connect();
     let links: Vec<MuxLink> = (0..5).map(|member| mux.link(MemberId(member))).collect();
     let calls = (0..500).map(|unit| links[unit as usize % 5].call(get(unit)));
@@ -151,7 +151,7 @@ async fn answers_that_come_in_any_order_reach_whoever_asked() {
 }
 
 #[tokio::test]
-async fn when_the_peer_closes_everybody_is_told() {
+async fn when_the_peer_closes_every_call_fails() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
     let calls: Vec<_> = (0..100).map(|unit| call(&link, get(unit))).collect();
@@ -170,7 +170,7 @@ async fn when_the_peer_closes_everybody_is_told() {
 }
 
 #[tokio::test]
-async fn closing_tells_everybody_and_the_peer() {
+async fn closing_tells_every_caller_and_the_peer() {
     let (mux, mut peer) = connect();
     let waiting = call(&mux.link(MEMBER), get(1));
     peer.frames(1).await;
@@ -180,7 +180,7 @@ async fn closing_tells_everybody_and_the_peer() {
 }
 
 #[tokio::test]
-async fn a_connection_that_nobody_refers_to_any_more_ends() {
+async fn a_connection_ends_with_its_last_handle() {
     let (mux, mut peer) = connect();
     let (other, link) = (mux.clone(), mux.link(MEMBER));
     let waiting = call(&link, get(1));
@@ -210,7 +210,7 @@ async fn an_answer_that_does_not_come_in_time_is_late_and_then_ignored() {
 }
 
 #[tokio::test]
-async fn answers_to_nobodys_request_are_ignored() {
+async fn answers_to_unknown_requests_are_ignored() {
     let (mux, mut peer) = connect();
     peer.send(Reply::DONE.into_frame(999)).await;
     let waiting = call(&mux.link(MEMBER), get(7));
@@ -222,7 +222,7 @@ async fn answers_to_nobodys_request_are_ignored() {
 }
 
 #[tokio::test]
-async fn frames_that_answer_nothing_are_given_to_whoever_wants_them() {
+async fn frames_that_answer_nothing_go_to_the_owner_that_wants_them() {
     let (here, there) = duplex(1 << 16);
     let (reader, writer) = tokio::io::split(here);
     let (sender, mut frames) = mpsc::unbounded_channel();
@@ -274,7 +274,7 @@ async fn a_caller_that_leaves_frees_its_credit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_member_exhausts_its_own_credit_and_nobody_elses() {
+async fn a_frozen_member_exhausts_only_its_own_credit() {
     let (mux, mut peer) = connect();
     let (frozen, well) = (mux.link(MEMBER), mux.link(MemberId(2)));
     let stuck: Vec<_> = (0..100).map(|_| call(&frozen, put(MAX_PAYLOAD))).collect();
@@ -362,7 +362,7 @@ async fn one_that_does_not_answer_leaves_the_others_their_answers() {
     let replies = asking.await.unwrap();
     assert_eq!(replies, [done("1"), Reply::Late, Reply::Unreachable]);
 
-    // An answer that comes too late disturbs nobody.
+    // An answer that comes too late disturbs no other call.
     peer.answer(&frames[1]).await;
     let link = mux.link(MEMBER);
     let asking = tokio::spawn(async move { link.call(get(4)).await });

@@ -49,7 +49,7 @@ fn both(code: &str, spare: usize) -> [FakePool; 2] {
 }
 
 #[tokio::test]
-async fn what_is_put_is_got_whatever_its_size_and_whether_or_not_it_is_told() {
+async fn what_is_put_is_got_whatever_its_size_and_whether_or_not_the_writer_announces_it() {
     for code in CODES {
         let pool = FakePool::new(code, 0);
         for size in sizes(data(code)) {

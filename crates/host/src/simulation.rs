@@ -1,6 +1,6 @@
 //! Many processes on one thread, in virtual time, decided by one seed.
 //!
-//! [`run`] has the world for one thread: a runtime whose clock advances when nobody has anything
+//! [`run`] has the world for one thread: a runtime whose clock advances when no task has anything
 //! left to do, random numbers of the seed, and the rules that are left out. A [`Process`] is what
 //! tasks belong to: it can be frozen, as by SIGSTOP, and killed.
 

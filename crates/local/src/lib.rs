@@ -34,7 +34,7 @@ struct ProxyFlags {
     config: infinicache_proxy::Config,
 }
 
-/// Runs an example with a cache of its own, which it is told the address of.
+/// Runs an example with a cache of its own, and passes it the address.
 ///
 /// # Errors
 ///

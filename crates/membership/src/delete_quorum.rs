@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_from_somebody_else_changes_nothing() {
+    fn an_answer_from_another_member_changes_nothing() {
         let mut quorum = quorum();
         quorum.acknowledged(0, 4);
         assert_eq!(quorum.outstanding().count(), 5);

@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_stored_that_has_gone_makes_up_for_nobody_who_is_there() {
+    fn what_a_member_stored_that_has_gone_makes_up_for_no_member_that_is_there() {
         let mut view = of(1);
         view.join(7);
         view.advance();
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_loses_everybody_goes_on_with_others() {
+    fn a_pool_that_loses_all_members_goes_on_with_others() {
         let mut view = of(3);
         (0..3).for_each(|member| view.lost(member));
         view.join(5);

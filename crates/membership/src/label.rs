@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_of_a_later_format_is_told_from_what_is_none() {
+    fn decoding_distinguishes_a_label_of_a_later_format_from_what_is_none() {
         for label in [&[2][..], &[9; HEAD]] {
             let newer = Err(LabelError::Newer(label[0]));
             assert_eq!(decode(Bytes::copy_from_slice(label)), newer);

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_left_by_silent_members_has_none_until_somebody_is_heard_of() {
+    fn a_run_that_silent_members_left_has_none_until_it_hears_a_member() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         lease.heard(1, start);

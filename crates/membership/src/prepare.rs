@@ -10,7 +10,7 @@
 //!
 //! Time is up after a deadline if values can do without the members that are
 //! missing, and only when these are taken for dead if not. If the first two do not
-//! hold by then either, nothing is believed of anybody: what the pool held is lost
+//! hold by then either, the run believes no member: what the pool held is lost
 //! to it, and counted.
 //!
 //! A node that hears from another run, which leads, says so instead of obeying

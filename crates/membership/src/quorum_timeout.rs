@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_held_up_waits_anew() {
+    fn a_proxy_that_was_held_up_waits_anew() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
         let end = timeout.ends(1, 2);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_always_held_up_does_not_wait_for_ever() {
+    fn a_proxy_that_is_always_held_up_does_not_wait_for_ever() {
         let mut now = Instant::now();
         let mut timeout = QuorumTimeout::new(now);
         let begins_anew = |_: &usize| {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn more_are_waited_for_longer_but_nobody_for_ever() {
+    fn the_proxy_waits_longer_for_more_members_but_never_for_ever() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
         assert_eq!(timeout.ends(3, 2), start + CALL_TIMEOUT);

@@ -201,7 +201,7 @@ impl<M: Copy> RecoveredState<M> {
 }
 
 impl<M: Copy> RecoveredObject<M> {
-    /// One of which nobody holds anything yet.
+    /// One of which no member holds anything yet.
     fn empty(label: &Label, write: WriteId) -> Self {
         Self {
             key: label.key[..].into(),
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_of_expiry_counts_whoever_has_it() {
+    fn the_last_change_of_expiry_counts_whichever_member_has_it() {
         let changed = |sequence, at_ms| InventoryEntry {
             expiry: Expiry { sequence, at_ms },
             ..entry("key", 1, 1)

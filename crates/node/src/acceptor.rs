@@ -17,7 +17,7 @@ use infinicache_wire::{
     view::{GrantedLease, PromiseInfo},
 };
 
-/// Leases of earlier runs that are told apart. There are more only if candidates take turns.
+/// Leases of earlier runs that the node keeps apart. There are more only if candidates take turns.
 const MOST_EARLIER: usize = 8;
 
 /// What is remembered.

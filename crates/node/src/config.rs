@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_holds_what_it_is_told_to_or_what_its_container_allows() {
+    fn a_node_holds_what_its_flag_says_or_what_its_container_allows() {
         let config = |flags: &[&str]| {
             Config::try_parse_from([&["node", "--name", "n"], flags].concat()).unwrap()
         };

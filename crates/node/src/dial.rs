@@ -304,7 +304,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_says_nothing_leaves_time_for_the_next() {
-        // Its backlog takes the connection, and nobody reads from it.
+        // Its backlog takes the connection, and the test never reads from it.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [
             silent.local_addr().unwrap(),

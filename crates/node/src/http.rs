@@ -7,7 +7,7 @@
 //! | `GET /readyz` | 200: it may be woken; 503 once it is about to go |
 //! | `GET /metrics` | metrics for Prometheus |
 //!
-//! Anybody in the network may connect, so connections, headers, bodies and
+//! Any process in the network may connect, so connections, headers, bodies and
 //! times are all bounded.
 
 use std::{sync::Arc, time::Duration};

@@ -48,7 +48,7 @@
 //! - `closed_chunks`: chunks of which no unit is wanted any more;
 //! - [`store`]: the chunks;
 //! - `disk`: a file for their units, if they are not to be in memory; `spill`: requests that wait for it;
-//! - `metrics`: what is told to operators.
+//! - `metrics`: what the node reports to operators.
 #![forbid(unsafe_code)]
 
 pub mod acceptor;

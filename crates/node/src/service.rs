@@ -288,7 +288,7 @@ impl Service {
         self.change(|store| stale::begin_epoch(store, now, epoch));
     }
 
-    /// Waits until no chunk is held that anybody could miss. From then on none is taken: it would
+    /// Waits until the node holds no chunk that a proxy could miss. Then it takes none: that would
     /// be acknowledged, and go with the process.
     pub(crate) async fn until_empty(&self) {
         while !self.close_if_empty() {

@@ -160,7 +160,7 @@ impl Store {
         self.limits
     }
 
-    /// Whether nothing is held that anybody could still miss: no complete chunk and no pending one.
+    /// Whether the store holds nothing that a proxy could miss: no complete chunk and no pending one.
     pub fn is_vacant(&self) -> bool {
         self.usage.complete_chunks == 0 && self.usage.pending_chunks == 0
     }

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_the_past_or_for_somebody_else_is_refused() {
+    fn a_token_of_the_past_or_for_another_instance_is_refused() {
         let mut tokens = Tokens::default();
         let old = token(1, Permission::Get, clock::unix_ms());
         assert!(tokens.show(&old, &identity()).is_err());

@@ -68,7 +68,7 @@ async fn many_chunks_are_copied_at_once() {
 }
 
 #[tokio::test]
-async fn why_a_chunk_was_not_copied_is_told() {
+async fn a_node_says_why_it_did_not_copy_a_chunk() {
     let (source, target) = (
         TestNode::start(&[]).await,
         TestNode::start(&["--memory=1MiB"]).await,
@@ -197,7 +197,7 @@ async fn over_a_direct_link_units_move_and_nothing_is_decided() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_know_the_secret_gets_nothing() {
+async fn a_caller_without_the_secret_gets_nothing() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;

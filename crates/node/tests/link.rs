@@ -257,7 +257,7 @@ async fn only_a_genuine_welcome_of_our_protocol_is_followed() {
 }
 
 #[tokio::test]
-async fn a_proxy_is_told_the_highest_epoch_that_the_node_has_followed() {
+async fn a_node_tells_a_proxy_the_highest_epoch_that_it_has_followed() {
     let node = TestNode::start(&[]).await;
     let mut proxy = Proxy::bind().await;
     proxy.epoch = 7;

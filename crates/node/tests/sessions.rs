@@ -209,7 +209,7 @@ async fn a_later_wake_takes_over_the_session_of_one_held_open() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_told_to_go_ends_the_wake_that_it_holds_open() {
+async fn a_node_that_shuts_down_ends_the_wake_that_it_holds_open() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let response = Response::to(&node, &wake(&proxy, "s1", LONG)).await;
@@ -228,7 +228,7 @@ async fn a_node_that_is_told_to_go_ends_the_wake_that_it_holds_open() {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_when_whoever_held_its_wake_open_leaves() {
+async fn a_session_goes_on_when_the_caller_that_held_its_wake_open_leaves() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let response = Response::to(&node, &wake(&proxy, "s1", HELD)).await;
@@ -247,7 +247,7 @@ async fn while_replies_wait_to_be_written_a_session_does_not_end() {
     for unit in 0..16 {
         link.ask(put(1, unit, 128 << 10)).await;
     }
-    // Far more replies than the kernel takes, and nobody reads them.
+    // Far more replies than the kernel takes, and the proxy does not read them.
     link.send((0..200).map(|n| get(1, n % 16, 128 << 10))).await;
     let mut response = Box::pin(response.ended());
     let early = tokio::time::timeout(Duration::from_secs(2), &mut response).await;

@@ -54,7 +54,7 @@ async fn a_node_answers_until_it_is_emptied_and_then_goes() {
 }
 
 #[tokio::test]
-async fn a_node_that_nobody_empties_goes_when_its_time_is_over() {
+async fn a_node_that_no_proxy_empties_goes_when_its_time_is_over() {
     let node = TestNode::start(&["--drain=300ms"]).await;
     let (_proxy, mut link) = node.linked().await;
     link.ask(put(1, 0, 1000)).await;

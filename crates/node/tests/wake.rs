@@ -186,7 +186,7 @@ async fn garbage_and_endless_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn health_and_metrics_are_told() {
+async fn a_node_serves_its_health_and_metrics() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     link.ask(support::put(1, 0, 100)).await;

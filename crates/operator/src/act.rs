@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// Why something cannot be done, until somebody does something about it.
+/// Why the operator cannot do something, until a user removes the cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// In one word, as conditions have it.
@@ -193,7 +193,7 @@ async fn delete(client: &Client, namespace: &str, target: &SeenObject) -> Result
         resource_version: Some(target.resource_version.clone()),
     });
     if target.kind == Kind::POD {
-        // Nobody wants what it holds.
+        // The cache does not need what it holds.
         params = params.grace_period(1);
     }
     let api = target.kind.api(client, namespace);
@@ -228,13 +228,13 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
     }
 }
 
-/// Whether somebody who is asked about each such object did not answer: a webhook, such as Knative's
+/// Whether a webhook that the API server asks about each such object did not answer, such as Knative's
 /// while that is being installed.
 fn is_unasked(status: &Status) -> bool {
     status.message.contains("failed calling webhook")
 }
 
-/// Whether an object has been replaced by another of its name: nobody can change a uid.
+/// Whether an object has been replaced by another of its name: no request can change a uid.
 fn is_of_another(status: &Status) -> bool {
     let details = status.details.iter();
     let mut causes = details.flat_map(|details| &details.causes);

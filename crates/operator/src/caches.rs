@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_any_more_is_told_before() {
+    fn a_scaling_says_beforehand_what_does_not_fit_any_more() {
         let mut cache = Cache::new("media", CacheSpec::default());
         cache.status = Some(CacheStatus {
             nodes: Some(NodeCounts {

@@ -23,7 +23,7 @@ pub struct Happening {
     pub reason: String,
     /// In a sentence.
     pub note: String,
-    /// Whether somebody should look.
+    /// Whether the user should look.
     pub is_warning: bool,
 }
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_once_and_numbers_are_none() {
+    fn a_change_makes_one_event_and_numbers_make_none() {
         let creating = condition("Ready", "False", "Creating");
         let serving = condition("Ready", "True", "Serving");
         let whole = condition("Degraded", "False", "AllWhole");

@@ -17,7 +17,7 @@ use crate::{
     resource::crd,
 };
 
-/// Where the operator lives, unless somebody says otherwise.
+/// Where the operator lives, unless the user names another namespace.
 pub const NAMESPACE: &str = "infinicache-system";
 
 /// What its Deployment, its account and its rights are called.

@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //!
-//! - [`resource`]: what users write, and what they are told;
+//! - [`resource`]: what users write, and what the operator reports to them;
 //! - [`names`], [`kinds`]: what a cache consists of;
 //! - [`desired`]: what that is to be; [`version`]: of which version;
 //! - [`observed`]: what there is; [`observe`] reads it, and [`proxies`] are asked;

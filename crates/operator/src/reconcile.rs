@@ -179,7 +179,7 @@ async fn tell(
             events::publish(&context.recorder, cache, happened).await;
             Ok(())
         }
-        // Somebody has changed it meanwhile, or it is gone: there will be a next time.
+        // Another client has changed it meanwhile, or it is gone: there will be a next time.
         Err(Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
         Err(error) => Err(error),
     }

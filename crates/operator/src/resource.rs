@@ -2,7 +2,7 @@
 //!
 //! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: parts of the spec;
 //! - [`status`]: what the operator tells of a cache;
-//! - [`schema`]: what an API server checks before anybody else sees a document;
+//! - [`schema`]: what an API server checks before the operator sees a document;
 //! - [`crd`]: the definition that a cluster is given.
 //!
 //! A field is here once something follows it: one that was accepted and ignored would be a lie.

@@ -1,7 +1,7 @@
 //! What the operator tells of a cache, out of what it saw: pure.
 //!
 //! - [`ready`]: whether clients are served;
-//! - [`stalled`]: what somebody has to do something about;
+//! - [`stalled`]: what the user has to do something about;
 //! - [`health`]: whether values are whole, and have room;
 //! - [`figures`]: what changes all the time;
 //! - [`view`]: all that a status is made of;

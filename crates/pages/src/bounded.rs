@@ -1,6 +1,6 @@
 //! A listener whose connections are few at a time, and end when nothing is asked over them.
 //!
-//! Anybody in the network may connect. Those who do must not use up the files that clients and
+//! Any process in the network may connect. Those that do must not use up the files that clients and
 //! nodes need, nor keep probes out for good.
 
 use std::{

@@ -5,7 +5,7 @@
 //! $5\r\n | hello\r\n         *2\r\n | :1\r\n:2\r\n                                     a head, and what follows
 //! ```
 //!
-//! [`Head::read`] stops where the bytes of a value begin, which may be many: whoever reads the
+//! [`Head::read`] stops where the bytes of a value begin, which may be many: the reader of the
 //! reply takes them from where they are. [`take`] gives a reply whole. An array may have arrays in
 //! it, as that of `SCAN` does, but those have none.
 

@@ -64,7 +64,7 @@ pub fn run(
 ///
 /// # Errors
 ///
-/// What its client is told if not.
+/// The error that its client gets if not.
 pub fn check(script: &Script) -> std::result::Result<(), String> {
     script.flags()?;
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new());
@@ -79,7 +79,7 @@ fn compile(lua: &Lua, script: &Script) -> Result<Function> {
     chunk.set_mode(ChunkMode::Text).into_function()
 }
 
-/// What a client is told whose script cannot be compiled.
+/// The error that a client gets whose script cannot be compiled.
 fn uncompiled(failed: &mlua::Error) -> String {
     let why = match failed {
         mlua::Error::SyntaxError { message, .. } => message.clone(),

@@ -31,7 +31,7 @@ impl Script {
     ///
     /// # Errors
     ///
-    /// What its client is told if the line cannot be read.
+    /// The error that its client gets if the line cannot be read.
     pub fn flags(&self) -> Result<Option<Flags>, String> {
         shebang::flags(&self.text)
     }

@@ -18,7 +18,7 @@ const BEGIN: &[u8] = b"#!";
 /// Flags of Redis that ask for nothing here: each cache answers for all keys.
 const WITHOUT_EFFECT: [&str; 3] = ["allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// The flags of a script, if its first line has any to say; or what its client is told.
+/// The flags of a script, if its first line has any to say; or the error for its client.
 pub(crate) fn flags(text: &[u8]) -> Result<Option<Flags>, String> {
     if !text.starts_with(BEGIN) {
         return Ok(None);

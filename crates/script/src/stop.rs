@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-/// Ends a run of a script, of which nobody knows how long it takes. Clones are handles to the same.
+/// Ends a run of a script, which may take any time. Clones are handles to the same.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<OnceLock<&'static str>>);
 

@@ -173,7 +173,7 @@ async fn read_everything(world: &World) {
 /// A second proxy that is started by mistake takes nothing away from one that leads.
 pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     let reader = clients::reader();
-    // Connections may have been broken, and nobody have noticed yet; or it leads since a moment ago.
+    // The proxy may not have noticed broken connections yet; or it leads since a moment ago.
     for _ in 0..2 {
         sleep(LEADING).await;
         let looking = world.clone();
@@ -184,7 +184,7 @@ pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     }
     let Some(first) = world.newest() else { return };
     let figures = reader.spawn(async move { pages::figures(first.admin()).await });
-    // Without members nobody can tell who leads.
+    // Without members a second proxy cannot tell who leads.
     let has_members = figures.await.is_ok_and(|it| {
         it.is_ok_and(|figures| {
             figures

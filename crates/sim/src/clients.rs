@@ -155,7 +155,7 @@ pub(crate) async fn ask(
         return Completion::Failed;
     };
     let operation = world.history().ask(command, *run, now());
-    // Every value is told from every other by the operation that wrote it.
+    // The operation that writes a value makes it differ from every other.
     let command = match command {
         Invocation::Set {
             key,
@@ -265,7 +265,7 @@ async fn over_redis(redis: &mut Redis, command: Invocation) -> Result<Completion
     })
 }
 
-/// Sets a value under a key that nobody else uses, from which the one that is meant gets it. For
+/// Sets a value under a key that no other client uses, from which the one that is meant gets it. For
 /// that one it is as if the value had been set there, unless it is gone before.
 async fn over_another_key(
     world: &World,

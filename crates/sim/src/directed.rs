@@ -1,7 +1,7 @@
 //! Directed worlds: histories in which a rule that is left out does harm.
 //!
-//! Random worlds find what nobody thought of, but come by a certain history seldom. Here who asks
-//! what, and what fails at which step of the programs, is told; all else is drawn, as everywhere.
+//! Random worlds find what no author thought of, but come by a certain history seldom. Here a teller
+//! sets who asks what, and what fails at which step of the programs; the seed draws all else.
 //!
 //! - `stage`: what the tellers have in common;
 //! - `changes`: clients change keys, and runs of the proxy follow each other;

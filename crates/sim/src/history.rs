@@ -84,7 +84,7 @@ pub(crate) enum Completion {
     Refused,
     /// Nothing was changed.
     Failed,
-    /// Told that nobody knows: it has happened, or has not, once something later is acknowledged.
+    /// The answer left it open: it has happened, or has not, once something later is acknowledged.
     Unsure,
     /// There was no answer.
     Unknown,
@@ -340,7 +340,7 @@ impl History {
         }
     }
 
-    /// One that has ended leaves the pool to whom its nodes follow, or to anybody if none is left.
+    /// One that has ended leaves the pool to whom its nodes follow, or to any run if none is left.
     fn leader(&self) -> Option<Leader> {
         self.leader.filter(|it| !self.ended.contains_key(&it.run))
     }

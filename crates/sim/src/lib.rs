@@ -12,7 +12,7 @@
 //! - `swarm`: what a seed leaves out, and what it has often;
 //! - `clients`: who asks, and what;
 //! - `faults`: what goes wrong;
-//! - `directed`: worlds of which the history is told, where that is what matters;
+//! - `directed`: worlds whose history a teller sets, where that is what matters;
 //! - `history`: what was said, and whether it can be;
 //! - `successor`: what a run would find that started at any moment;
 //! - `audit`: at the end every value is whole, and nodes hold nothing else;

@@ -85,7 +85,7 @@ impl Log {
         match &*line.message {
             "value removed" => {
                 let reason = line.field("reason");
-                // What clients ask for they are told themselves.
+                // A client learns from its own answer of a removal that it asked for.
                 if !matches!(reason, "deleted" | "replaced" | "parked" | "migrated")
                     && let Some(key) = key_of(line.field("key"))
                 {
@@ -113,7 +113,7 @@ impl Log {
             }
             // Within the tolerance nothing explains a miss: what is counted here is what was left
             // of writes that never were committed. Beyond it, what only members held that were
-            // not heard is not found, so nobody can tell how much that was.
+            // not heard is not found, so the proxy cannot tell how much that was.
             "the cache is open" => {
                 let epoch = line.field("epoch").parse().unwrap_or(0);
                 let has_members = line.field("members") != "0";
@@ -147,7 +147,7 @@ impl Log {
                 history.violations.push(line.message.clone());
             }
             "node joined" if self.memberless().remove(&run_of_process()) => {
-                history.unsafe_view_changes += 1
+                history.unsafe_view_changes += 1;
             }
             "a node follows a later run of the proxy" => {
                 let proxy = Process::current().map(|it| it.whole().name().to_owned());

@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_is_caught_is_told_of() {
+    fn a_panic_that_is_caught_is_recorded() {
         let (_, panics) = during(|| panic::catch_unwind(|| panic!("out of bounds")));
         assert!(panics.concat().contains("out of bounds"));
         assert!(during(|| ()).1.is_empty());

@@ -253,7 +253,7 @@ pub const RULES: &[Rule] = &[
     rule(
         "rebuilt_expiry",
         Directed::ExpiryInRepair,
-        "a rebuilt chunk is told of the change of expiry before it counts",
+        "the proxy sends a rebuilt chunk the change of expiry before it counts",
     ),
     rule(
         "reconcile",
@@ -268,7 +268,7 @@ pub const RULES: &[Rule] = &[
     rule(
         "removal_committed",
         Directed::UnstoredRemoval,
-        "a change of the view is awaited before anybody it removes is left out",
+        "the proxy awaits a change of the view before it leaves out a removed member",
     ),
     rule(
         "repair_if_current",

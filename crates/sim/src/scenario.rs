@@ -13,7 +13,7 @@ pub struct Scenario {
     pub has_store: bool,
     /// Whether it has nodes with disks behind those in memory.
     pub has_classes: bool,
-    /// What is told instead of drawn.
+    /// The history that a teller sets, instead of a drawn one.
     pub directed: Option<Directed>,
     /// The fail points that are on.
     pub left_out: Vec<String>,
@@ -60,7 +60,7 @@ impl Scenario {
         }
     }
 
-    /// One of which the history is told.
+    /// One whose history a teller sets.
     pub fn directed(directed: Directed) -> Self {
         Self {
             directed: Some(directed),
@@ -103,7 +103,7 @@ pub enum Faults {
     Beyond,
 }
 
-/// A history that is told: see `directed`.
+/// A history that a teller sets: see `directed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Directed {
     /// Clients change a key all at once, and the proxy is killed in between.

@@ -3,7 +3,7 @@
 //! A value that was deleted or replaced comes back only if the proxy ends at the wrong moment and
 //! its successor hears the wrong members, which is seldom. So that is not waited for: whenever a
 //! client is answered, it is looked what successors would find of the key. For each value of it
-//! that is left anywhere there is one that hears nobody who knows of anything later.
+//! that is left anywhere there is one that hears no member that knows of anything later.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
     world::{Instance, World, name_of},
 };
 
-/// Everybody who is missing is given up by then.
+/// A run has given up every missing member by then.
 const LATE: Duration = Duration::from_secs(3600);
 
 const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
@@ -189,7 +189,7 @@ fn find(
     inventories.decide(BEGINNING + now()).recovered.pop()
 }
 
-/// Whom a run would believe that hears nobody else.
+/// Whom a run would believe that hears only these nodes.
 fn believed(world: &World, heard: &[&Responder]) -> Option<MembershipView> {
     let now = clock::now();
     let mut prepare = Prepare::new(world.swarm.names, world.swarm.parity, TIMEOUTS, now);
@@ -202,7 +202,7 @@ fn believed(world: &World, heard: &[&Responder]) -> Option<MembershipView> {
     is_ready.then(|| prepare.view()).flatten()
 }
 
-/// Whether a value may be found; nobody can tell if its beginning is lost.
+/// Whether a value may be found; one whose beginning is lost passes unchecked.
 fn is_right(
     world: &World,
     key: u8,

@@ -43,7 +43,7 @@ pub(crate) struct Swarm {
     pub(crate) skew: Millis,
     /// After how long silence is taken for death.
     pub(crate) dead_after: &'static str,
-    /// How long nodes that are told to go may take.
+    /// How long nodes may take to go after SIGTERM.
     pub(crate) drain: &'static str,
     pub(crate) theme: Theme,
     /// Keys that clients use, so few that they meet.
@@ -87,7 +87,7 @@ pub(crate) enum Theme {
     SilentNodes,
     /// Runs of the proxy follow each other closely, and no node is lost.
     Takeovers,
-    /// Nodes are told to go, and replaced: their chunks move.
+    /// The platform stops nodes and replaces them: their chunks move.
     Departures,
     /// Nothing is ever written: the pool has no members again and again.
     IdlePool,
@@ -277,7 +277,7 @@ impl Swarm {
             parity,
             node_memory: if is_tight { 1 << 20 } else { 64 << 20 },
             has_hot_cache: chance(50),
-            // Where all nodes may go at once, nobody knows the time of the run before.
+            // Where all nodes may go at once, no node may be left that knows the time of the run before.
             skew: match faults {
                 Faults::Beyond => one_of(&[0, 1_500]),
                 _ => one_of(&[0, 1_500, 60_000]),

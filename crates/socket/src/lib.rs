@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn the_first_address_that_answers_is_taken() {
         let listener = listen(local(), Keepalive::PROMPT).await.unwrap();
-        // The name has an address of the other family too, where nobody listens.
+        // The name has an address of the other family too, where no socket listens.
         let name = format!("localhost:{}", listener.local_addr().unwrap().port());
         let stream = connect(&name, Keepalive::PROMPT, |_| Ok(())).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());

@@ -37,8 +37,8 @@ pub enum MaybeTlsWriter {
 /// The sending half of a connection under TLS.
 ///
 /// It says that bytes are written once the system has them, as a plain one does, and not as soon as
-/// they are encrypted: so nobody has to flush it. Whoever gives up on a write has to begin the next
-/// with the same bytes.
+/// they are encrypted: so a caller need not flush it. A caller that gives up on a write has to begin
+/// the next with the same bytes.
 #[derive(Debug)]
 pub struct TlsWriter {
     stream: tokio::io::WriteHalf<TlsStream<Stream>>,

@@ -135,7 +135,7 @@ pub fn mend() {
     reunite();
 }
 
-/// The machine at an address is switched off: nobody hears from it again.
+/// The machine at an address is switched off: no peer hears from it again.
 pub fn switch_off(address: IpAddr) {
     let alive = NETWORK.with_borrow_mut(|network| {
         network.dark.insert(address);
@@ -192,7 +192,7 @@ impl Listener {
     ///
     /// # Errors
     ///
-    /// If somebody does.
+    /// If another listener has the address.
     pub fn bind(mut address: SocketAddr) -> io::Result<Self> {
         let queue = Arc::new(Queue::default());
         NETWORK.with_borrow_mut(|network| {
@@ -242,7 +242,7 @@ impl Listener {
 ///
 /// # Errors
 ///
-/// If nobody listens there, or nothing gets there.
+/// If no process listens there, or nothing gets there.
 ///
 /// # Panics
 ///

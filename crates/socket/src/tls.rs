@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_certificate_is_for_those_who_come_after_it_and_a_broken_one_for_nobody() {
+    async fn a_new_certificate_is_for_clients_that_come_after_it_and_a_broken_one_for_none() {
         let files = Files::new("renewed");
         let (server, before) = (files.server(), files.client());
         assert!(!server.refresh().unwrap());

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_follow_is_refused() {
+    fn what_no_node_could_follow_is_refused() {
         let (address, long) = (String::new(), "x".repeat(254));
         let longest = MAX_PAYLOAD as u32 + 1;
         for unusable in [

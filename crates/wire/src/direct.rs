@@ -1,7 +1,7 @@
 //! How a link from node to node, or from client to node, begins.
 //!
 //! ```text
-//!  whoever dials                                    the node
+//!  the caller                                       the node
 //!    |------ Call: whom I want, my epoch, my nonce --->|
 //!    |<----- Answer: who I am, my nonce, proof --------|
 //!    |------ Seal: proof ----------------------------->|
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_does_not_know_it_is_believed_by_nobody() {
+    fn neither_side_believes_a_peer_that_does_not_know_it() {
         let theirs = secret("fedcba9876543210");
         let call = DirectCall::new(NODE, EPOCH, [1, 2]);
         let forged = call.answer(NODE, [3, 4], &theirs).unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_or_another_version_is_told_apart() {
+    fn the_refusal_distinguishes_another_process_from_another_version() {
         let call = DirectCall::new(NODE, EPOCH, [1, 2]);
         let (wanted, found) = (NODE, InstanceId(8));
         let other = DirectRefused::OtherInstance { wanted, found };

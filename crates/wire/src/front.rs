@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_told_from_what_is_no_mark() {
+    fn parsing_distinguishes_a_reference_from_what_is_no_mark() {
         assert_eq!(Mark::parse(br#"{"offset":0}"#), Ok(None));
         for line in [
             "",

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_wake_document_is_told_apart() {
+    fn parsing_recognises_what_is_no_wake_document() {
         assert!(matches!(
             Wake::parse(b"[]", &secret()),
             Err(WakeError::Malformed(_))

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_to_the_wake_is_told_apart() {
+    fn parsing_recognises_what_is_no_answer_to_the_wake() {
         let parse_text = |text: &[u8]| WakeAnswer::parse(text, &wake(), &secret());
         for text in [&b""[..], b"hello", b"{}", b"[1]", b"<html>"] {
             assert!(matches!(parse_text(text), Err(AnswerError::Malformed(_))));

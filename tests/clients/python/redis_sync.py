@@ -21,7 +21,7 @@ def check(**options):
     assert client.get("large") == LARGE
     assert client.getrange("large", 1 << 20, (1 << 20) + 9) == LARGE[1 << 20 : (1 << 20) + 10]
 
-    # A pipeline is a transaction unless it is told otherwise; its replies are read at the end.
+    # A pipeline is a transaction unless the caller says otherwise; its replies are read at the end.
     for transaction in (True, False):
         pipeline = client.pipeline(transaction=transaction)
         for number in range(10):
@@ -69,14 +69,14 @@ def check(**options):
 
 
 def check_cached():
-    """What the client caches, it is told of."""
+    """The proxy tells the client when a key that it caches changes."""
     from redis.cache import CacheConfig
 
     reader = redis.Redis(port=PORT, protocol=3, cache_config=CacheConfig(), socket_timeout=60)
     writer = redis.Redis(port=PORT, socket_timeout=60)
     for value in (b"1", b"2", b"3"):
         writer.set("cached", value)
-        # What it is told comes over another connection than the reply to the writer.
+        # The invalidation comes over another connection than the reply to the writer.
         deadline = time.monotonic() + 60
         while reader.get("cached") != value:
             assert time.monotonic() < deadline

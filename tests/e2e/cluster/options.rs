@@ -83,7 +83,7 @@ impl Options {
         }
     }
 
-    /// The port where the proxy takes nodes, and where they are told to dial instead.
+    /// The port where the proxy takes nodes, and where it tells them to dial instead.
     pub(super) fn dial(self, port: u16, advertised: SocketAddr) -> Self {
         self.arg("--node-port", port).arg("--advertise", advertised)
     }

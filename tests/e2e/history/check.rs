@@ -20,7 +20,7 @@ const NEVER: Time = Duration::MAX;
 pub(crate) enum Violation {
     /// Bytes were read that are no value: how.
     Wrong { key: String, how: String },
-    /// A value was read that nobody wrote, or whose write was refused or came later.
+    /// A value was read that no client wrote, or whose write was refused or came later.
     NeverWritten { key: String, value: Value },
     /// A value was seen before and after something else was.
     CameBack {
@@ -130,7 +130,7 @@ struct Version<'a> {
     value: Value,
     write: &'a Event,
     reads: Vec<&'a Event>,
-    /// When the first is over that saw it: it is in effect. Never, if nobody is known to have.
+    /// When the first is over that saw it: it is in effect. Never, if no operation is known to have.
     first_over: Time,
     /// When the last began that saw it.
     last_begun: Time,

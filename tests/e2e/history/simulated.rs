@@ -26,7 +26,7 @@ enum Kind {
     Get,
     Delete,
     Expire,
-    /// Not asked by anybody: the cache removes the value.
+    /// No client asks for it: the cache removes the value.
     Evict,
 }
 
@@ -74,7 +74,7 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
 
 /// What a register that does one thing after another makes of the plans, and how often it evicted.
 fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
-    // No two effects at once, and all of them between what is told of their times.
+    // No two effects at once, and all of them between the times that their events record.
     let effect = |index: usize, plan: &Plan| {
         let late = match plan.fate {
             Fate::TakenUntold(late) => plan.answer + late,
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn a_value_that_is_read_though_nobody_wrote_it_is_found_in_any_of_them(
+    fn a_value_that_is_read_though_no_client_wrote_it_is_found_in_any_of_them(
         plans in plans(),
         at in any::<prop::sample::Index>(),
     ) {

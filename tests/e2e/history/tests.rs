@@ -149,7 +149,7 @@ fn a_value_that_returns_after_a_miss_is_found() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_found() {
+fn a_value_that_no_client_wrote_is_found() {
     let violation = begin().get((20, 30), 7).violation();
     assert!(matches!(violation, Violation::NeverWritten { .. }));
     let early = Story::default()

@@ -1,4 +1,4 @@
-//! An API server for clients that nobody here wrote: TLS with a CA of its own, a
+//! An API server for clients of other projects: TLS with a CA of its own, a
 //! token, documents, lists and watches. What documents mean it does not know,
 //! but for rights, which it gives as the roles that it was given say.
 //!

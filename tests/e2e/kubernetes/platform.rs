@@ -2,7 +2,7 @@
 //!
 //! Each pod is a process with the arguments and the environment that its
 //! manifest gives it; only ports, addresses and paths are those of one machine.
-//! Whatever it is told of the cluster it is told by the [`Api`]. Wakes come
+//! It learns all that it knows of the cluster from the [`Api`]. Wakes come
 //! through an ingress, which knows a node by the first part of the path and
 //! passes them to its youngest pod that is not about to go.
 
@@ -107,7 +107,7 @@ fn checked_in(directory: &str) -> Vec<Value> {
     let files = fs::read_dir(root.join(directory)).unwrap();
     let files = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
     let documents = files.flat_map(|text| serde_saphyr::from_multiple(&text).unwrap());
-    // What kustomize reads is for nobody else.
+    // Only kustomize reads a `Kustomization`.
     documents
         .filter(|it: &Value| it["kind"] != "Kustomization")
         .collect()
@@ -259,7 +259,7 @@ impl Platform {
     }
 
     /// Deletes the pod of a node, as far as the API does: the next one is started at once, and
-    /// nobody has told the process yet.
+    /// the process has got no signal yet.
     pub(crate) async fn delete_pod(&self, node: &str) -> Seen {
         let seen = self.pod(node);
         let is_it = |pod: &&mut Pod| pod.name == seen.name;
@@ -304,7 +304,7 @@ impl Platform {
         old
     }
 
-    /// The process of a pod is told to go, and the pod is gone with it.
+    /// Sends SIGTERM to the process of a pod, and the pod is gone with it.
     pub(crate) async fn end_pod(&self, pod: &Seen) {
         kill(pod.pid, Signal::TERM);
         until_gone(pod.pid).await;

@@ -1,7 +1,7 @@
 //! Documents by path, and what became of them since when.
 //!
-//! As an API server keeps them: every change has a number, and whoever watches
-//! goes on from the last that he has seen. What happened long ago is forgotten.
+//! As an API server keeps them: every change has a number, and a watcher
+//! goes on from the last that it has seen. What happened long ago is forgotten.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 pub(super) struct Store {
     /// The number of the last change.
     version: u64,
-    /// Nobody knows any more what changed before this one.
+    /// The store has forgotten what changed before this one.
     forgotten: u64,
     documents: BTreeMap<String, Value>,
     changes: Vec<Change>,

@@ -12,7 +12,7 @@ pub(crate) enum Fault {
     Late(Duration),
     /// No more than so many bytes a second arrive, in either direction.
     Slow(u64),
-    /// Nothing arrives, and nobody is told. What was begun so ends with a
+    /// Nothing arrives, and neither end gets an error. What was begun so ends with a
     /// reset when it is over, as after a route that was lost and found.
     HalfOpen,
     /// Nothing moves; it goes on where it stopped.

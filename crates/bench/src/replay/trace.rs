@@ -9,7 +9,7 @@
 //! Keys are any bytes but commas and line ends, and are not quoted. GET, SET or
 //! PUT, and DEL or DELETE are replayed; other operations (HEAD, COPY) are
 //! counted and left out. A trace is read as a whole before anything is asked, so
-//! that a wrong line is told at once.
+//! that the replay reports a wrong line at once.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -217,7 +217,7 @@ fn kind_document(answered: &Answered) -> AnsweredDocument {
     }
 }
 
-/// What is told of a histogram of nanoseconds.
+/// What the report shows of a histogram of nanoseconds.
 pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
     let micros = |nanos: u64| nanos as f64 / 1e3;
     let at = |part: f64| micros(histogram.value_at_quantile(part));

@@ -133,7 +133,7 @@ mod tests {
     use crate::report::document::tests::report;
 
     #[test]
-    fn failures_and_ratios_are_told() {
+    fn the_text_shows_failures_and_ratios() {
         let text = text(&report());
         assert!(text.contains("1 failed: refused: OOM"), "{text}");
         assert!(

@@ -129,7 +129,7 @@ pub enum ProcessPhase {
     },
     /// Gets no request any more, and does not know it yet.
     Drained {
-        /// When it is told.
+        /// When the activator sends it SIGTERM.
         term_at: Instant,
     },
     /// Told to go.

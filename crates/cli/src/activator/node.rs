@@ -25,7 +25,7 @@ const MAX_IN_FLIGHT: usize = 256;
 
 /// The way to a node.
 pub struct NodeHandle {
-    /// Unbounded, because the end of a request is told from a destructor. What
+    /// Unbounded, because a destructor reports the end of a request. What
     /// bounds it are the permits: a request sends three messages, a process three.
     mailbox: mpsc::UnboundedSender<Message>,
     permits: Arc<Semaphore>,

@@ -21,7 +21,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_m
 /// How long one such question may take: a stopped process accepts connections and says nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is told about a process.
+/// What the task that watches a process reports.
 pub(super) enum News {
     /// It answered that it is healthy.
     Healthy,

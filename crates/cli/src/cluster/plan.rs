@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_proxy_is_told_where_each_node_is_woken() {
+    fn the_plan_tells_the_proxy_where_to_wake_each_node() {
         let proxy = proxy(&plan(), "127.0.0.1:99");
         assert_eq!(
             variable(&proxy, "INFINICACHE_NODES").unwrap(),

@@ -235,13 +235,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_that_ends_before_it_is_ready_is_told_with_its_status() {
+    async fn the_error_has_the_status_of_a_proxy_that_ends_before_it_is_ready() {
         let error = start_error("exit 3", DEADLINE).await;
         assert!(error.contains("exit status: 3"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_proxy_that_is_not_ready_in_time_is_told_with_the_address_that_was_asked() {
+    async fn the_error_has_the_address_of_a_proxy_that_is_not_ready_in_time() {
         let error = start_error("exec sleep 3600", Duration::from_millis(50)).await;
         assert!(error.contains("http://127.0.0.1:1/readyz"), "{error}");
     }

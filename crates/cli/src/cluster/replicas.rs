@@ -109,7 +109,7 @@ impl Replicas {
 impl Drop for Replicas {
     fn drop(&mut self) {
         if let Some(folder) = &self.folder {
-            // What is left in the folder of temporary files harms nobody.
+            // What is left in the folder of temporary files does no harm.
             let _ = fs::remove_dir_all(folder);
         }
     }

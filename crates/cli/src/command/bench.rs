@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_nobody_else_asks_this_machine() {
+    fn without_a_target_the_bench_asks_this_machine() {
         assert_eq!(plan(&[]).targets[0].to_string(), "redis://127.0.0.1:6378");
     }
 

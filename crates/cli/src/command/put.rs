@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_is_told_of_regular_files_only() {
+    fn only_a_regular_file_has_a_known_length() {
         let (_, whole) = open(Path::new("Cargo.toml")).unwrap();
         assert!(whole.unwrap().length > 100);
         for path in ["-", "/dev/null", "/proc/version"] {

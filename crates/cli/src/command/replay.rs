@@ -144,7 +144,7 @@ impl Replay {
         }
     }
 
-    /// What the proxy tells of its nodes, if it is told where.
+    /// What the proxy tells of its nodes, if the user gave the address of its metrics.
     fn node_time(&self) -> Result<Option<NodeTime>> {
         let Some(address) = &self.metrics else {
             return Ok(None);

@@ -290,7 +290,7 @@ chunk  role        size  node    instance          state
     }
 
     #[test]
-    fn an_instance_is_told_only_if_it_is_certain() {
+    fn stat_names_an_instance_only_if_it_is_certain() {
         let chunk = value(&[true]).chunks.remove(0);
         assert_eq!(instance(&chunk, &[view()]), Some(InstanceId(0)));
         assert_eq!(instance(&chunk, &[view(), view()]), None);

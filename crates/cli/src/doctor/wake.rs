@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_told_with_its_cause() {
+    async fn a_wake_to_a_closed_port_fails_with_its_cause() {
         let port = {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.local_addr().unwrap().port()

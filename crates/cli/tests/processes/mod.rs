@@ -14,7 +14,7 @@ use tokio::time;
 /// How long anything may take that is expected to happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Ports from which the system does not give any to whoever wants any: a proxy
+/// Ports that the system never picks for a socket that asks for any port: a proxy
 /// that is restarted finds its own still free.
 const PORTS: (u32, u32) = (10_240, 32_000);
 
@@ -54,7 +54,7 @@ pub(crate) fn is_running(pid: u64) -> bool {
 /// these proxies sleep, or are started anew.
 const OF_ONE: u16 = 32;
 
-/// Ports that nobody has, one after the other, and that no other cache of these tests is given.
+/// Ports that no process has, one after the other, and that no other cache of these tests is given.
 pub(crate) fn ports<const N: usize>() -> [u16; N] {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     let (first, end) = PORTS;

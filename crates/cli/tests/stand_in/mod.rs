@@ -62,7 +62,7 @@ pub(crate) fn test_function(name: &str) -> Launcher {
 /// The stand-in's `main`.
 pub(crate) async fn main() {
     let Ok(manners) = env::var(MANNERS) else {
-        return; // Somebody runs the ignored tests.
+        return; // A developer runs the ignored tests.
     };
     leash::put_on().unwrap();
     match manners.as_str() {

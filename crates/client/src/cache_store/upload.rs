@@ -47,7 +47,7 @@ impl CacheUpload {
         task::spawn(async move {
             let pieces = stream::try_unfold(received, next);
             let put = client.put_stream(location.as_ref(), pieces, options).await;
-            // Nobody may want to know.
+            // The caller may have dropped the upload.
             let _ = report.send(put.map_err(Arc::new));
         });
         let stopped = |_| io::Error::other("the client's runtime stops");

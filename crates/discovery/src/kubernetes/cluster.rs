@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_breaks_off_takes_nobody_out() {
+    fn a_list_that_breaks_off_takes_no_node_out() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, ["a", "b"].map(ready));
         cluster.apply(Sort::Service, Event::Init);

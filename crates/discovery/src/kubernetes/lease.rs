@@ -83,7 +83,7 @@ impl LeaseWitness {
         };
         match changed {
             Ok(lease) => revision(&lease.metadata).map(Some),
-            // It has changed, or somebody has made it, or deleted it.
+            // Another client of the API has changed, made or deleted it.
             Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         }

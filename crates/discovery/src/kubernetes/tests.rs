@@ -22,7 +22,7 @@ use super::*;
 /// What is answered: a document, or events that come one by one.
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// Of a paused clock, which goes as fast as nobody does anything: none of it passes for real.
+/// Of a paused clock, which jumps ahead whenever all tasks wait: none of it passes for real.
 const PATIENCE: Duration = Duration::from_mins(10);
 
 const SERVICES: &str = "/apis/serving.knative.dev/v1/namespaces/infinicache/services";
@@ -121,7 +121,7 @@ impl Server {
         watch.open()
     }
 
-    /// What is told next, which has to be something.
+    /// What discovery reports next, which has to be something.
     async fn told(&mut self) -> Observation {
         let told = time::timeout(PATIENCE, self.told.recv()).await;
         told.expect("something is told").expect("it goes on")
@@ -238,7 +238,7 @@ fn pod(name: &str, node: &str, version: &str) -> Value {
     })
 }
 
-/// A pool of nodes `a` and `b` without pods, as it was told.
+/// A pool of nodes `a` and `b` without pods, once discovery has reported it.
 async fn two_nodes() -> (Server, Watch, Watch) {
     let mut server = Server::start();
     let pods = server.listed(PODS, "1", vec![]).await;
@@ -266,7 +266,7 @@ async fn services_with_the_label_and_pods_behind_services_are_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_of_several_pages_is_told_at_once() {
+async fn discovery_reports_a_list_of_several_pages_at_once() {
     let mut server = Server::start();
     let list = server.call(SERVICES).await;
     list.answer(&page("5", "more", vec![ksvc("a", "2")]));
@@ -277,7 +277,7 @@ async fn a_list_of_several_pages_is_told_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_that_come_change_and_go_are_told() {
+async fn discovery_reports_services_that_come_change_and_go() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ADDED", &ksvc("c", "6"));
     assert_eq!(Server::names(&server.told().await), ["a", "b", "c"]);
@@ -293,7 +293,7 @@ async fn services_that_come_change_and_go_are_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_is_deleted_is_told_of_while_it_still_runs() {
+async fn discovery_reports_a_deleted_pod_while_it_still_runs() {
     let (mut server, _services, pods) = two_nodes().await;
     pods.event("ADDED", &pod("a-1", "a", "6"));
     let seen = server.told().await;
@@ -321,7 +321,7 @@ async fn a_watch_that_ends_is_resumed_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_breaks_is_resumed_and_takes_nobody_out() {
+async fn a_watch_that_breaks_is_resumed_and_takes_no_node_out() {
     let (mut server, services, _pods) = two_nodes().await;
     services.breaks();
     let services = server.watched(SERVICES, "5").await;
@@ -348,7 +348,7 @@ async fn a_watch_that_has_fallen_behind_begins_with_a_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_api_server_that_restarts_takes_nobody_out() {
+async fn an_api_server_that_restarts_takes_no_node_out() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ERROR", &failure(410, "Expired"));
     for _ in 0..5 {
@@ -396,7 +396,7 @@ async fn what_is_forbidden_is_tried_again_later_and_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_right_to_see_pods_services_are_told() {
+async fn without_a_right_to_see_pods_discovery_reports_services() {
     let mut server = Server::start();
     server.call(PODS).await.refuse(403, "Forbidden");
     let services = server.listed(SERVICES, "5", vec![ksvc("a", "2")]).await;

@@ -86,7 +86,7 @@ fn emptier_nodes_are_drawn_more_often_and_lower_ranks_first() {
     assert!(place(&nodes, &[], 4, 0, 0).is_none());
 }
 
-/// Nodes at sites, each a host and a zone, as many as are told, that can hold so many chunks.
+/// Nodes at sites, each a host and a zone, as many as each site says, that can hold so many chunks.
 fn pool(sites: &[(usize, &str, &str)], capacity: u64) -> Vec<Candidate> {
     let nodes = sites.iter().copied();
     let nodes = nodes.map(|(count, host, zone)| vec![node(host, zone, capacity); count]);

@@ -1,6 +1,6 @@
 //! A pool in memory, for tests of the cache's algorithms.
 //!
-//! - `node`: a node that keeps units, and fails in every way that it is told to;
+//! - `node`: a node that keeps units, and fails in every way that a test asks for;
 //! - `pool`: a pool of such nodes, which places writes in the order of its nodes;
 //! - `proxy`: a proxy before such a pool, on a socket;
 //! - `encoding`: what must be on the nodes in the end, computed in another way.

@@ -1,4 +1,4 @@
-//! A node that keeps units in memory and fails as it is told to.
+//! A node that keeps units in memory and fails as a test asks.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,7 +17,7 @@ use tokio::time;
 pub enum Mood {
     #[default]
     Well,
-    /// Nobody has a link to it, and what it held is gone.
+    /// The pool has no link to it, and what it held is gone.
     Dead,
     /// It never answers.
     Frozen,

@@ -43,7 +43,7 @@ pub struct State {
     pub commits: usize,
     /// The most bytes of budget that were in use when a unit was asked for or sent.
     pub most_used: usize,
-    /// Nobody ever finds another member for a chunk.
+    /// The pool never finds another member for a chunk.
     pub never_replaces: bool,
     /// Commits need not wait for units that are on their way. Here they overtake them nevertheless.
     pub in_order: bool,
@@ -159,7 +159,7 @@ impl FakePool {
     }
 
     /// Every member holds its chunk complete, bit by bit as an independent encoder makes it,
-    /// and nobody holds anything else.
+    /// and no node holds anything else.
     pub fn assert_exact(&self, found: &FakeFound, value: &[u8]) {
         let code = found.geometry.code();
         let expected = encoding::chunks(value, code.data(), code.parity());

@@ -86,7 +86,7 @@ fn a_view_all_of_whose_members_were_heard_is_believed_at_once() {
 }
 
 #[test]
-fn the_latest_view_is_believed_whoever_tells_of_it() {
+fn the_latest_view_is_believed_whichever_instance_tells_of_it() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
     let latest = view(2, 1..14);
     tell(&mut prepare, 13, Some(&latest), None, now);
@@ -183,7 +183,7 @@ fn a_leader_that_was_heard_of_once_may_have_ended_since() {
 }
 
 #[test]
-fn a_pool_that_another_run_leads_is_not_one_of_nobody() {
+fn a_pool_that_another_run_leads_is_not_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     let late = start + PATIENCE.deadline;
@@ -193,7 +193,7 @@ fn a_pool_that_another_run_leads_is_not_one_of_nobody() {
 }
 
 #[test]
-fn a_pool_whose_nodes_speak_another_protocol_is_not_one_of_nobody() {
+fn a_pool_whose_nodes_speak_another_protocol_is_not_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     tell(&mut prepare, 0, None, None, start);
@@ -261,7 +261,7 @@ fn a_member_that_dials_again_does_not_prolong_its_lease() {
 }
 
 #[test]
-fn a_proposal_is_believed_only_if_nobody_before_it_can_still_give_a_lease() {
+fn a_proposal_is_believed_only_if_the_old_members_can_give_no_lease_any_more() {
     let proposal = MembershipView {
         old_members: (0..3).map(entry).collect(),
         ..view(2, 3..14)
@@ -276,7 +276,7 @@ fn a_proposal_is_believed_only_if_nobody_before_it_can_still_give_a_lease() {
 }
 
 #[test]
-fn a_pool_that_never_had_a_member_is_one_of_nobody() {
+fn a_pool_that_never_had_a_member_is_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     tell(&mut prepare, 0, None, None, start);
@@ -291,7 +291,7 @@ fn a_pool_that_never_had_a_member_is_one_of_nobody() {
 }
 
 #[test]
-fn instances_that_know_of_nobody_may_have_succeeded_some_who_do() {
+fn instances_that_know_of_no_member_may_have_succeeded_some_who_do() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     let late = start + LEASE;
@@ -353,7 +353,7 @@ fn members_that_a_witness_knows_of_are_waited_for_though_others_know_of_none() {
 }
 
 #[test]
-fn a_pool_without_pods_is_one_of_nobody_once_no_earlier_run_can_hold_a_lease() {
+fn a_pool_without_pods_is_empty_once_no_earlier_run_can_hold_a_lease() {
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
     prepare.set_expected(14, told(14, []));
@@ -364,7 +364,7 @@ fn a_pool_without_pods_is_one_of_nobody_once_no_earlier_run_can_hold_a_lease() {
 }
 
 #[test]
-fn a_pool_each_of_whose_pods_was_heard_has_nobody_who_may_straggle() {
+fn a_pool_each_of_whose_pods_was_heard_has_no_stragglers() {
     let start = Instant::now();
     let late = start + LEASE;
     let mut prepare = Prepare::new(3, PARITY, PATIENCE, start);
@@ -421,7 +421,7 @@ fn names_of_which_the_platform_has_not_told_are_waited_for() {
 }
 
 #[test]
-fn under_another_epoch_everybody_has_to_be_heard_anew() {
+fn under_another_epoch_the_run_has_to_hear_every_member_anew() {
     let (mut prepare, now) = prepare(&view(1, 0..3), 0..3);
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
     prepare.restart(now);

@@ -130,7 +130,7 @@ impl Proxy {
         }
     }
 
-    /// Whether nobody has dialled.
+    /// Whether no node has dialled.
     pub(crate) async fn is_left_alone(&self) -> bool {
         // Looks once: who has dialled by now is in the backlog.
         let dialled = timeout(Duration::ZERO, self.listener.accept());

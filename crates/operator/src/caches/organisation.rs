@@ -36,7 +36,7 @@ impl Quota {
 
 /// Makes the namespace of an organisation, unless it is there; whether it was made.
 ///
-/// One that is there is left as it is: it is somebody's already.
+/// One that is there is left as it is: it has an owner already.
 ///
 /// # Errors
 ///

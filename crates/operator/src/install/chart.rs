@@ -51,7 +51,7 @@ pub fn operator() -> anyhow::Result<String> {
     template(&documents(&place))
 }
 
-/// `values.yaml`: what there is if nobody says otherwise.
+/// `values.yaml`: what holds unless the user overrides it.
 pub fn values() -> Value {
     let Installation {
         image,

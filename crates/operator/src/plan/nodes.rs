@@ -26,7 +26,7 @@ use crate::{
 /// at full width while two are gone.
 const SPARE: usize = 2;
 
-/// How many nodes that nobody needs yet may have their first pod at a time.
+/// How many nodes that the cache does not need yet may have their first pod at a time.
 const FIRST_PODS: usize = 4;
 
 /// After how many seconds a new node that is not ready keeps others from being made.
@@ -74,7 +74,7 @@ struct PlannedNode<'a> {
     live: &'a DynamicObject,
     /// Whether its proxy finds it.
     in_pool: bool,
-    /// Whether Knative has done what it was told last, and nothing of before is left.
+    /// Whether Knative has done what the operator asked for last, and nothing of before is left.
     settled: bool,
     has_pod: bool,
 }
@@ -273,7 +273,7 @@ fn is_released(observed: &Observed, name: &str) -> bool {
         return false;
     };
     if let Some(node) = report.nodes.iter().find(|node| node.name == name) {
-        // Its pod need not fall asleep first, which takes minutes: a node that is told to end takes leave.
+        // Its pod need not fall asleep first, which takes minutes: on SIGTERM a node takes leave.
         return node.state == NodeState::Draining && node.used == 0 && node.chunks == 0;
     }
     // A proxy that started since has never heard of it: then it has to be without a pod.

@@ -1,4 +1,4 @@
-//! What does not get better by waiting: somebody has to do something about it.
+//! What does not get better by waiting: the user has to do something about it.
 
 use super::{conditions::Verdict, view::View};
 use crate::{

@@ -11,7 +11,7 @@ use crate::{
 
 /// All that a status is made of.
 pub struct View<'a> {
-    /// The resource, with what was told of it last.
+    /// The resource, with the status that the operator wrote last.
     pub cache: &'a Cache,
     /// What it asks for.
     pub desired: &'a Desired<'a>,

@@ -49,7 +49,7 @@ struct Shared {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) store: Store,
-    /// What may be done; anything, if nobody has said.
+    /// What may be done; anything, unless the test restricts it.
     pub(crate) granted: Option<BTreeSet<Right>>,
     /// What was done.
     pub(crate) used: BTreeSet<Right>,
@@ -90,7 +90,7 @@ impl Api {
         address
     }
 
-    /// What is known, to look at or to change behind everybody's back.
+    /// What is known, to look at or to change without a request.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap()
     }

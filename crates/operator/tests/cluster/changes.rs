@@ -40,7 +40,7 @@ fn in_pool(world: &World) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_nobody_needs_yet_are_made_a_few_at_a_time() {
+async fn nodes_that_the_cache_does_not_need_yet_are_made_a_few_at_a_time() {
     let world = World::new();
     world.write("media", small(20));
     world.reconcile("media").await.unwrap();
@@ -235,7 +235,7 @@ async fn there_are_as_many_proxies_as_the_spec_says_and_the_status_tells_who_lea
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_password_that_was_changed_is_told_and_one_that_is_not_asked_for_is_not() {
+async fn the_secret_shows_a_changed_password_and_none_that_is_not_asked_for() {
     let world = served(small(5)).await;
     let told = |key: &str| {
         let secret = world.object(Kind::SECRET, "media").unwrap();

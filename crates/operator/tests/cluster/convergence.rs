@@ -23,9 +23,9 @@ enum Happening {
     Fill(u64),
     /// Nodes that hold nothing fall asleep.
     Rest,
-    /// Somebody deletes an object of the cache.
+    /// A user deletes an object of the cache.
     Delete(Kind, prop::sample::Index),
-    /// Somebody changes labels, annotations and how many proxies there are.
+    /// A user changes labels, annotations and how many proxies there are.
     Meddle(Kind, prop::sample::Index),
 }
 

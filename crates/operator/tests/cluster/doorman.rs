@@ -27,7 +27,7 @@ fn own_address() -> Ipv4Addr {
     Ipv4Addr::new(127, 77, high, low)
 }
 
-/// A proxy that is ready, and answers anything by what it was told.
+/// A proxy that is ready, and echoes what its client sends.
 async fn start_proxy(address: Ipv4Addr) {
     let admin = TcpListener::bind((address, ADMIN_PORT)).await.unwrap();
     let pages = Router::new().route("/readyz", get(async || "ready"));

@@ -64,7 +64,7 @@ struct Player {
     known: BTreeMap<String, String>,
 }
 
-/// Asks everything in a namespace; what is said. Whoever acts on what has changed does so in `others`.
+/// Asks everything in a namespace; what is said. The cluster's controllers act in `others`.
 pub(crate) async fn play(client: &Client, namespace: &str, others: impl Fn()) -> Vec<Answer> {
     let steps = include_str!("script/requests.yaml");
     let steps: Vec<Step> = serde_saphyr::from_str(steps).unwrap();

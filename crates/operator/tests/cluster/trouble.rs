@@ -92,7 +92,7 @@ async fn each_trouble_has_its_reason_and_its_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_that_is_gone_is_told_of_and_so_is_its_return() {
+async fn the_operator_reports_a_proxy_that_is_gone_and_its_return() {
     let world = World::new();
     world.write("media", json!({}));
     world.settle("media").await;
@@ -135,7 +135,7 @@ async fn a_proxy_that_is_gone_is_told_of_and_so_is_its_return() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_fails_is_told_of_once_and_so_is_its_return() {
+async fn the_operator_reports_a_store_that_fails_once_and_its_return() {
     let world = World::new();
     world.write("media", json!({ "store": { "url": "s3://bucket" } }));
     for (failure, expected) in [

@@ -93,7 +93,7 @@ impl World {
         self.pools().of(cache).fill(cache, &mut state.store, bytes);
     }
 
-    /// Somebody writes a cache with this spec.
+    /// A user writes a cache with this spec.
     pub(crate) fn write(&self, name: &str, spec: Value) {
         let document = json!({
             "apiVersion": "infinicache.io/v1alpha1",
@@ -138,7 +138,7 @@ impl World {
             .cloned()
     }
 
-    /// Changes an object behind everybody's back.
+    /// Changes an object in the store, without a request.
     pub(crate) fn edit(&self, kind: Kind, name: &str, edit: impl FnOnce(&mut Value)) {
         let mut state = self.api.state();
         let key = key(kind, name);
@@ -197,7 +197,7 @@ impl World {
         done
     }
 
-    /// Everybody but the operator does what there is to do now.
+    /// All parts of the cluster but the operator do what there is to do now.
     pub(crate) fn act(&self) {
         let mut state = self.api.state();
         if self.real.is_none() {

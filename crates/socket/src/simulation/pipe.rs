@@ -41,7 +41,7 @@ struct Way {
     broken: Option<Instant>,
     /// Nothing gets there any more.
     is_severed: bool,
-    /// The end is closed: nobody takes what arrives.
+    /// The end is closed: no reader takes what arrives.
     is_closed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -150,7 +150,7 @@ impl Pipe {
         }
     }
 
-    /// Whether an end has something to read; who asks is told when there may be.
+    /// Whether an end has something to read; the pipe wakes the caller when there may be.
     pub(super) fn readable(&self, end: usize, context: &Context<'_>) -> Readable {
         let way = &mut self.ways()[end];
         match way.due() {
@@ -221,7 +221,7 @@ impl Pipe {
         }
         let arrival = way.arrival();
         if way.is_closed {
-            // Its system answers that nobody is there.
+            // Its system answers that the socket is closed.
             let sent = bytes.remaining();
             ways[end].breaks_at(arrival + latency());
             return Ok(sent);
@@ -242,7 +242,7 @@ impl Pipe {
         }
     }
 
-    /// An end is gone. If it has not read all that came, the other end is told so.
+    /// An end is gone. If it has not read all that came, the other end gets a reset.
     pub(super) fn close(&self, end: usize) {
         let is_unread = {
             let ways = &mut *self.ways();

@@ -107,7 +107,7 @@ fn nothing_gets_through_between_addresses_that_are_parted() {
 }
 
 #[test]
-fn nobody_listens_where_a_listener_was_dropped() {
+fn a_dropped_listener_takes_no_connection() {
     run(async || {
         let address = Listener::bind(SocketAddr::new(OTHER, 0))
             .unwrap()

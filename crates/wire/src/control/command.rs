@@ -7,7 +7,7 @@ use crate::{
     terms::{Terms, TermsError},
 };
 
-/// A command of a smart client. What each means is told [above](super).
+/// A command of a smart client. The [parent module](super) says what each means.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlCommand {
     /// `IC.NODES`: describes the pool.
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_command_is_told() {
+    fn the_error_says_what_is_wrong_with_a_command() {
         for (line, error) in [
             ("", CommandError::Unknown),
             ("IC.NOTHING", CommandError::Unknown),

@@ -55,7 +55,7 @@ fn what_is_not_replayed_is_counted() {
 }
 
 #[test]
-fn the_first_wrong_line_is_told() {
+fn the_error_names_the_first_wrong_line() {
     for (line, expected) in [
         ("x,GET,a,1", Wrong::Timestamp),
         ("-1,GET,a,1", Wrong::Timestamp),

@@ -153,7 +153,7 @@ fn a_process_whose_requests_left_before_it_was_healthy_becomes_idle() {
 }
 
 #[test]
-fn an_idle_process_is_told_to_go_after_the_delay_and_made_to_after_its_grace() {
+fn an_idle_process_gets_sigterm_after_the_delay_and_sigkill_after_its_grace() {
     let mut scene = Scene::serving();
     scene.on(ProcessEvent::Ended(1));
     assert_eq!(scene.after(IDLE - MOMENT), []);
@@ -169,7 +169,7 @@ fn an_idle_process_is_told_to_go_after_the_delay_and_made_to_after_its_grace() {
 }
 
 #[test]
-fn without_a_delay_an_idle_process_is_told_to_go_at_once() {
+fn without_a_delay_an_idle_process_gets_sigterm_at_once() {
     let mut scene = Scene::with(|timing| timing.term_delay = Duration::ZERO);
     scene.on(ProcessEvent::Request);
     scene.on(ProcessEvent::Healthy(1));
@@ -348,7 +348,7 @@ fn a_replaced_process_has_a_successor_at_once_and_hears_of_it_after_the_delay() 
 }
 
 #[test]
-fn a_successor_that_nobody_asks_for_anything_grows_idle_like_any_other() {
+fn a_successor_without_requests_grows_idle_like_any_other() {
     let mut scene = Scene::serving();
     scene.on(ProcessEvent::Replace);
     scene.on(ProcessEvent::Healthy(2));

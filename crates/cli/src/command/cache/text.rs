@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_a_line_and_one_that_nobody_has_seen_too() {
+    fn a_cache_is_a_line_and_one_that_the_operator_has_not_seen_too() {
         let unseen = Cache::new("new", infinicache_operator::resource::CacheSpec::default());
         let expected = "\
 namespace  name   status   awake  max   used  objects  survives

@@ -29,7 +29,7 @@ async fn the_rights_of_the_proxy_are_asked_about_from_outside_and_from_inside() 
 }
 
 #[tokio::test]
-async fn a_secret_that_is_missing_short_or_half_rotated_is_told_of_and_never_shown() {
+async fn the_doctor_reports_a_secret_that_is_missing_short_or_half_rotated_and_never_shows_it() {
     let mut cluster = Cluster::well();
     cluster.refuses(SECRET, 404);
     cluster

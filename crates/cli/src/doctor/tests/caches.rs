@@ -25,7 +25,7 @@ fn program(name: &str, is_available: bool) -> Value {
     })
 }
 
-/// A cache of which this is told: aspect, status, reason.
+/// A cache whose status has these conditions: aspect, status, reason.
 fn cache(told: &[[&str; 3]]) -> Value {
     let condition = |[aspect, status, reason]: &[&str; 3]| json!({ "type": aspect, "status": status, "reason": reason, "message": "why" });
     json!({

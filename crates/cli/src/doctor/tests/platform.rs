@@ -74,7 +74,7 @@ async fn the_ingress_has_to_be_chosen_and_there() {
 }
 
 #[tokio::test]
-async fn settings_in_the_way_of_nodes_are_told_of() {
+async fn the_doctor_reports_settings_in_the_way_of_nodes() {
     let autoscaler = &format!("{SETTINGS}/config-autoscaler");
     let mut cluster = Cluster::well();
     cluster.change(

@@ -46,7 +46,7 @@ async fn a_node_that_is_not_ready_for_no_reason_is_still_coming_up() {
 }
 
 #[tokio::test]
-async fn what_keeps_the_pod_of_a_node_from_running_is_told() {
+async fn the_doctor_reports_what_keeps_the_pod_of_a_node_from_running() {
     let killed = json!({ "terminated": { "reason": "OOMKilled", "exitCode": 137 } });
     let failed = json!({ "terminated": { "reason": "Error", "exitCode": 2 } });
     let crashing = json!({ "waiting": { "reason": "CrashLoopBackOff" } });
@@ -167,7 +167,7 @@ async fn what_fourteen_nodes_lack_is_said_once() {
 }
 
 #[tokio::test]
-async fn why_the_proxy_is_not_available_is_told() {
+async fn the_doctor_reports_why_the_proxy_is_not_available() {
     let mut cluster = Cluster::well();
     let unavailable = json!({
         "type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable",

@@ -34,7 +34,7 @@ async fn several_proxies_hear_each_other_and_one_that_does_not_is_alone() {
 }
 
 #[tokio::test]
-async fn too_few_nodes_are_told_of() {
+async fn the_doctor_reports_too_few_nodes() {
     let mut cluster = Cluster::well();
     cluster.has(NODES, list((0..2).map(node)));
     cluster.complains("bad nodes: 2 found, 3 needed").await;
@@ -89,7 +89,7 @@ async fn each_node_is_looked_at() {
 }
 
 #[tokio::test]
-async fn each_way_in_which_a_wake_goes_is_told_of() {
+async fn the_doctor_reports_each_way_in_which_a_wake_goes() {
     let (mut facts, _) = Cluster::well().examined(false).await;
     let seen = [
         ("a", WakeSeen::AsksForProof),

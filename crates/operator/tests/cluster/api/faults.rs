@@ -9,7 +9,7 @@ pub(crate) enum Fault {
     None,
     /// It does not arrive.
     Lost,
-    /// It is done, and nobody hears of that.
+    /// The server does it, and the client gets no answer.
     Unheard,
     /// The server is busy.
     Busy,

@@ -37,7 +37,7 @@ fn key(item: &Value, keys: &[&str]) -> String {
 pub(crate) fn fields(document: &Value) -> BTreeSet<Path> {
     let mut fields = BTreeSet::new();
     collect(document, &mut Vec::new(), &mut fields);
-    // What tells which object it is nobody manages.
+    // No manager owns the fields that identify the object.
     let identity = ["apiVersion", "kind", "metadata"];
     fields.retain(|path| match &path[..] {
         [first] => !identity.contains(&&**first),
@@ -205,7 +205,7 @@ pub(crate) fn apply(live: &Value, document: &Value, manager: &str) -> Value {
 }
 
 #[test]
-fn a_field_goes_when_its_manager_does_not_say_it_any_more_and_nobody_else_does() {
+fn a_field_goes_when_its_manager_does_not_say_it_any_more_and_no_other_does() {
     let live = json!({ "metadata": {}, "spec": { "own": 1 } });
     let document = json!({ "metadata": {}, "spec": {
         "a": 1, "b": { "c": 2 }, "env": [{ "name": "x", "value": "1" }, { "name": "y" }],

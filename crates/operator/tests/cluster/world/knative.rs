@@ -1,5 +1,5 @@
-//! What Knative does: a new template is a new revision with a pod of its own; the pod before it is
-//! told to go once the new one is ready, and may hold something until then.
+//! What Knative does: a new template is a new revision with a pod of its own; Knative stops the pod
+//! before it once the new one is ready, and that pod may hold something until then.
 
 use infinicache_operator::kinds::Kind;
 use serde_json::{Value, json};

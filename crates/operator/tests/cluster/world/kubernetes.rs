@@ -67,7 +67,7 @@ fn collect(store: &mut Store) {
     }
 }
 
-/// Pods start, and go when they are told to.
+/// Pods start, and go once a client has deleted them.
 pub(crate) fn run_pods(store: &mut Store) {
     for (key, mut pod) in of_kind(store, Kind::POD) {
         if !pod["metadata"]["deletionTimestamp"].is_null() {
