@@ -6,6 +6,7 @@ mod documents;
 mod glossary;
 mod imports;
 mod methods;
+mod prose;
 mod public_api;
 mod simulated;
 
