@@ -26,6 +26,13 @@ test FILTER="":
 seeds COUNT="1000":
     SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --test seeds nothing
 
+# Replaces the proxies of an earlier commit by those of this tree, under load; it takes root
+rolling-update COMMIT:
+    rm -rf target/before && mkdir -p target/before && git archive {{COMMIT}} | tar -x -C target/before
+    cd target/before && cargo build --release --locked
+    cargo build --release --locked
+    sudo tests/measure/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3
+
 # A fuzz target for so many seconds
 fuzz TARGET SECONDS="60":
     cargo +nightly fuzz run --fuzz-dir crates/fuzz {{TARGET}} -- -max_total_time={{SECONDS}}

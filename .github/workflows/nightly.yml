@@ -18,6 +18,18 @@ jobs:
       - uses: taiki-e/install-action@just
       - run: just seeds 10000
 
+  # The build of a week ago leads, and this one takes its place proxy by proxy.
+  rolling-update:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: taiki-e/install-action@just
+      - run: sudo apt-get update && sudo apt-get install -y redis-tools
+      - run: just rolling-update "$(git rev-list -1 --before='1 week ago' HEAD)"
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
