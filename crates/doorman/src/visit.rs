@@ -100,6 +100,7 @@ async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<O
                 }
                 Sent::Command(arguments, length) => {
                     let bytes = &received[done..done + length];
+                    let arguments: Vec<&[u8]> = arguments.iter().map(|it| &it[..]).collect();
                     match greeting.answer(&arguments, bytes) {
                         Reaction::Say(text) => said += &text,
                         Reaction::Part(text) => {

@@ -1,13 +1,30 @@
-//! Requests to bytes, as a client sends them: arrays of bulk strings.
+//! Requests to bytes, as a client sends them: arrays of bulk strings. [`peek`] reads one back.
 //!
 //! ```text
 //! *3\r\n | $3\r\nSET\r\n | $3\r\nkey\r\n | $5\r\n          value\r\n
 //! begin    argument        argument        begin_argument
 //! ```
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes, BytesMut};
 
-use super::line::head;
+use super::{error::ProtocolError, line::head, parser::Parser};
+
+/// The arguments of the first request in `input`, and how many bytes it takes; `None` if it is not whole.
+/// Empty lines by themselves are a request without arguments.
+///
+/// # Errors
+///
+/// If it is no request, or longer than a client may send before it has said who it is.
+pub fn peek(input: &[u8]) -> Result<Option<(Vec<Bytes>, usize)>, ProtocolError> {
+    let (mut parser, mut rest) = (Parser::default(), BytesMut::from(input));
+    parser.limits.is_unknown = true;
+    let command = parser.parse(&mut rest)?;
+    let taken = input.len() - rest.len();
+    Ok(match command {
+        Some(command) => Some((command.args, taken)),
+        None => (taken > 0 && parser.is_between_commands()).then(|| (Vec::new(), taken)),
+    })
+}
 
 /// Appends a request.
 pub fn encode(out: &mut impl BufMut, args: &[impl AsRef<[u8]>]) {
