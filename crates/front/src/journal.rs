@@ -51,6 +51,8 @@ pub(crate) struct Journal {
     session: Option<Bytes>,
     /// Whether the client wants no replies.
     pub(crate) is_silent: bool,
+    /// Whether the client has said who it is, or need not. Until then a proxy takes few words.
+    pub(crate) is_known: bool,
     commands: VecDeque<Sent>,
     /// So many of them were answered, and wait for `EXEC`.
     waiting: usize,
@@ -70,6 +72,7 @@ impl Default for Journal {
         Self {
             session: Some(Bytes::new()),
             is_silent: false,
+            is_known: false,
             commands: VecDeque::new(),
             waiting: 0,
             bytes: 0,
@@ -208,12 +211,13 @@ impl Journal {
     /// sent as if for the first time, after the commit `now`.
     pub(crate) fn resume(&mut self, now: Version) -> Bytes {
         let mut all = BytesMut::from(self.session.as_deref().unwrap_or_default());
+        // Before a transaction: the proxy counts all that follows `MULTI` among its commands.
+        self.announce(&mut all);
         let waiting = self.waiting;
         for sent in self.commands.range(..waiting) {
             // One that is refused has `EXEC` refused too.
             append(&mut all, sent);
         }
-        self.announce(&mut all);
         request::encode(&mut all, &FrontCommand::Begin.encode());
         for sent in self.commands.range_mut(waiting..) {
             if !sent.is_in_doubt {
@@ -231,7 +235,8 @@ impl Journal {
         let mut position = 0;
         for sent in self.in_doubt() {
             if position > 0 {
-                let words = sent.request.as_ref().and_then(words).unwrap_or_default();
+                let request = sent.request.as_ref().filter(|_| self.is_known);
+                let words = request.and_then(words).unwrap_or_default();
                 request::encode(all, &FrontCommand::Ahead { position, words }.encode());
             }
             position += u64::from(sent.request.is_some());
@@ -357,6 +362,14 @@ mod tests {
         let of = |request: &'static str| words(&request.into());
         assert_eq!(of("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n").unwrap(), ["GET", "k"]);
         assert_eq!(of("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n@9 1-1\r\n\r\n"), None);
+    }
+
+    #[test]
+    fn commands_are_announced_before_the_transaction_that_they_are_of() {
+        let mut journal = journal(&["multi", "a", "b"]);
+        journal.answered(1, 1).unwrap();
+        journal.lose();
+        assert!(resumed(&mut journal).starts_with("IC.AHEAD 1 multi IC.BEGIN "));
     }
 
     #[test]

@@ -76,7 +76,10 @@ impl<W: Output> Replies<'_, W> {
                         self.give(proxy, &mut held, &mut outbox).await?;
                         self.is_cut = false;
                     }
-                    Piece::Mark(Mark::Known(is_known)) => self.is_known.send_replace(is_known),
+                    Piece::Mark(Mark::Known(is_known)) => {
+                        lock(self.journal).is_known = is_known;
+                        self.is_known.send_replace(is_known);
+                    }
                     Piece::Mark(Mark::Committed(committed)) => self.counters.reached(committed),
                     Piece::Mark(Mark::Bound) => lock(self.journal).describe(None),
                     Piece::Session(session, is_silent) => {

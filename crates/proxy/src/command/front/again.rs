@@ -4,12 +4,12 @@
 //! sent. The front tells the last commit before that, and the store knows the rest. This command may
 //! have made any later change, so the proxy answers that the outcome is unknown.
 //!
-//! One that only reads may, unless it could see what a command [behind it](super::ahead) has done.
+//! Nor may a command that could see what a command [behind it](super::ahead) has done.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use infinicache_host::fail_point;
+use infinicache_host::{fail_point, hash::HashSet};
 use infinicache_resp::Command;
 use infinicache_wire::Version;
 
@@ -101,9 +101,6 @@ pub(super) async fn decide<S: Store, R, W>(
         Effect::Keys(keys) => keys,
         Effect::Anything => return Repeat::InDoubt,
     };
-    if keys.is_empty() {
-        return decide_read(session, spec, command, since).await;
-    }
     for changed in &keys {
         let front = session.front.as_ref();
         if front.is_some_and(|front| front.settled.contains(&changed.place)) {
@@ -119,6 +116,9 @@ pub(super) async fn decide<S: Store, R, W>(
             return Box::pin(compare(&store, spec, command, since)).await;
         }
     }
+    if sees_ahead(session, spec, command, &keys, since).await {
+        return Repeat::InDoubt;
+    }
     if let Some(front) = &mut session.front {
         front
             .settled
@@ -127,44 +127,58 @@ pub(super) async fn decide<S: Store, R, W>(
     Repeat::Run
 }
 
-/// The same for one that changes nothing.
-async fn decide_read<S: Store, R, W>(
+/// Whether a command, which changes the keys `changed`, could see what one behind it has done.
+async fn sees_ahead<S: Store, R, W>(
     session: &mut RedisSession<S, R, W>,
     spec: &Spec,
     command: &Command,
+    changed: &[ChangedKey],
     since: Version,
-) -> Repeat {
+) -> bool {
+    let Some(keys) = read_keys(session, spec, command) else {
+        return session.front.as_ref().is_some_and(|it| it.ahead.has_any());
+    };
     let here = session.store.database();
-    for key in read_keys(session, spec, command) {
+    let changed: HashSet<&Bytes> = changed.iter().map(|it| &it.place.1).collect();
+    for key in keys {
         let front = session.front.as_ref();
         let front = front.filter(|front| !front.settled.contains(&(here, key.clone())));
-        if let Some(effect) = front.and_then(|front| front.ahead.of(&key))
-            && !was_not_run(effect, session.store.history(&key, since).await)
-        {
-            return Repeat::InDoubt;
+        let Some(mut effect) = front.and_then(|front| front.ahead.of(&key)) else {
+            continue;
+        };
+        // Of `INCR k; EXPIRE k 60` neither was run if the key has no value.
+        effect.is_dated &= !changed.contains(&key);
+        if !was_not_run(effect, session.store.history(&key, since).await) {
+            return true;
         }
     }
-    Repeat::Run
+    false
 }
 
-/// The keys of which the reply to a command tells.
+/// The keys on which a command depends; `None` if those are all.
 fn read_keys<S: Store, R, W>(
     session: &RedisSession<S, R, W>,
     spec: &Spec,
     command: &Command,
-) -> Vec<Bytes> {
-    let of = |spec: &Spec, args: &[Bytes]| spec.keys.among(args).cloned().collect::<Vec<_>>();
+) -> Option<Vec<Bytes>> {
+    use ValueVerb::{AllKeys, DbSize, RandomKey, Scan};
+    let of = |spec: &Spec, args: &[Bytes]| {
+        let keys: Vec<Bytes> = spec.keys.among(args).cloned().collect();
+        let is_of_all = matches!(spec.verb, Verb::Values(AllKeys | DbSize | RandomKey | Scan));
+        (!is_of_all).then_some(keys)
+    };
     match spec.verb {
         Verb::Transaction(TransactionVerb::Exec) => {
             let calls = session.transaction.calls();
-            calls.flat_map(|(spec, args)| of(spec, &args)).collect()
+            let keys: Option<Vec<_>> = calls.map(|(spec, args)| of(spec, &args)).collect();
+            keys.map(|keys| keys.concat())
         }
         Verb::Values(_) | Verb::Eval(_)
             if !session.transaction.is_begun() && admits(spec.arity, command.count) =>
         {
             of(spec, &command.args)
         }
-        _ => Vec::new(),
+        _ => Some(Vec::new()),
     }
 }
 

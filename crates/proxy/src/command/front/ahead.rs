@@ -36,6 +36,8 @@ pub(super) struct ChangesAhead {
     bytes: usize,
     /// The last position that may change any key.
     any_key: u64,
+    /// The last position that changes anything.
+    last: u64,
     /// How many repeated commands have come.
     repeated: u64,
 }
@@ -43,6 +45,7 @@ pub(super) struct ChangesAhead {
 impl ChangesAhead {
     /// The command at `position` changes a key.
     pub(super) fn announce(&mut self, position: u64, key: &[u8], effect: KeyEffect) {
+        self.last = position.max(self.last);
         if let Some((last, all)) = self.keys.get_mut(key) {
             *last = position.max(*last);
             all.is_removed |= effect.is_removed;
@@ -59,11 +62,17 @@ impl ChangesAhead {
     /// The command at `position` may change any key.
     pub(super) fn announce_any(&mut self, position: u64) {
         self.any_key = position.max(self.any_key);
+        self.last = position.max(self.last);
     }
 
     /// The next repeated command has come.
     pub(super) fn advance(&mut self) {
         self.repeated += 1;
+    }
+
+    /// Whether the commands after that one change anything.
+    pub(super) fn has_any(&self) -> bool {
+        self.last >= self.repeated
     }
 
     /// What the commands after that one may do to a key, if they change it.

@@ -245,7 +245,7 @@ async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
 }
 
 #[tokio::test]
-async fn a_read_that_is_run_again_does_not_see_a_write_behind_it() {
+async fn a_command_that_is_run_again_does_not_see_a_write_behind_it() {
     let server = Running::start().await;
     server.connect().await.ask("SET k new").await;
     // The clock of changes stands at 1.
@@ -255,6 +255,11 @@ async fn a_read_that_is_run_again_does_not_see_a_write_behind_it() {
         (0, "GET k", "1", true),
         (1, "GET none", "1 DEL none", true),
         (1, "GET none", "1 FLUSHALL", true),
+        (1, "SETNX none 1", "1 DEL none", true),
+        (1, "COPY none copy", "1 DEL none", true),
+        (1, "DBSIZE", "1 SET other 1", true),
+        (1, "DBSIZE", "1 GET other", false),
+        (1, "INCR count", "1 EXPIRE count 60", false),
         (1, "GET none", "1 SET none 1", false),
         (1, "GET k", "1 SET k newer", false),
         (0, "GET k", "1 SET other 1", false),
