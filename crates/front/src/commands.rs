@@ -50,8 +50,8 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Commands that only the proxy which leads can take: another front begins, or frames follow.
 const FOR_LEADER: [&str; 3] = [front::COMMAND, FrontCommand::PEER, Verb::Link.name()];
 
-/// Others that a front gives itself.
-const OWN: [&str; 3] = [FrontCommand::BEGIN, FrontCommand::AGAIN, front::REFUSE];
+/// Others that a front gives itself, besides those that restore a session.
+const OWN: [&str; 2] = [FrontCommand::AGAIN, front::REFUSE];
 
 /// Passes the commands of one client on.
 pub(crate) struct Commands<'a, R, W> {
@@ -251,7 +251,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             self.refuse(&format!("{} {leader}", front::REDIRECT));
             return Ok(());
         }
-        if is_any_of(&OWN) {
+        // The next proxy would take one that waits for `EXEC` for the word of this front.
+        if is_any_of(&OWN) || is_any_of(&FrontCommand::RESTORING) {
             self.refuse("ERR unknown command: it is one of fronts");
             return Ok(());
         }

@@ -302,3 +302,15 @@ async fn a_front_by_itself_leaves_a_silent_proxy_once_another_run_answers() {
     next.says("$-1\r\n@+1\r\n").await;
     client.hears("$-1\r\n").await;
 }
+
+#[tokio::test]
+async fn no_command_that_restores_a_session_is_passed_on_for_a_client() {
+    let proxy = FakeProxy::start().await;
+    let mut client = Client::connect(proxy.address(), SOON);
+    let mut served = proxy.accept("one").await;
+    served.hears("IC.BEGIN").await;
+    for name in infinicache_wire::front::FrontCommand::RESTORING {
+        client.asks(&format!("{name} default\r\n")).await;
+        assert!(served.hears("of fronts").await.starts_with("IC.REFUSE "));
+    }
+}

@@ -203,6 +203,8 @@ fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) ->
     let is = |own: &str| **name == *own.as_bytes();
     match is_restoring {
         None => is(FrontCommand::PEER),
+        // What follows `MULTI` is the client's.
+        Some(true) if session.transaction.is_begun() => is(FrontCommand::BEGIN),
         Some(true) => FrontCommand::RESTORING.into_iter().any(is),
         Some(false) => is(FrontCommand::AGAIN),
     }

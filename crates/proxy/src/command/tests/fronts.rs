@@ -309,6 +309,13 @@ async fn who_knows_the_secret_restores_the_sessions_of_users() {
         "{refused:?}"
     );
 
+    // Nor by a transaction that its front restores.
+    let queued = [&session[..], b"MULTI\r\nIC.USER default\r\n"].concat();
+    let mut front = Front::of_peer(&server, &queued).await;
+    front.answers().await;
+    front.ask("DISCARD").await;
+    assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
+
     // Who has authenticated as a user only cannot.
     let mut front = Front::connect(&server).await;
     front.send(b"AUTH secret\r\n").await;
