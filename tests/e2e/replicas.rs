@@ -167,7 +167,7 @@ async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let mut slow = Raw::connect(others[0].redis).await;
-    let value = Value::new(1, 20_000_000);
+    let value = Value::new(1, 3_000_000);
     slow.set("slow", &Value::new(2, value.size)).await;
     slow.begin_set("slow", value.size).await;
     slow.send_part(&value, 0, value.size - 1).await;
@@ -202,6 +202,16 @@ async fn scripts_users_and_settings_are_the_same_through_each_proxy() {
     assert_eq!(other.ask("AUTH app word").await, "+OK");
     assert_eq!(other.ask(script).await, ":2");
     assert!(other.ask("GET secret").await.starts_with("-NOPERM"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_front_stays_with_a_leader_that_takes_long_to_answer() {
+    let cluster = three().await;
+    let (_, others) = roles(&cluster).await;
+    let front = Front::start_at(others[0].redis, &[]).await;
+    let mut client = front.raw().await;
+    assert_eq!(client.ask("CLIENT PAUSE 4000").await, "+OK");
+    assert_eq!(client.ask("INCR count").await, ":1");
 }
 
 /// The next so many bulk strings.

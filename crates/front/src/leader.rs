@@ -118,14 +118,20 @@ impl LeadingProxy {
         }
     }
 
-    /// What has become of a run that has left a command unanswered `since` then. A proxy that froze
-    /// closes no connection, so a front that hears no replica asks the pool.
-    pub(crate) async fn status(&self, run: &Bytes, peer: &str, since: Instant) -> LeaderStatus {
+    /// What has become of the run at `proxy` that has left a command unanswered `since` then. One that
+    /// froze closes no connection, so a front that hears no replica asks the pool.
+    pub(crate) async fn status(
+        &self,
+        proxy: &Proxy,
+        run: &Bytes,
+        peer: &str,
+        since: Instant,
+    ) -> LeaderStatus {
         let Some(search) = &self.search else {
             let leads = self.leads.borrow();
             return leads.map_or(LeaderStatus::Unknown, |_| LeaderStatus::Leads);
         };
-        match search.probe(peer, since).await {
+        match search.probe(proxy, run, peer, since).await {
             Some(leading) if leading == run => LeaderStatus::Leads,
             Some(_) => LeaderStatus::Succeeded,
             None => LeaderStatus::Unknown,

@@ -7,6 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::select_ok;
+use infinicache_engine::Error;
 use infinicache_host::{clock, watch};
 use infinicache_remote::{Address, Proxy, redirection};
 use tokio::{sync::Mutex, time};
@@ -57,30 +59,47 @@ impl Search {
         (self.reach)(self.first.beside(address))
     }
 
-    /// The run that leads, as a probe shows that has ended after `since`; none if no run answers.
-    pub(crate) async fn probe(&self, peer: &str, since: Instant) -> Option<Bytes> {
+    /// The run that leads, as a probe shows that has ended after `since`; none if no run answers. A
+    /// session asks whose `run` at the proxy `silent` has left a command unanswered.
+    pub(crate) async fn probe(
+        &self,
+        silent: &Proxy,
+        run: &Bytes,
+        peer: &str,
+        since: Instant,
+    ) -> Option<Bytes> {
         let mut probed = self.probed.lock().await;
-        if let Some((run, at)) = &*probed
+        if let Some((leading, at)) = &*probed
             && *at > since
             && clock::now() < *at + PROBE
         {
-            return run.clone();
+            return leading.clone();
         }
-        let run = time::timeout(PROBE, self.ask(peer)).await.ok().flatten();
-        *probed = Some((run.clone(), clock::now()));
-        run
+        let asking = [silent.clone(), self.any()].map(|it| Box::pin(self.ask(it, peer)));
+        let answer = time::timeout(PROBE, select_ok(asking)).await;
+        let leading = answer
+            .ok()
+            .and_then(Result::ok)
+            .map(|((proxy, leading), _)| {
+                // One run may have two addresses, and a change of address moves all sessions.
+                let known = self.leads.borrow();
+                if leading != run && known.as_ref().map(Proxy::address) == Some(silent.address()) {
+                    self.found(&proxy);
+                }
+                leading
+            });
+        *probed = Some((leading.clone(), clock::now()));
+        leading
     }
 
-    async fn ask(&self, peer: &str) -> Option<Bytes> {
-        let mut proxy = self.any();
+    /// The proxy that leads, by the word of this one, and its run.
+    async fn ask(&self, mut proxy: Proxy, peer: &str) -> Result<(Proxy, Bytes), Error> {
         let mut spoken = proxy.speak_for(peer).await;
         if let Some(leader) = spoken.as_ref().err().and_then(redirection) {
             proxy = self.named(leader);
             spoken = proxy.speak_for(peer).await;
         }
-        let run = spoken.ok()?.run;
-        self.found(&proxy);
-        Some(run)
+        Ok((proxy, spoken?.run))
     }
 
     /// This one leads: sessions elsewhere are to move there.

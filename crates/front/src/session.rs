@@ -231,7 +231,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             tokio::select! {
                 biased;
                 () = leader.clone().until_other(proxy) => {}
-                waited = watchdog.until_given_up(&run) => self.waited = waited,
+                waited = watchdog.until_given_up(proxy, &run) => self.waited = waited,
             }
             given_up.cancel();
             pending().await

@@ -4,6 +4,7 @@ use std::{sync::Mutex, time::Duration};
 
 use bytes::Bytes;
 use infinicache_host::clock;
+use infinicache_remote::Proxy;
 use tokio::time;
 
 use crate::{
@@ -27,13 +28,13 @@ pub(crate) struct Watchdog<'a> {
 impl Watchdog<'_> {
     /// Completes once a command waits for `run` in vain: another run leads, or none was known to for
     /// all of `failover_wait`. For how long the command has waited without a leader.
-    pub(crate) async fn until_given_up(&self, run: &Bytes) -> Duration {
+    pub(crate) async fn until_given_up(&self, proxy: &Proxy, run: &Bytes) -> Duration {
         let (mut before, mut since) = (None, clock::now());
         loop {
             time::sleep(LOOK).await;
             let awaited = lock(self.journal).awaited();
             let status = if awaited.is_some() && awaited == before {
-                self.leader.status(run, self.peer, since).await
+                self.leader.status(proxy, run, self.peer, since).await
             } else {
                 LeaderStatus::Leads
             };

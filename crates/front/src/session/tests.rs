@@ -41,6 +41,18 @@ impl FakeProxy {
         served.says(&format!("+{run}\r\n")).await;
         served
     }
+
+    /// The same for the next connection that is no probe: that may end at any time, and begins no session.
+    async fn session_of(&self, run: &str) -> Served {
+        loop {
+            let (mut stream, _) = timeout(SOON, self.0.accept()).await.unwrap().unwrap();
+            let _ = stream.read(&mut [0; 256]).await;
+            let _ = stream.write_all(format!("+{run}\r\n").as_bytes()).await;
+            if stream.peek(&mut [0]).await.unwrap_or(0) > 0 {
+                return Served(stream);
+            }
+        }
+    }
 }
 
 impl Served {
@@ -291,14 +303,8 @@ async fn a_front_by_itself_leaves_a_silent_proxy_once_another_run_answers() {
     let mut silent = proxy.accept("one").await;
     client.asks("GET a\r\n").await;
     silent.hears("a").await;
-    // Probes begin no session.
-    let mut next = loop {
-        let mut served = proxy.accept("two").await;
-        if served.0.peek(&mut [0]).await.unwrap_or(0) > 0 {
-            served.hears("a").await;
-            break served;
-        }
-    };
+    let mut next = proxy.session_of("two").await;
+    next.hears("a").await;
     next.says("$-1\r\n@+1\r\n").await;
     client.hears("$-1\r\n").await;
 }

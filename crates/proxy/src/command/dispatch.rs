@@ -167,7 +167,8 @@ async fn admit<S: Store, R: Input, W: Output>(
     if let Err(refused) = check(session, spec, command) {
         return Ok(Err(refused));
     }
-    if session.presence.hub.pause.is_on() {
+    // A front that begins to speak asks for nothing yet, and takes silence for a failure.
+    if session.presence.hub.pause.is_on() && spec.verb != Verb::Front {
         let hub = session.presence.hub.clone();
         let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
         let changes_others =

@@ -368,6 +368,21 @@ async fn a_port_for_peers_serves_none_but_those_who_know_the_secret() {
 }
 
 #[tokio::test]
+async fn a_front_begins_to_speak_while_clients_are_paused() {
+    let server = Running::start().await;
+    server
+        .connect()
+        .await
+        .ask("CLIENT PAUSE 9999999 WRITE")
+        .await;
+    let mut front = Front::begin(&server, b"").await;
+    front.answers().await;
+    // In a pause the proxy first marks what it has answered before.
+    assert_eq!(front.ask("CLIENT UNPAUSE").await, ["@+0"]);
+    assert_eq!(front.answers().await.0, ["+OK", "@+1"]);
+}
+
+#[tokio::test]
 async fn a_proxy_that_stops_sends_sessions_elsewhere() {
     let server = Running::start().await;
     let mut front = Front::begin(&server, b"").await;
