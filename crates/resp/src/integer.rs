@@ -9,7 +9,14 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    canonical.then(|| str::from_utf8(text).ok()?.parse().ok())?
+    // Below zero, where there is room for one number more.
+    let shift = |sum: i64, digit: &u8| sum.checked_mul(10)?.checked_sub(i64::from(digit - b'0'));
+    let negative = canonical.then(|| digits.iter().try_fold(0, shift))??;
+    if digits.len() < text.len() {
+        Some(negative)
+    } else {
+        negative.checked_neg()
+    }
 }
 
 #[cfg(test)]
@@ -29,6 +36,13 @@ mod tests {
             if let Some(number) = integer(text.as_bytes()) {
                 prop_assert_eq!(number.to_string(), text);
             }
+        }
+    }
+
+    #[test]
+    fn the_least_and_the_greatest_are_read() {
+        for number in [i64::MIN, 0, i64::MAX] {
+            assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         }
     }
 

@@ -167,7 +167,12 @@ impl Buf for Outbox {
     fn advance(&mut self, count: usize) {
         let of_parts = count.min(self.parts.remaining());
         self.parts.advance(of_parts);
-        self.tail.advance(count - of_parts);
+        if count - of_parts == self.tail.len() {
+            // The next replies begin where these did. Behind them they would be moved once more.
+            self.tail.clear();
+        } else {
+            self.tail.advance(count - of_parts);
+        }
     }
 }
 

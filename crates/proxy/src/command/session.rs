@@ -312,8 +312,9 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
                 }
             };
             let removed = self.client.account.until_removed();
+            // Pinned first: each future that holds them would copy them, for each command.
+            let (called, failed, removed) = (pin!(called), pin!(failed), pin!(removed));
             let stop = async {
-                let (called, failed, removed) = (pin!(called), pin!(failed), pin!(removed));
                 let ended = select(called, select(failed, removed)).await;
                 is_called = matches!(ended, Either::Left(_));
             };

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use infinicache_host::hash::HashMap;
+use infinicache_host::hash::IdMap;
 
 use super::{
     access,
@@ -33,7 +33,7 @@ const MAGNITUDES: usize = 32;
 /// The figures of all commands.
 #[derive(Debug)]
 pub(crate) struct CommandStatistics {
-    commands: HashMap<&'static str, CommandCounters>,
+    commands: IdMap<&'static str, CommandCounters>,
     /// By the first word of their text.
     errors: Mutex<BTreeMap<Box<str>, u64>>,
 }
