@@ -4,12 +4,15 @@
 #![no_main]
 
 use bytes::Bytes;
-use infinicache_wire::control::ControlCommand;
+use infinicache_wire::{control::ControlCommand, front::FrontCommand};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|line: &[u8]| {
     let words = line.split(|&byte| byte == b' ');
     let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
+    if let Some(command) = FrontCommand::parse(&words) {
+        assert_eq!(FrontCommand::parse(&command.encode()), Some(command));
+    }
     let Ok(command) = ControlCommand::parse(&words) else {
         return;
     };
