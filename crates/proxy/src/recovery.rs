@@ -10,7 +10,7 @@
 use std::{collections::BTreeSet, future, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use infinicache_host::{clock, fail_point, stall_point};
+use infinicache_host::{clock, fail_point, stall_point, task};
 use infinicache_membership::{
     prepare::{Prepare, PrepareStatus, PrepareTimeouts},
     read_quorum,
@@ -19,7 +19,7 @@ use infinicache_membership::{
 use infinicache_wire::{
     InstanceId, MemberId, MembershipView, inventory::InventoryEntry, view::voters,
 };
-use tokio::time;
+use tokio::{task::JoinError, time};
 use tracing::{error, info, warn};
 
 use crate::{
@@ -244,7 +244,8 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
         inventories.found(member.id, pages);
         heard.push(member);
     }
-    let state = inventories.decide(nodes.clock().unix_ms());
+    let now_ms = nodes.clock().unix_ms();
+    let state = off_workers(move || inventories.decide(now_ms)).await;
     if let Some(format) = state.newer_labels {
         return step_down(cache, StepDown::NewerLabels(format)).await;
     }
@@ -284,7 +285,8 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
     let removed = removed.filter(|_| lost == 0);
     cache.metadata().catalog.removals().begin(epoch, removed);
     cache.holders().delete_superseded(&state.superseded);
-    let degraded = cache.holders().adopt(state.recovered);
+    let (adopting, recovered) = (cache.clone(), state.recovered);
+    let degraded = off_workers(move || adopting.holders().adopt(recovered)).await;
     // One that was lost meanwhile was not found when its chunks were looked for.
     let there: BTreeSet<MemberId> = nodes
         .members()
@@ -305,6 +307,20 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
         degraded,
         lost,
     })
+}
+
+/// Does work that takes seconds for millions of objects. On a worker it could hold up the pings, and this
+/// run would open without a lease.
+async fn off_workers<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match task::spawn_blocking(work)
+        .await
+        .map_err(JoinError::try_into_panic)
+    {
+        Ok(output) => output,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime stops.
+        Err(Err(_)) => future::pending().await,
+    }
 }
 
 /// Waits until no earlier run may answer; whether `view` is to be believed still.
