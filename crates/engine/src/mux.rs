@@ -20,7 +20,7 @@ use std::{
 };
 
 use infinicache_host::{clock, shared_task::SharedTask};
-use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request};
+use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request, frame::UNANSWERED};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
@@ -28,10 +28,7 @@ use tokio::{
     time,
 };
 
-use self::{
-    driver::{Driver, Shared},
-    slots::Slots,
-};
+use self::driver::{Driver, Shared};
 use crate::link::NodeLink;
 
 /// Payload that may be on its way to one member: 8 units.
@@ -130,12 +127,24 @@ impl Mux {
     pub fn post(&self, frame: Frame) -> bool {
         self.shared().slots().post(frame)
     }
+
+    /// Queues a frame that leaves ahead of the next one, in the same write, and alone at `latest`. The
+    /// peer takes frames in order, so its answer to any later request confirms this one.
+    pub fn piggyback(&self, frame: Frame, latest: Instant) {
+        self.shared().slots().piggyback(frame, latest);
+    }
+
+    /// Ends the connection; the piggybacked frames that the peer has not confirmed, in their order.
+    pub fn into_unconfirmed(self) -> Vec<Frame> {
+        self.close();
+        self.shared().slots().take_unconfirmed()
+    }
 }
 
 /// The answer to a request that has been queued. Once it is dropped, the request may not be sent.
 #[derive(Debug)]
 #[must_use]
-pub struct PendingCall {
+struct PendingCall {
     /// None once the answer was taken.
     mux: Option<Mux>,
     id: u32,
@@ -180,22 +189,10 @@ impl MuxLink {
         self.within(request, deadline, || ()).await
     }
 
-    /// Queues a request that leaves ahead of the next one, in the same write, and alone at `latest`.
-    /// Its answer has no deadline.
-    pub fn piggyback(&self, request: Request, latest: Instant) -> PendingCall {
-        self.queue(request, None, |slots| slots.flush_by(latest))
-    }
-
-    fn queue(
-        &self,
-        request: Request,
-        deadline: Option<Instant>,
-        then: impl FnOnce(&mut Slots),
-    ) -> PendingCall {
-        let (frame, made) = (request.into_frame(0, self.member), clock::boottime());
-        let mut slots = self.mux.shared().slots();
-        let id = slots.begin(frame, made, deadline);
-        then(&mut slots);
+    /// Queues a request that was `made` by the clock of leases.
+    fn queue(&self, request: Request, made: Instant, deadline: Instant) -> PendingCall {
+        let frame = request.into_frame(UNANSWERED, self.member);
+        let id = self.mux.shared().slots().begin(frame, made, deadline);
         PendingCall {
             mux: Some(self.mux.clone()),
             id,
@@ -227,7 +224,7 @@ impl MuxLink {
                 Err(_) => return Reply::Late,
             },
         };
-        let call = self.queue(request, Some(deadline), Slots::flush);
+        let call = self.queue(request, clock::boottime(), deadline);
         sent();
         let reply = call.await;
         if reply == Reply::Unreachable {
@@ -261,9 +258,9 @@ impl NodeLink for MuxLink {
 ///
 /// Safe: no caller waits for the answers any more.
 pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
-    let mut calls = Vec::with_capacity(asked.len());
+    let (mut calls, made) = (Vec::with_capacity(asked.len()), clock::boottime());
     for (link, request) in asked {
-        calls.push(link.queue(request, Some(deadline), Slots::flush));
+        calls.push(link.queue(request, made, deadline));
     }
     let mut replies = Vec::with_capacity(calls.len());
     // The last is likely to answer last, and then wakes the caller for all.

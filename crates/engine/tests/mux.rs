@@ -407,18 +407,33 @@ async fn what_is_asked_after_a_unit_is_known_to_be_sent_comes_behind_it() {
 async fn a_piggybacked_request_leaves_ahead_of_the_next_or_alone_when_its_time_is_up() {
     let (mux, mut peer) = connect();
     let (link, began, second) = (mux.link(MEMBER), Instant::now(), Duration::from_secs(1));
-    let _first = link.piggyback(get(1), (began + 2 * second).into_std());
+    let frame = |unit| get(unit).into_frame(0, MEMBER);
+    mux.piggyback(frame(1), (began + 2 * second).into_std());
     assert!(timeout(second, peer.frame()).await.is_err());
     let _next = call(&link, get(2));
     let units = peer.frames(2).await.into_iter().map(|it| it.header.unit);
     assert_eq!((units.collect(), began.elapsed()), (vec![1, 2], second));
 
-    let last = link.piggyback(get(3), (began + 3 * second).into_std());
-    let request = peer.frame().await.unwrap();
+    mux.piggyback(frame(3), (began + 3 * second).into_std());
+    assert_eq!(peer.frame().await.unwrap(), frame(3));
     assert_eq!(began.elapsed(), 3 * second);
-    sleep(2 * CALL_DEADLINE).await;
-    peer.answer(&request).await;
-    assert_eq!(last.await, done("3"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_ends_gives_back_what_was_piggybacked_since_the_last_answered_request() {
+    let (mux, mut peer) = connect();
+    let frame = |unit| get(unit).into_frame(0, MEMBER);
+    let latest = Instant::now().into_std() + CALL_DEADLINE;
+    mux.piggyback(frame(1), latest);
+    let answered = call(&mux.link(MEMBER), get(2));
+    let frames = peer.frames(2).await;
+    mux.piggyback(frame(3), latest);
+    peer.answer(&frames[1]).await;
+    answered.await.unwrap();
+    drop(peer);
+    mux.closed().await;
+    mux.piggyback(frame(4), latest);
+    assert_eq!(mux.into_unconfirmed(), [frame(3), frame(4)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

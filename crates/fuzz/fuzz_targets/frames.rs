@@ -2,7 +2,7 @@
 //!
 //! Nothing panics; a frame that was decoded is encoded as the bytes it came
 //! from; requests and replies that are read off frames go back into frames that
-//! read the same; and a decoder always has room, for no more than one payload.
+//! read the same; and a decoder always has room, for little more than one payload.
 //!
 //! The first byte says how many bytes arrive at a time, the second how many
 //! the decoder starts with. The rest is stretched: of a payload at most
@@ -80,9 +80,12 @@ fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<()
             Ok(Some(frame)) => frames.push(frame),
             Ok(None) if later.is_empty() => return (frames, Ok(())),
             Ok(None) => {
+                // Every other payload is expected to be as long as the one before.
+                let last = frames.last().filter(|_| frames.len() % 2 == 1);
+                decoder.expect(last.map_or(0, |it| it.payload.len()));
                 let mut buffer = decoder.buffer();
                 let room = buffer.remaining_mut();
-                assert!((1..=MAX_PAYLOAD.max(READ_AHEAD)).contains(&room));
+                assert!((1..=MAX_PAYLOAD + READ_AHEAD).contains(&room));
                 let (piece, after) = later.split_at(step.min(later.len()).min(room));
                 buffer.put(piece);
                 later = after;

@@ -23,7 +23,9 @@ use futures_util::{
 };
 use infinicache_host::{clock, task};
 use infinicache_socket::Stream;
-use infinicache_wire::{ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request};
+use infinicache_wire::{
+    ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request, frame::UNANSWERED,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::JoinSet,
@@ -271,7 +273,10 @@ impl Link {
                     DISK_WEIGHT,
                 ),
                 (request, _) => {
-                    self.outbox.push(in_memory(request).into_frame(id));
+                    let reply = in_memory(request);
+                    if id != UNANSWERED || !matches!(self.rights, Rights::Proxy) {
+                        self.outbox.push(reply.into_frame(id));
+                    }
                     continue;
                 }
             };

@@ -4,7 +4,8 @@ mod support;
 
 use bytes::Bytes;
 use infinicache_wire::{
-    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, handshake::Welcome,
+    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, frame::UNANSWERED,
+    handshake::Welcome,
 };
 use support::{Link, Proxy, TestNode, chunk, finish, get, held, put, secret, soon};
 use tokio::io::AsyncWriteExt;
@@ -85,6 +86,18 @@ async fn a_full_node_refuses_units_and_keeps_what_it_has() {
     assert_eq!((report.puts, report.full), (2, 1));
     assert!(report.used_bytes <= report.capacity_bytes);
     assert!(report.resident_bytes > 0 || !cfg!(target_os = "linux"));
+}
+
+#[tokio::test]
+async fn a_request_without_an_id_is_done_before_the_next_and_gets_no_reply() {
+    let node = TestNode::start(&[]).await;
+    let (_proxy, mut link) = node.linked().await;
+    store(&mut link, 1).await;
+    let (chunk, removed) = (chunk(1), 0);
+    let free = Request::Free { chunk, removed };
+    link.send_frame(free.into_frame(UNANSWERED, MemberId(1)))
+        .await;
+    assert_eq!(link.ask(get(1, 0, 1000)).await, Reply::NotFound);
 }
 
 #[tokio::test]

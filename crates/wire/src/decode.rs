@@ -15,13 +15,14 @@
 //! frames come in rows, so near one only a glance is taken at what follows: enough
 //! for a few small frames, and for a short read, which tells that the socket is
 //! empty without another system call. Of a payload at most [`READ_AHEAD`] bytes are
-//! copied, and in such a row a glance.
+//! copied, and in such a row a glance. A reader that [expects](Decoder::expect) a large
+//! payload gets it with its header, in one read and without a copy.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::Limit};
 
 use crate::{
     footprint::PAGE,
-    frame::{Frame, FrameError, HEADER_LEN, Header},
+    frame::{Frame, FrameError, HEADER_LEN, Header, MAX_PAYLOAD},
 };
 
 /// How many bytes are read at once while frames are small.
@@ -52,6 +53,8 @@ pub struct Decoder {
     near_large: u8,
     /// How far from the beginning of its buffer a large payload is.
     lead: usize,
+    /// The length of the large payload that `ahead` was made for.
+    expected: Option<usize>,
 }
 
 impl Decoder {
@@ -80,22 +83,41 @@ impl Decoder {
         self
     }
 
+    /// The next frame is likely to have `length` bytes of payload, at most [`MAX_PAYLOAD`]. The
+    /// decoder takes memory for a large one now. A wrong guess costs a copy.
+    pub fn expect(&mut self, length: usize) {
+        let expected = Some(length).filter(|it| (LARGE_PAYLOAD..=MAX_PAYLOAD).contains(it));
+        if expected == self.expected || !self.is_between_frames() {
+            return;
+        }
+        self.expected = expected;
+        self.ahead = match expected {
+            Some(length) => behind(
+                self.lead.saturating_sub(HEADER_LEN),
+                HEADER_LEN + length + GLANCE,
+            ),
+            None => BytesMut::new(),
+        };
+    }
+
     /// Where the next bytes of the stream belong. Never without room.
     pub fn buffer(&mut self) -> Limit<&mut BytesMut> {
         if let Some(header) = self.large_header() {
             let length = header.length as usize;
             // It takes no page for what follows: a node keeps the buffer.
             let end = self.lead + length;
-            let room = (end + GLANCE).min(end.next_multiple_of(PAGE as usize));
+            let room = (end + GLANCE).min(end.next_multiple_of(PAGE as usize)) - self.lead;
             if self.payload.capacity() == 0 {
-                self.payload = BytesMut::with_capacity(room);
-                self.payload.put_bytes(0, self.lead);
-                self.payload.advance(self.lead);
+                self.payload = behind(self.lead, room);
                 let head = self.ahead.len().min(length);
                 self.payload.put((&mut self.ahead).take(head));
             }
-            let rest = room - self.lead - self.payload.len();
+            let rest = room - self.payload.len();
             return (&mut self.payload).limit(rest);
+        }
+        if self.expected.is_some() {
+            let rest = self.ahead.capacity() - self.ahead.len();
+            return (&mut self.ahead).limit(rest);
         }
         let wanted = self
             .header
@@ -137,6 +159,7 @@ impl Decoder {
                 };
                 let header = Header::decode(bytes)?;
                 self.ahead.advance(HEADER_LEN);
+                self.settle(header.length as usize);
                 *self.header.insert(header)
             }
         };
@@ -150,6 +173,16 @@ impl Decoder {
             self.near_large.saturating_sub(1)
         };
         Ok(Some(Frame { header, payload }))
+    }
+
+    /// A payload of `length` bytes begins. It gets the buffer that was made for it; no other payload
+    /// keeps that much memory from being freed.
+    fn settle(&mut self, length: usize) {
+        match self.expected.take() {
+            Some(expected) if expected == length => self.payload = std::mem::take(&mut self.ahead),
+            Some(_) => self.ahead = BytesMut::from(&self.ahead[..]),
+            None => {}
+        }
     }
 
     fn take_payload(&mut self, header: &Header) -> Option<Bytes> {
@@ -167,6 +200,14 @@ impl Decoder {
     }
 }
 
+/// An empty buffer for `room` bytes that begins `lead` bytes into its allocation.
+fn behind(lead: usize, room: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(lead + room);
+    buffer.put_bytes(0, lead);
+    buffer.advance(lead);
+    buffer
+}
+
 fn is_large(header: &Header) -> bool {
     header.length as usize >= LARGE_PAYLOAD
 }
@@ -177,7 +218,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        frame::{Kind, MAX_PAYLOAD},
+        frame::Kind,
         id::{MemberId, WriteId},
     };
 
@@ -225,9 +266,19 @@ mod tests {
     }
 
     fn decode_with(
+        decoder: Decoder,
+        bytes: &[u8],
+        step: usize,
+    ) -> Result<(Vec<Frame>, Decoder), FrameError> {
+        decode_expecting(decoder, bytes, step, |_| 0)
+    }
+
+    /// `guess` gives the length that is expected of a frame, by its number.
+    fn decode_expecting(
         mut decoder: Decoder,
         mut bytes: &[u8],
         step: usize,
+        guess: impl Fn(usize) -> usize,
     ) -> Result<(Vec<Frame>, Decoder), FrameError> {
         let mut frames = Vec::new();
         loop {
@@ -237,6 +288,7 @@ mod tests {
             if bytes.is_empty() {
                 return Ok((frames, decoder));
             }
+            decoder.expect(guess(frames.len()));
             let mut buffer = decoder.buffer();
             let count = step.min(bytes.len()).min(buffer.remaining_mut());
             assert!(count > 0, "a decoder always has room");
@@ -266,6 +318,19 @@ mod tests {
             let off_pages = Decoder::new().off_pages();
             let (decoded, _) = decode_with(off_pages, &bytes_of(&frames), step.max(97)).unwrap();
             prop_assert_eq!(decoded, frames);
+        }
+
+        #[test]
+        fn right_and_wrong_guesses_change_no_frame(
+            frames in frames(),
+            guesses in prop::collection::vec(prop::option::of(0..2 * MAX_PAYLOAD), 12),
+            step in prop_oneof![20usize..200, 200usize..400_000],
+            is_off_pages: bool,
+        ) {
+            let decoder = if is_off_pages { Decoder::new().off_pages() } else { Decoder::new() };
+            let guess = |at: usize| guesses[at].unwrap_or(frames[at].payload.len());
+            let (decoded, _) = decode_expecting(decoder, &bytes_of(&frames), step, guess).unwrap();
+            prop_assert_eq!(&decoded, &frames);
         }
 
         #[test]
@@ -315,6 +380,29 @@ mod tests {
             Some(MAX_PAYLOAD)
         );
         assert_eq!(decoder.buffer().remaining_mut(), MAX_PAYLOAD);
+    }
+
+    #[test]
+    fn an_expected_unit_takes_one_short_read_and_stays_where_it_was_read() {
+        let frame = Frame::new(Header::of(Kind::Reply), vec![1; 25_600].into());
+        let bytes = bytes_of(std::slice::from_ref(&frame));
+        let mut decoder = Decoder::new().off_pages();
+        decoder.expect(25_600);
+        let mut buffer = decoder.buffer();
+        let read_to = buffer.chunk_mut().as_mut_ptr().addr();
+        assert!(buffer.remaining_mut() > bytes.len());
+        buffer.put(&bytes[..]);
+        let decoded = decoder.decode().unwrap().unwrap();
+        assert_eq!(decoded.payload.as_ptr().addr(), read_to + HEADER_LEN);
+        assert_eq!(decoded, frame);
+    }
+
+    #[test]
+    fn a_small_payload_does_not_keep_the_memory_of_a_unit_that_was_expected() {
+        let small = Frame::new(Header::of(Kind::Reply), vec![1; 100].into());
+        let (bytes, guess) = (bytes_of(&[small]), |_| MAX_PAYLOAD);
+        let (_, decoder) = decode_expecting(Decoder::new(), &bytes, usize::MAX, guess).unwrap();
+        assert!(decoder.ahead.capacity() < READ_AHEAD);
     }
 
     #[test]

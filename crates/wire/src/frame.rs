@@ -26,6 +26,9 @@ pub const HEADER_LEN: usize = 48;
 /// Most bytes of payload in one frame: one unit.
 pub const MAX_PAYLOAD: usize = 256 * 1024;
 
+/// The id of a frame whose sender waits for no reply. A node sends its proxy none.
+pub const UNANSWERED: u32 = 0;
+
 /// An enum of which each variant travels as a byte.
 macro_rules! bytes {
     ($(#[$of_enum:meta])* pub enum $name:ident { $($(#[$meta:meta])* $variant:ident = $byte:literal,)* }) => {

@@ -141,6 +141,10 @@ impl Driver {
                     (self.unsolicited)(frame);
                 }
             }
+            if self.decoder.is_between_frames() {
+                let expected = self.shared.slots().expected();
+                self.decoder.expect(expected);
+            }
             if ready!(poll_read_buf(
                 self.reader.as_mut(),
                 context,

@@ -9,15 +9,12 @@ use std::{
 };
 
 use infinicache_host::hash::IdMap;
-use infinicache_wire::{Frame, Kind, Outbox, Reply};
+use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::UNANSWERED};
 
 use super::overlap::Overlap;
 
 /// Frames that are written at once, and that stay in the queue though their callers have left.
 pub(super) const BATCH: usize = 64;
-
-/// The id of frames that have no slot.
-const UNANSWERED: u32 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Slots {
@@ -25,10 +22,16 @@ pub(super) struct Slots {
     last: u32,
     /// The last request that moves a unit.
     last_unit: u32,
+    /// The request that was answered last. A member usually answers the next one next.
+    last_answered: u32,
     pub(super) overlap: Overlap,
     /// How many have no answer yet.
     waiting: usize,
     queue: VecDeque<Frame>,
+    /// How many of those have no slot.
+    posted: usize,
+    /// Piggybacked frames that the peer may not have read, each with the last request before it.
+    unconfirmed: VecDeque<(u32, Frame)>,
     /// Whether the queue is to be written now.
     pub(super) is_due: bool,
     /// When the queue is due, if nothing makes it so before.
@@ -46,7 +49,9 @@ pub(super) struct Slots {
 enum Slot {
     Waiting {
         made: Instant,
-        deadline: Option<Instant>,
+        deadline: Instant,
+        /// Bytes of the unit that it asks for.
+        want: u32,
         caller: Option<Waker>,
     },
     Answered(Reply),
@@ -55,7 +60,7 @@ enum Slot {
 impl Slot {
     fn deadline(&self) -> Option<Instant> {
         match self {
-            Self::Waiting { deadline, .. } => *deadline,
+            Self::Waiting { deadline, .. } => Some(*deadline),
             Self::Answered(_) => None,
         }
     }
@@ -74,12 +79,7 @@ impl Slot {
 
 impl Slots {
     /// Queues a request that was `made` by the clock of leases; its id.
-    pub(super) fn begin(
-        &mut self,
-        mut frame: Frame,
-        made: Instant,
-        deadline: Option<Instant>,
-    ) -> u32 {
+    pub(super) fn begin(&mut self, mut frame: Frame, made: Instant, deadline: Instant) -> u32 {
         if self.is_closed {
             return UNANSWERED;
         }
@@ -92,19 +92,23 @@ impl Slots {
             self.last_unit = self.last;
         }
         frame.header.id = self.last;
+        let want = match frame.header.kind {
+            Kind::Get => frame.header.want,
+            _ => 0,
+        };
         self.queue.push_back(frame);
         self.slots.insert(
             self.last,
             Slot::Waiting {
                 made,
                 deadline,
+                want,
                 caller: None,
             },
         );
         self.waiting += 1;
-        if let Some(deadline) = deadline {
-            self.ring_by(deadline);
-        }
+        self.ring_by(deadline);
+        self.flush();
         self.last
     }
 
@@ -112,44 +116,63 @@ impl Slots {
     pub(super) fn post(&mut self, frame: Frame) -> bool {
         let has_room = !self.is_closed && self.queue.len() < BATCH;
         if has_room {
-            self.queue.push_back(frame);
+            self.queue_unanswered(frame);
             self.flush();
         }
         has_room
     }
 
-    /// Has the driver write the queue.
-    pub(super) fn flush(&mut self) {
-        self.is_due = true;
-        self.wake_driver();
+    /// Queues a frame that leaves with the next one, or alone at `latest`. The answer to any later
+    /// request confirms it.
+    pub(super) fn piggyback(&mut self, frame: Frame, latest: Instant) {
+        self.unconfirmed.push_back((self.last, frame.clone()));
+        if !self.is_closed {
+            self.queue_unanswered(frame);
+            self.due_at = Some(self.due_at.map_or(latest, |before| before.min(latest)));
+            self.ring_by(latest);
+        }
     }
 
-    /// The same, at some time at the latest.
-    pub(super) fn flush_by(&mut self, at: Instant) {
-        self.due_at = Some(self.due_at.map_or(at, |before| before.min(at)));
-        self.ring_by(at);
+    /// Takes the piggybacked frames that the peer may not have read, in their order.
+    pub(super) fn take_unconfirmed(&mut self) -> Vec<Frame> {
+        self.unconfirmed.drain(..).map(|(_, frame)| frame).collect()
+    }
+
+    /// Bytes of payload that the next answer is likely to have.
+    pub(super) fn expected(&self) -> usize {
+        match self.slots.get(&self.last_answered.wrapping_add(1)) {
+            Some(Slot::Waiting { want, .. }) => *want as usize,
+            _ => 0,
+        }
     }
 
     /// Whether requests were written that have no answer yet.
     pub(super) fn has_in_flight(&self) -> bool {
-        self.waiting > self.queue.len()
+        self.waiting > self.queue.len() - self.posted
     }
 
     /// Moves the next frames to an outbox.
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
         let count = self.queue.len().min(BATCH);
-        self.queue
-            .drain(..count)
-            .for_each(|frame| outbox.push(frame));
+        for frame in self.queue.drain(..count) {
+            self.posted -= usize::from(frame.header.id == UNANSWERED);
+            outbox.push(frame);
+        }
         (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
     }
 
     /// The peer has answered. The caller may have left.
     pub(super) fn answered(&mut self, id: u32, reply: Reply) {
-        if let Some(made) = self.slots.get_mut(&id).and_then(|slot| slot.answer(reply)) {
-            self.waiting -= 1;
-            self.vouched = self.vouched.max(Some(made));
+        if id != UNANSWERED {
+            self.last_answered = id;
         }
+        let Some(made) = self.slots.get_mut(&id).and_then(|slot| slot.answer(reply)) else {
+            return;
+        };
+        self.waiting -= 1;
+        self.vouched = self.vouched.max(Some(made));
+        let is_before = |(last, _): &mut (u32, Frame)| id.wrapping_sub(*last).cast_signed() > 0;
+        while self.unconfirmed.pop_front_if(is_before).is_some() {}
     }
 
     /// Takes the answer to a request, which frees its slot.
@@ -205,8 +228,20 @@ impl Slots {
         for slot in self.slots.values_mut() {
             slot.answer(Reply::Unreachable);
         }
-        (self.is_closed, self.waiting) = (true, 0);
+        (self.is_closed, self.waiting, self.posted) = (true, 0, 0);
         self.queue.clear();
+        self.wake_driver();
+    }
+
+    fn queue_unanswered(&mut self, mut frame: Frame) {
+        frame.header.id = UNANSWERED;
+        self.posted += 1;
+        self.queue.push_back(frame);
+    }
+
+    /// Has the driver write the queue.
+    fn flush(&mut self) {
+        self.is_due = true;
         self.wake_driver();
     }
 
@@ -231,11 +266,58 @@ mod tests {
     use super::*;
 
     fn begin(slots: &mut Slots, deadline: Instant) -> u32 {
-        slots.begin(
-            Request::ReadState.into_frame(0, MemberId(1)),
-            deadline,
-            Some(deadline),
-        )
+        slots.begin(frame(), deadline, deadline)
+    }
+
+    fn frame() -> Frame {
+        Request::ReadState.into_frame(UNANSWERED, MemberId(1))
+    }
+
+    #[test]
+    fn only_the_answer_to_a_later_request_confirms_a_piggybacked_frame() {
+        for last in [7, u32::MAX - 1] {
+            let now = Instant::now();
+            let mut slots = Slots {
+                last,
+                ..Slots::default()
+            };
+            let earlier = begin(&mut slots, now);
+            slots.piggyback(frame(), now);
+            let later = begin(&mut slots, now);
+            slots.piggyback(frame(), now);
+            // A node of an earlier version answers every frame.
+            for id in [earlier, UNANSWERED, later + 1] {
+                slots.answered(id, Reply::DONE);
+            }
+            assert_eq!(slots.unconfirmed.len(), 2);
+            slots.answered(later, Reply::DONE);
+            assert_eq!(slots.unconfirmed.len(), 1);
+        }
+    }
+
+    #[test]
+    fn piggybacked_frames_hide_no_request_in_flight() {
+        let (mut slots, now) = (Slots::default(), Instant::now());
+        slots.piggyback(frame(), now);
+        begin(&mut slots, now);
+        assert!(!slots.has_in_flight());
+        slots.fill(&mut Outbox::new());
+        slots.piggyback(frame(), now);
+        assert!(slots.has_in_flight());
+    }
+
+    #[test]
+    fn the_unit_that_was_asked_for_next_is_expected() {
+        let (mut slots, now) = (Slots::default(), Instant::now());
+        let mut get = frame();
+        (get.header.kind, get.header.want) = (Kind::Get, 9_000);
+        let ids = [begin(&mut slots, now), slots.begin(get, now, now)];
+        let expected = ids.map(|id| {
+            let expected = slots.expected();
+            slots.answered(id, Reply::DONE);
+            expected
+        });
+        assert_eq!((expected, slots.expected()), ([0, 9_000], 0));
     }
 
     #[test]

@@ -179,7 +179,7 @@ impl Proxy {
                 stream,
                 decoder,
                 hello,
-                next: 0,
+                next: 1,
             }
         })
         .await

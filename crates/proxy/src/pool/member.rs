@@ -12,7 +12,8 @@ use infinicache_discovery::Site;
 use infinicache_engine::MuxLink;
 use infinicache_host::clock;
 use infinicache_wire::{
-    InstanceId, MemberId, NodeClass, Request, Version, handshake::Hello, message::NodeReport,
+    InstanceId, MemberId, NodeClass, Request, Version, frame::UNANSWERED, handshake::Hello,
+    message::NodeReport,
 };
 
 use super::{member_link::MemberLink, member_memory::MemberMemory};
@@ -114,7 +115,7 @@ impl Member {
 
     /// The way to it, while it is linked.
     pub(crate) fn link(&self) -> Option<MuxLink> {
-        lock(&self.link).current.clone()
+        lock(&self.link).current().cloned()
     }
 
     /// Whether nothing was heard over its link for so long, or it has none.
@@ -129,15 +130,15 @@ impl Member {
 
     /// Sends it a request ahead of the next one, whichever link that takes; alone at `latest`.
     pub(crate) fn piggyback(&self, request: Request, latest: Instant) {
-        lock(&self.link).piggyback(request, latest);
+        lock(&self.link).piggyback(request.into_frame(UNANSWERED, self.id), latest);
     }
 
     /// Forgets the link if it is one that has ended; whether it was.
     pub(super) fn drop_ended_link(&self) -> bool {
-        let link = &mut lock(&self.link).current;
-        let ended = link.as_ref().is_some_and(|link| link.mux().is_closed());
+        let mut link = lock(&self.link);
+        let ended = link.current().is_some_and(|link| link.mux().is_closed());
         if ended {
-            *link = None;
+            link.cut();
         }
         ended
     }
