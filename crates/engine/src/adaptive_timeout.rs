@@ -58,7 +58,8 @@ impl AdaptiveTimeout {
 
     /// How long to wait for the next one. Takes time in proportion to the window.
     pub fn timeout(&self, now: Instant) -> Duration {
-        let is_recent = |at: Instant| now.saturating_duration_since(at) < self.bounds.recent;
+        let since = now.checked_sub(self.bounds.recent);
+        let is_recent = |at: Instant| since.is_none_or(|since| at > since);
         let recent = self.latencies.iter().filter(|(at, _)| is_recent(*at));
         let mut recent: Vec<Duration> = recent.map(|(_, latency)| *latency).collect();
         if recent.is_empty() {

@@ -34,6 +34,9 @@ const MEMORY_DEADLINE: Duration = Duration::from_secs(60);
 ///
 /// [`Error::TimedOut`] if it does not become free.
 pub async fn reserve(budget: &Budget, bytes: usize) -> Result<Reservation, Error> {
+    if let Some(memory) = budget.try_reserve(bytes) {
+        return Ok(memory);
+    }
     let reserving = time::timeout(MEMORY_DEADLINE, budget.reserve(bytes)).await;
     reserving.map_err(|_| Error::TimedOut("no buffer memory became free".into()))
 }

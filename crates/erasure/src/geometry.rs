@@ -116,7 +116,10 @@ impl Geometry {
             return 0;
         }
         let len = self.stripe_len(stripe);
-        let longest = cut(len as u64, self.code, self.unit());
+        let longest = match stripe {
+            0 => self.unit(),
+            _ => cut(len as u64, self.code, self.unit()),
+        };
         let before = if chunk < self.code.data() {
             chunk * longest
         } else {
@@ -165,6 +168,8 @@ impl Geometry {
     fn stripes_to(&self, bytes: u64) -> u32 {
         match self.stripe() as u64 {
             0 => 0,
+            // Most values have one stripe, and a division takes long.
+            stripe if bytes <= stripe => u32::from(bytes > 0),
             stripe => bytes.div_ceil(stripe) as u32,
         }
     }

@@ -158,9 +158,8 @@ impl CapacityPlanner {
         mut evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
         let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let wanted = wanted(shares);
-        if !wanted.in_all.is_met() {
-            match catalog.victims(&wanted, eviction_class) {
+        if shares.iter().any(|it| it.member.memory.free() < it.in_all) {
+            match catalog.victims(&wanted(shares), eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(|victim| {
                     debug!(size = victim.size(), "evicted");
                     evict(victim);

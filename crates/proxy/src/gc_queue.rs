@@ -184,15 +184,11 @@ impl WaitingTasks {
 
 impl ChunkReclaimer for GcQueue {
     fn retired(&self, member: MemberId, bytes: u64) {
-        if let Some(member) = self.members.get(member) {
-            member.memory.retire(bytes);
-        }
+        self.members.with_memory(member, |it| it.retire(bytes));
     }
 
     fn unretired(&self, member: MemberId, bytes: u64) {
-        if let Some(member) = self.members.get(member) {
-            member.memory.unretire(bytes);
-        }
+        self.members.with_memory(member, |it| it.unretire(bytes));
     }
 
     fn free(&self, chunk: ChunkId, member: MemberId, bytes: u64) {
@@ -201,18 +197,18 @@ impl ChunkReclaimer for GcQueue {
     }
 
     fn freed(&self, member: MemberId, bytes: u64) {
-        if let Some(member) = self.members.get(member) {
-            member.memory.count_chunk(false);
-            member.memory.free_retired(bytes);
-        }
+        self.members.with_memory(member, |memory| {
+            memory.count_chunk(false);
+            memory.free_retired(bytes);
+        });
     }
 
     fn abandon(&self, chunk: ChunkId, member: MemberId, bytes: u64) {
         self.tombstones.orphan(chunk, member);
-        if let Some(member) = self.members.get(member) {
-            member.memory.give_back(bytes);
-            member.memory.count_chunk(false);
-        }
+        self.members.with_memory(member, |memory| {
+            memory.give_back(bytes);
+            memory.count_chunk(false);
+        });
         self.push(GcTask::Free(chunk, member));
     }
 

@@ -284,7 +284,7 @@ impl Commits {
         for member in members {
             self.holders.follow_draining(&object, member);
             // Its objects are looked for once the view is rid of it.
-            if self.members.get(member.id).is_none() && !self.membership.may_be_member(member.id) {
+            if !self.members.contains(member.id) && !self.membership.may_be_member(member.id) {
                 self.holders.lose_holder(object.clone(), member.id);
             }
         }

@@ -461,8 +461,11 @@ impl Writes {
         let mut state = write.state();
         let taken = std::mem::take(&mut state.taken);
         for (index, member) in state.members.iter().enumerate() {
-            member.memory.take(object.footprint(index));
-            member.memory.give_back(taken);
+            let footprint = object.footprint(index);
+            if footprint != taken {
+                member.memory.take(footprint);
+                member.memory.give_back(taken);
+            }
             member.memory.count_chunk(true);
         }
         self.free_replaced(write.id, &state);

@@ -285,7 +285,7 @@ impl Placement {
         &self,
         copies: Code,
         longest: u64,
-    ) -> Result<(Code, Arc<[Arc<Member>]>), Error> {
+    ) -> Result<(Code, Vec<Arc<Member>>), Error> {
         let has_room = |member: &Member| member.memory.free() > 2 * longest;
         let is_sound = |member: &Member| {
             !member.must_evacuate()
@@ -296,10 +296,8 @@ impl Placement {
             return Ok(current);
         }
         let code = self.narrowed(copies, NodeClass::Memory)?;
-        let members: Arc<[_]> =
-            Box::pin(self.place(NodeClass::Memory, code.width(), code.parity(), &[]))
-                .await?
-                .into();
+        let placing = self.place(NodeClass::Memory, code.width(), code.parity(), &[]);
+        let members = Box::pin(placing).await?;
         let now = clock::now();
         self.groups.begin(code, members.clone(), has_room, now);
         Ok((code, members))

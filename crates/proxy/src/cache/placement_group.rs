@@ -26,7 +26,7 @@ pub(super) struct PlacementGroups(Mutex<Option<PlacementGroup>>);
 #[derive(Debug)]
 struct PlacementGroup {
     code: Code,
-    members: Arc<[Arc<Member>]>,
+    members: Vec<Arc<Member>>,
     /// Whether all of them had room for more when their turn began.
     roomy: bool,
     left: u32,
@@ -40,7 +40,7 @@ impl PlacementGroups {
         now: Instant,
         is_sound: impl Fn(&Member) -> bool,
         has_room: impl Fn(&Member) -> bool,
-    ) -> Option<(Code, Arc<[Arc<Member>]>)> {
+    ) -> Option<(Code, Vec<Arc<Member>>)> {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let group = current.as_mut()?;
         group.left = group.left.checked_sub(1)?;
@@ -56,7 +56,7 @@ impl PlacementGroups {
     pub(super) fn begin(
         &self,
         code: Code,
-        members: Arc<[Arc<Member>]>,
+        members: Vec<Arc<Member>>,
         has_room: impl Fn(&Member) -> bool,
         now: Instant,
     ) {
@@ -85,7 +85,7 @@ mod tests {
     fn a_group_serves_its_turn_and_no_longer() {
         let (placement_groups, now) = (PlacementGroups::default(), clock::now());
         assert!(placement_groups.current(now, |_| true, |_| true).is_none());
-        placement_groups.begin(code(), Arc::new([]), |_| true, now);
+        placement_groups.begin(code(), Vec::new(), |_| true, now);
         for _ in 1..VALUES_PER_GROUP {
             assert!(placement_groups.current(now, |_| true, |_| true).is_some());
         }
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_group_serves_its_term_and_no_longer() {
         let (placement_groups, now) = (PlacementGroups::default(), clock::now());
-        placement_groups.begin(code(), Arc::new([]), |_| true, now);
+        placement_groups.begin(code(), Vec::new(), |_| true, now);
         assert!(
             placement_groups
                 .current(now + GROUP_LIFETIME / 2, |_| true, |_| true)

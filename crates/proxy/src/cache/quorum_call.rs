@@ -126,7 +126,7 @@ impl QuorumCaller {
     /// [`Error::TimedOut`] if there may be one by now.
     pub(super) async fn confirm_lease(&self) -> Result<(), Error> {
         stall_point("confirm_lease").await;
-        if fail_point("lease_again") {
+        if fail_point("lease_again") || self.membership.may_answer() {
             return Ok(());
         }
         let is_leader = self.membership.until_may_answer();

@@ -98,7 +98,7 @@ impl Cache {
             .as_ref()
             .and_then(|it| placement.in_place_of(&it.0, size))
         {
-            Some((code, members)) => Ok((code, members.into())),
+            Some(placed) => Ok(placed),
             None => {
                 placement
                     .of_group(copies, self.0.settings.small_value)
@@ -119,7 +119,7 @@ impl Cache {
         let key = Bytes::copy_from_slice(key);
         let writes = &self.0.writes;
         let id = writes.open().next_id();
-        let write = OpenWrite::new(id, key.clone(), code, Some(size), false, members.to_vec());
+        let write = OpenWrite::new(id, key.clone(), code, Some(size), false, members.clone());
         let write = write.with_room_for(RoomFor::Whole);
         let opened = writes.open_write(write).await?;
         let attempt = AbortGuard(self, opened.write);

@@ -21,7 +21,7 @@ pub(crate) struct KeyLocks(Arc<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
-    keys: DashMap<Box<[u8]>, KeyLock>,
+    keys: DashMap<Arc<[u8]>, KeyLock>,
     /// How often several keys were locked at once, and let go.
     groups: AtomicU64,
     ended_groups: AtomicU64,
@@ -39,7 +39,7 @@ struct KeyLock {
 #[derive(Debug)]
 pub(crate) struct KeyGuard {
     locks: KeyLocks,
-    key: Box<[u8]>,
+    key: Arc<[u8]>,
     guard: Option<OwnedMutexGuard<()>>,
 }
 
@@ -63,14 +63,15 @@ struct Group(KeyLocks);
 impl KeyLocks {
     /// Waits for the lock of `key`.
     pub(crate) async fn lock(&self, key: &[u8]) -> KeyGuard {
+        let key = Arc::<[u8]>::from(key);
         let mutex = {
-            let mut entry = self.0.keys.entry(key.into()).or_default();
+            let mut entry = self.0.keys.entry(key.clone()).or_default();
             entry.users += 1;
             entry.mutex.clone()
         };
         let mut lock = KeyGuard {
             locks: self.clone(),
-            key: key.into(),
+            key,
             guard: None,
         };
         if !fail_point("one_change_at_a_time") {

@@ -3,6 +3,7 @@
 //! A small value is given out hundreds of thousands of times a second, so what is counted for
 //! each of them is at hand, or is counted for many at once.
 
+use infinicache_host::hash::{IdDashMap, dash_map};
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, histogram::Histogram},
@@ -41,6 +42,8 @@ struct ByDirection {
 pub(crate) struct RequestMetrics {
     commands: Family<ByCommandResult, Counter>,
     seconds: Family<ByCommand, Histogram>,
+    /// The series of both by command, result and size: a family hashes its labels slowly.
+    series: IdDashMap<[&'static str; 3], (Counter, Histogram)>,
     bytes: Family<ByDirection, Counter>,
     taken_in: Counter,
     given_out: Counter,
@@ -62,6 +65,7 @@ impl Default for RequestMetrics {
         Self {
             commands: Family::default(),
             seconds: Family::new_with_constructor(seconds),
+            series: dash_map(),
             taken_in: moved("in"),
             given_out: moved("out"),
             bytes,
@@ -112,11 +116,17 @@ impl RequestMetrics {
                 CommandResult::Ok => "ok",
                 CommandResult::Error | CommandResult::Rejected => "error",
             };
-            let counter = self
-                .commands
-                .get_or_create(&ByCommandResult { command, result });
+            let labels = [command, result, size];
+            let series = self.series.get(&labels).unwrap_or_else(|| {
+                let counter = ByCommandResult { command, result };
+                let counter = self.commands.get_or_create_owned(&counter);
+                let seconds = ByCommand { command, size };
+                let seconds = self.seconds.get_or_create_owned(&seconds);
+                let entry = self.series.entry(labels);
+                entry.or_insert((counter, seconds)).downgrade()
+            });
+            let (counter, seconds) = series.value();
             counter.inc_by(alike.len() as u64);
-            let seconds = self.seconds.get_or_create(&ByCommand { command, size });
             for it in alike {
                 seconds.observe(it.elapsed.as_secs_f64());
             }

@@ -16,7 +16,7 @@ use infinicache_host::{
 use infinicache_wire::{InstanceId, MemberId, Reply, Request};
 use tokio::time;
 
-use super::{member::Member, node_list::NodeEntryState};
+use super::{member::Member, member_memory::MemberMemory, node_list::NodeEntryState};
 
 /// How long to wait before looking whether a broken link has been dialled anew.
 const REDIALLING: Duration = Duration::from_millis(50);
@@ -55,6 +55,17 @@ impl Members {
     /// A member, linked or not.
     pub(crate) fn get(&self, id: MemberId) -> Option<Arc<Member>> {
         self.all.get(&id).map(|member| member.value().clone())
+    }
+
+    /// Reads or changes the memory of a member. No member joins or leaves meanwhile.
+    pub(crate) fn with_memory(&self, id: MemberId, act: impl FnOnce(&MemberMemory)) {
+        if let Some(member) = self.all.get(&id) {
+            act(&member.memory);
+        }
+    }
+
+    pub(crate) fn contains(&self, id: MemberId) -> bool {
+        self.all.contains_key(&id)
     }
 
     /// All members.
@@ -111,7 +122,7 @@ impl Members {
         asked: impl Iterator<Item = (MemberId, Request)>,
     ) -> Vec<Option<Reply>> {
         let asked: Option<Vec<(MuxLink, Request)>> = asked
-            .map(|(id, request)| Some((self.linked(id)?.1, request)))
+            .map(|(id, request)| Some((self.all.get(&id)?.link()?, request)))
             .collect();
         let Some(asked) = asked else {
             return Vec::new();

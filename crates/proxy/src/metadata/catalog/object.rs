@@ -202,10 +202,9 @@ impl Object {
 
     /// Which member holds which of its chunks.
     pub(crate) fn held_by(&self) -> Vec<(u8, MemberId)> {
-        let members = (0u8..).zip(self.members());
-        members
-            .filter_map(|(index, member)| Some((index, member?)))
-            .collect()
+        let mut held = Vec::with_capacity(self.code().width());
+        self.each_holder(|index, member| held.push((index as u8, member)));
+        held
     }
 
     /// Does something with the index and the member of each of its chunks.
@@ -340,11 +339,10 @@ impl Drop for Object {
         if !self.is_dead() {
             return;
         }
-        for (index, member) in self.members().into_iter().enumerate() {
-            let Some(member) = member else { continue };
+        self.each_holder(|index, member| {
             let bytes = self.footprint(index);
             self.reclaimer.free(self.chunk(index), member, bytes);
-        }
+        });
     }
 }
 
