@@ -2,24 +2,53 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use infinicache_resp::{Outbox, Protocol};
+use redis_protocol::resp2::types::BytesFrame;
+
 use crate::login::{Login, Proof};
 
 /// The version of Redis that proxies say they are.
 const REDIS_VERSION: &str = "7.4.0";
 
-const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
+const OK: BytesFrame = BytesFrame::SimpleString(Bytes::from_static(b"OK"));
 
-const WRONGPASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+const NOAUTH: Reaction = Reaction::Refuse("NOAUTH Authentication required.");
+
+const WRONGPASS: Reaction =
+    Reaction::Refuse("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// What becomes of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reaction {
-    /// It is answered here.
-    Say(String),
-    /// It is answered here, and was the last.
-    Part(String),
+    /// It is an empty line, which has no reply.
+    Ignore,
+    /// The doorman answers it.
+    Say(BytesFrame),
+    /// The doorman answers it with this error.
+    Refuse(&'static str),
+    /// The doorman says what server this is, in that version of RESP.
+    Introduce(Protocol),
+    /// The doorman answers it, and closes the connection.
+    Part,
     /// It takes the cache.
     Wake,
+}
+
+impl Reaction {
+    /// Queues the doorman's reply, if it has one.
+    pub(crate) fn reply(&self, replies: &mut Outbox) {
+        match self {
+            Self::Ignore | Self::Wake => {}
+            Self::Say(frame) => replies.frame(frame),
+            Self::Refuse(text) => replies.error(text.as_bytes()),
+            Self::Introduce(protocol) => {
+                replies.protocol = *protocol;
+                replies.map(&introduction(*protocol));
+            }
+            Self::Part => replies.frame(&OK),
+        }
+    }
 }
 
 /// What a client has said so far.
@@ -62,20 +91,17 @@ impl<'a> Greeting<'a> {
         let name = word(0);
         let mut keep = |rank, sort: String| {
             self.told.insert((rank, sort), bytes.to_vec());
-            Reaction::Say("+OK\r\n".into())
+            Reaction::Say(OK)
         };
         match (&*name, &arguments[arguments.len().min(1)..]) {
-            ("", _) => Reaction::Say(String::new()),
-            ("quit", _) => Reaction::Part("+OK\r\n".into()),
+            ("", _) => Reaction::Ignore,
+            ("quit", _) => Reaction::Part,
             ("auth", [password]) => self.log_in(None, password, bytes),
             ("auth", [user, password]) => self.log_in(Some(user), password, bytes),
             ("hello", rest) => self.hello(rest, bytes),
-            _ if !self.is_known => Reaction::Say(NOAUTH.into()),
-            ("ping", []) => Reaction::Say("+PONG\r\n".into()),
-            ("ping" | "echo", [text]) => match std::str::from_utf8(text) {
-                Ok(text) => Reaction::Say(bulk(text)),
-                Err(_) => Reaction::Wake,
-            },
+            _ if !self.is_known => NOAUTH,
+            ("ping", []) => Reaction::Say(BytesFrame::SimpleString("PONG".into())),
+            ("ping" | "echo", [text]) => Reaction::Say(bulk(text)),
             ("select", [[b'0'..=b'9']]) => keep(Rank::Rest, name),
             ("client", [_, _]) if word(1) == "setname" => keep(Rank::Rest, name),
             ("client", [_, _, _])
@@ -83,7 +109,7 @@ impl<'a> Greeting<'a> {
             {
                 keep(Rank::Rest, format!("{name} {}", word(2)))
             }
-            ("info", _) => Reaction::Say(bulk(&info())),
+            ("info", _) => Reaction::Say(bulk(info())),
             _ => Reaction::Wake,
         }
     }
@@ -94,9 +120,9 @@ impl<'a> Greeting<'a> {
                 self.is_known = true;
                 let sort = (Rank::Login, "auth".to_owned());
                 self.told.insert(sort, bytes.to_vec());
-                Reaction::Say("+OK\r\n".into())
+                Reaction::Say(OK)
             }
-            Proof::Refused => Reaction::Say(WRONGPASS.into()),
+            Proof::Refused => WRONGPASS,
             Proof::Unknown => Reaction::Wake,
         }
     }
@@ -104,8 +130,8 @@ impl<'a> Greeting<'a> {
     /// `HELLO [2 | 3 [AUTH username password] [SETNAME name]]`
     fn hello(&mut self, rest: &[&[u8]], bytes: &[u8]) -> Reaction {
         let protocol = match rest.first().copied() {
-            None | Some(b"2") => 2,
-            Some(b"3") => 3,
+            None | Some(b"2") => Protocol::Resp2,
+            Some(b"3") => Protocol::Resp3,
             Some(_) => return Reaction::Wake,
         };
         let mut options = rest.get(1..).unwrap_or_default();
@@ -115,7 +141,7 @@ impl<'a> Greeting<'a> {
                 (b"auth", [user, password, more @ ..]) => {
                     match self.login.judge(Some(user), password) {
                         Proof::Accepted => proves = true,
-                        Proof::Refused => return Reaction::Say(WRONGPASS.into()),
+                        Proof::Refused => return WRONGPASS,
                         Proof::Unknown => return Reaction::Wake,
                     }
                     more
@@ -131,36 +157,33 @@ impl<'a> Greeting<'a> {
             self.told.insert(sort, bytes.to_vec());
         }
         if !self.is_known {
-            return Reaction::Say(NOAUTH.into());
+            return NOAUTH;
         }
         if !rest.is_empty() {
             let sort = (Rank::Protocol, "hello".to_owned());
             self.told.insert(sort, bytes.to_vec());
         }
-        Reaction::Say(introduction(protocol))
+        Reaction::Introduce(protocol)
     }
 }
 
-fn bulk(text: &str) -> String {
-    format!("${}\r\n{text}\r\n", text.len())
+fn bulk(text: impl AsRef<[u8]>) -> BytesFrame {
+    BytesFrame::BulkString(Bytes::copy_from_slice(text.as_ref()))
 }
 
-fn introduction(protocol: u8) -> String {
-    let head = if protocol == 3 { "%7" } else { "*14" };
-    let mut reply = format!("{head}\r\n");
-    for (name, value) in [
+fn introduction(protocol: Protocol) -> BytesFrame {
+    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
+    let fields = [
         ("server", bulk("redis")),
         ("version", bulk(REDIS_VERSION)),
-        ("proto", format!(":{protocol}\r\n")),
-        ("id", ":1\r\n".to_owned()),
+        ("proto", BytesFrame::Integer(version)),
+        ("id", BytesFrame::Integer(1)),
         ("mode", bulk("standalone")),
         ("role", bulk("master")),
-        ("modules", "*0\r\n".to_owned()),
-    ] {
-        reply += &bulk(name);
-        reply += &value;
-    }
-    reply
+        ("modules", BytesFrame::Array(Vec::new())),
+    ];
+    let fields = fields.into_iter();
+    BytesFrame::Array(fields.flat_map(|(name, it)| [bulk(name), it]).collect())
 }
 
 /// As much as clients and probes look for.
@@ -173,6 +196,8 @@ fn info() -> String {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Buf;
+
     use super::*;
 
     fn ask(greeting: &mut Greeting<'_>, line: &str) -> Reaction {
@@ -180,18 +205,20 @@ mod tests {
         greeting.answer(&arguments, format!("{line}\n").as_bytes())
     }
 
-    fn say(text: &str) -> Reaction {
-        Reaction::Say(text.into())
+    fn said(reaction: Reaction) -> String {
+        let mut replies = Outbox::default();
+        reaction.reply(&mut replies);
+        String::from_utf8(replies.copy_to_bytes(replies.remaining()).into()).unwrap()
     }
 
     #[test]
     fn what_clients_begin_with_needs_no_cache_and_everything_else_does() {
         let mut greeting = Greeting::new(&Login::Open);
-        assert_eq!(ask(&mut greeting, "PING"), say("+PONG\r\n"));
-        assert_eq!(ask(&mut greeting, "ping hi"), say("$2\r\nhi\r\n"));
-        assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Part("+OK\r\n".into()));
+        assert_eq!(said(ask(&mut greeting, "PING")), "+PONG\r\n");
+        assert_eq!(said(ask(&mut greeting, "ping hi")), "$2\r\nhi\r\n");
+        assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Part);
         for line in ["SELECT 3", "CLIENT SETNAME a", "CLIENT SETINFO LIB-NAME b"] {
-            assert_eq!(ask(&mut greeting, line), say("+OK\r\n"), "{line}");
+            assert_eq!(said(ask(&mut greeting, line)), "+OK\r\n", "{line}");
         }
         for line in [
             "GET a",
@@ -203,10 +230,7 @@ mod tests {
         ] {
             assert_eq!(ask(&mut greeting, line), Reaction::Wake, "{line}");
         }
-        let Reaction::Say(info) = ask(&mut greeting, "INFO") else {
-            panic!("it is answered");
-        };
-        assert!(info.contains("loading:0"));
+        assert!(said(ask(&mut greeting, "INFO")).contains("loading:0"));
     }
 
     #[test]
@@ -223,10 +247,8 @@ mod tests {
             "HELLO 3 SETNAME x",
             "PING",
         ] {
-            assert!(
-                matches!(ask(&mut greeting, line), Reaction::Say(_)),
-                "{line}"
-            );
+            let reply = said(ask(&mut greeting, line));
+            assert!(reply.starts_with(['+', '%']), "{line}");
         }
         let told: Vec<&str> = greeting
             .told()
@@ -247,18 +269,16 @@ mod tests {
         let login = Login::password("p");
         let mut greeting = Greeting::new(&login);
         for line in ["PING", "GET a", "HELLO 3", "FLUSHALL"] {
-            assert_eq!(ask(&mut greeting, line), say(NOAUTH), "{line}");
+            assert_eq!(ask(&mut greeting, line), NOAUTH, "{line}");
         }
-        assert_eq!(ask(&mut greeting, "AUTH q"), say(WRONGPASS));
-        assert_eq!(ask(&mut greeting, "HELLO 3 AUTH default q"), say(WRONGPASS));
-        assert_eq!(ask(&mut greeting, "GET a"), say(NOAUTH));
-        let Reaction::Say(introduction) = ask(&mut greeting, "HELLO 3 AUTH default p") else {
-            panic!("it is answered");
-        };
+        assert_eq!(ask(&mut greeting, "AUTH q"), WRONGPASS);
+        assert_eq!(ask(&mut greeting, "HELLO 3 AUTH default q"), WRONGPASS);
+        assert_eq!(ask(&mut greeting, "GET a"), NOAUTH);
+        let introduction = said(ask(&mut greeting, "HELLO 3 AUTH default p"));
         assert!(introduction.starts_with("%7\r\n"));
         assert_eq!(ask(&mut greeting, "GET a"), Reaction::Wake);
         let mut elsewhere = Greeting::new(&Login::Elsewhere);
         assert_eq!(ask(&mut elsewhere, "AUTH q"), Reaction::Wake);
-        assert_eq!(ask(&mut elsewhere, "PING"), say("+PONG\r\n"));
+        assert_eq!(said(ask(&mut elsewhere, "PING")), "+PONG\r\n");
     }
 }

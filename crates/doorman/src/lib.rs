@@ -15,7 +15,6 @@
 //! - `command`: the first command of what was received: pure;
 //! - `greeting`: what is answered here: pure;
 //! - [`login`]: whether a client has proved who it is: pure;
-//! - `reply`: how long a reply is: pure;
 //! - [`sleeper`]: what can be woken, once for all who wait;
 //! - `visit`: one connection; `splice`: the rest of it, from proxy to client and back;
 //! - [`door`]: a port of a cache, and how many may wait there;
@@ -30,7 +29,6 @@ pub mod door;
 mod greeting;
 pub mod login;
 pub mod metrics;
-mod reply;
 pub mod sleeper;
 mod splice;
 mod visit;

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use infinicache_host::clock;
+use infinicache_resp::{Outbox, reply};
 use infinicache_socket::{Keepalive, Stream, connect_to};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,7 +15,6 @@ use crate::{
     greeting::{Greeting, Reaction},
     login::Login,
     metrics::DoormanMetrics,
-    reply,
     sleeper::Waking,
     splice::{SILENCE, splice},
 };
@@ -27,7 +27,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 const LATE: &[u8] = b"-LOADING the cache was asleep and is being woken: try again\r\n";
 
-const NONSENSE: &[u8] = b"-ERR Protocol error: no command\r\n";
+const NONSENSE: &[u8] = b"ERR Protocol error: no command";
+
+/// Longest reply of a proxy that the doorman waits for: `HELLO` has the longest.
+const LONGEST_REPLY: usize = 4096;
 
 /// Serves the clients of one cache.
 pub(crate) struct Host {
@@ -84,39 +87,31 @@ impl Host {
 async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<Option<Vec<u8>>> {
     let mut received = Vec::with_capacity(command::LONGEST);
     loop {
-        let mut said = String::new();
+        let mut said = Outbox::default();
         let mut done = 0;
         loop {
-            match command::first(&received[done..]) {
+            let (reaction, length) = match command::first(&received[done..]) {
                 Sent::Unclear => break,
-                Sent::Long => {
-                    client.write_all(said.as_bytes()).await?;
-                    return Ok(Some(received.split_off(done)));
-                }
+                Sent::Long => (Reaction::Wake, 0),
                 Sent::Nonsense => {
-                    client.write_all(said.as_bytes()).await?;
-                    client.write_all(NONSENSE).await?;
+                    said.error(NONSENSE);
+                    client.write_all_buf(&mut said).await?;
                     return Ok(None);
                 }
                 Sent::Command(arguments, length) => {
                     let bytes = &received[done..done + length];
                     let arguments: Vec<&[u8]> = arguments.iter().map(|it| &it[..]).collect();
-                    match greeting.answer(&arguments, bytes) {
-                        Reaction::Say(text) => said += &text,
-                        Reaction::Part(text) => {
-                            client.write_all((said + &text).as_bytes()).await?;
-                            return Ok(None);
-                        }
-                        Reaction::Wake => {
-                            client.write_all(said.as_bytes()).await?;
-                            return Ok(Some(received.split_off(done)));
-                        }
-                    }
-                    done += length;
+                    (greeting.answer(&arguments, bytes), length)
                 }
+            };
+            reaction.reply(&mut said);
+            if matches!(reaction, Reaction::Part | Reaction::Wake) {
+                client.write_all_buf(&mut said).await?;
+                return Ok((reaction == Reaction::Wake).then(|| received.split_off(done)));
             }
+            done += length;
         }
-        client.write_all(said.as_bytes()).await?;
+        client.write_all_buf(&mut said).await?;
         received.drain(..done);
         // What is not clear is shorter than that.
         let mut piece = [0; command::LONGEST];
@@ -139,10 +134,13 @@ async fn introduce(mut proxy: Stream, greeting: &Greeting<'_>) -> io::Result<Rea
     for told in greeting.told() {
         proxy.write_all(told).await?;
         let mut answer = Vec::new();
-        while reply::length(&answer).is_none() {
+        while reply::length(&answer, LONGEST_REPLY)
+            .map_err(io::Error::other)?
+            .is_none()
+        {
             let mut piece = [0; 512];
             let count = proxy.read(&mut piece).await?;
-            if count == 0 || answer.len() > reply::LONGEST {
+            if count == 0 || answer.len() > LONGEST_REPLY {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             answer.extend_from_slice(&piece[..count]);

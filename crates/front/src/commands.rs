@@ -15,12 +15,11 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
+use infinicache_connection::{Connection, Error as ClientError, Input, Output, Value};
 use infinicache_engine::{Pool, Source};
 use infinicache_host::watch;
 use infinicache_remote::{Proxy, SentValues, refusal_text};
-use infinicache_resp::{
-    Command, Connection, Error as ClientError, Input, Output, STREAM_THRESHOLD, Value, request,
-};
+use infinicache_resp::{Command, STREAM_THRESHOLD, request};
 use infinicache_wire::{
     control::Verb,
     front::{self, FrontCommand},

@@ -11,7 +11,7 @@ use crate::journal::TooManyAnswers;
 pub enum SessionError {
     /// What there is to say of the client.
     #[error("client: {0}")]
-    Client(#[from] infinicache_resp::Error),
+    Client(#[from] infinicache_connection::Error),
     /// The value of a reply could not be read to its end.
     #[error("nodes: {0}")]
     Nodes(#[from] io::Error),
@@ -35,11 +35,11 @@ pub(crate) enum Interruption {
     /// The proxy is lost.
     Lost,
     /// The connection to the client cannot go on.
-    Client(infinicache_resp::Error),
+    Client(infinicache_connection::Error),
 }
 
-impl From<infinicache_resp::Error> for Interruption {
-    fn from(error: infinicache_resp::Error) -> Self {
+impl From<infinicache_connection::Error> for Interruption {
+    fn from(error: infinicache_connection::Error) -> Self {
         Self::Client(error)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use infinicache_connection::Timeouts;
 use infinicache_host::watch;
-use infinicache_resp::Timeouts;
 
 use crate::counters::Counters;
 

@@ -7,10 +7,11 @@
 use std::{io, mem, sync::Mutex, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use infinicache_connection::{Error as ClientError, Output, Writer};
 use infinicache_engine::{Error as PoolError, Reader};
 use infinicache_host::watch;
 use infinicache_remote::{Proxy, refusal_text};
-use infinicache_resp::{Error as ClientError, Outbox, Output, Writer};
+use infinicache_resp::Outbox;
 use infinicache_wire::front::{Mark, ValueReference};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},

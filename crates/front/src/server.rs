@@ -3,8 +3,9 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::{BoxFuture, join_all};
+use infinicache_connection::Connection;
 use infinicache_host::{task, watch};
-use infinicache_resp::{ClientMemory, Connection};
+use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Listener, Stream,
     entrance::{self, Entered, Entrance},

@@ -2,9 +2,9 @@
 
 use std::{future::pending, pin::pin, sync::Mutex, time::Duration};
 
+use infinicache_connection::{Connection, Input, Output};
 use infinicache_host::{clock, watch};
 use infinicache_remote::{Proxy, Spoken, refusal_text};
-use infinicache_resp::{Connection, Input, Output};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 

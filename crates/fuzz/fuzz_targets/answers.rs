@@ -30,8 +30,12 @@ fn answers(stream: &[u8], step: usize) -> (Vec<BytesFrame>, Option<BytesMut>) {
     let mut answers = Vec::new();
     let mut pieces = stream.chunks(step);
     loop {
+        let (before, length) = (buffer.len(), reply::length(&buffer, MOST));
         match reply::take(&mut buffer, MOST) {
-            Ok(Some(answer)) => answers.push(answer),
+            Ok(Some(answer)) => {
+                assert_eq!(length, Ok(Some(before - buffer.len())));
+                answers.push(answer);
+            }
             Ok(None) => match pieces.next() {
                 Some(piece) => buffer.extend_from_slice(piece),
                 None => return (answers, Some(buffer)),

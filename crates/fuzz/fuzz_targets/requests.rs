@@ -11,7 +11,7 @@
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
-use infinicache_resp::fuzzing::Parser;
+use infinicache_resp::Parser;
 use libfuzzer_sys::fuzz_target;
 use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
 
@@ -95,7 +95,8 @@ fn parse(stream: &[u8], step: usize, treatment: Large) -> Parsed {
             parser.parse(&mut input)
         };
         match step {
-            Ok(Some((read, count, announced))) => {
+            Ok(Some(command)) => {
+                let (read, count, announced) = (command.args, command.count, command.large);
                 args.extend(large.take());
                 assert!(read.iter().map(Bytes::len).sum::<usize>() <= MOST_HELD);
                 args.extend(read.iter().map(|arg| arg.to_vec()));
@@ -125,7 +126,7 @@ fn parse(stream: &[u8], step: usize, treatment: Large) -> Parsed {
                 fed += piece.len();
             }
             Err(error) => {
-                parsed.error = Some(error);
+                parsed.error = Some(error.to_string());
                 return parsed;
             }
         }

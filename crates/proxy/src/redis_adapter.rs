@@ -11,10 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_connection::{ConnectionParts, Timeouts};
 use infinicache_daemon::memory;
 use infinicache_engine::{Error, ReadError, Source, Terms, Upload};
 use infinicache_host::clock;
-use infinicache_resp::{ConnectionParts, Timeouts};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{
     NodeClass, Version,

@@ -11,9 +11,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use infinicache_connection::{ConnectionParts, Error, Timeouts};
 use infinicache_engine::{Budget, NodeLink, Pool, budget::Reservation};
 use infinicache_host::task;
-use infinicache_resp::{ConnectionParts, Error, Timeouts};
 use infinicache_wire::{Decoder, Frame, FrameError, MAX_PAYLOAD, Outbox, Reply, Request};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},

@@ -8,10 +8,9 @@ mod habit;
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use infinicache_connection::{Connection, ConnectionParts, Error, Input, Output, Timeouts, Turns};
 use infinicache_host::task;
-use infinicache_resp::{
-    ClientMemory, Connection, ConnectionParts, Error, Input, Output, Timeouts, Turns,
-};
+use infinicache_resp::ClientMemory;
 use infinicache_socket::{
     Stream,
     entrance::{self, Entered, Entrance},
@@ -243,7 +242,7 @@ async fn serve_one<S: Store>(
     } = entrance::enter(stream, tls.as_deref()).await?;
     let mut connection = Connection::new(reader, writer, server.config.timeouts);
     connection.limits().memory = server.client_memory.clone();
-    connection.limits().turns = server.turns.clone();
+    connection.take_turns(server.turns.clone());
     let state = server.state.clone();
     let (peer, local) = (peer.to_string(), local.to_string());
     let mut session = RedisSession::new(state, connection, peer, local, end);
@@ -315,7 +314,7 @@ async fn commands<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     place: &mut ConnectionPlace,
 ) -> Result<Flow, Error> {
-    let mut suits_event_loop = Habit::default();
+    let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
     command::limit_unknown(session);
     loop {
         session.send_replies().await?;
@@ -329,12 +328,18 @@ async fn commands<S: Store, R: Input, W: Output>(
             Next::End if draining.is_cancelled() => return Ok(Flow::Away),
             Next::End => return Ok(Flow::Close),
         };
-        let flow = command::run(session, command).await?;
-        command::give_up_refused(session).await;
-        command::limit_unknown(session);
+        // A pipeline stays here, but is answered as an event loop would answer it.
+        let is_likely = finds_at_hand.is_settled() && !session.is_behind();
+        let mut flow = Flow::Immediate;
+        if !(is_likely && command::answer_now(session, &command)) {
+            flow = command::run(session, command).await?;
+            command::give_up_refused(session).await;
+            command::limit_unknown(session);
+        }
         if !matches!(flow, Flow::Continue | Flow::Immediate) {
             return Ok(flow);
         }
+        finds_at_hand.was(flow == Flow::Immediate);
         let is_alone = is_first && !session.connection.is_ready() && !session.is_behind();
         if suits_event_loop.was(is_alone && flow == Flow::Immediate) {
             return Ok(Flow::Immediate);

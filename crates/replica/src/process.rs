@@ -8,10 +8,10 @@ use std::{
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
+use infinicache_connection::Timeouts;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
 use infinicache_proxy::{NodeAddress, Ports};
-use infinicache_resp::Timeouts;
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_witness::Witness;
 use tokio::time;

@@ -13,7 +13,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use crate::turns::Turns;
+use bytes::Bytes;
 
 /// Bytes that all clients may take.
 const CAPACITY: usize = 160 << 20;
@@ -25,7 +25,7 @@ const LARGE_CAPACITY: usize = 128 << 20;
 /// command may have.
 pub const CLAIM_MAX: usize = 96 << 20;
 
-/// What an argument counts for besides its bytes: a [`Bytes`](bytes::Bytes) in a list that grows to
+/// What an argument counts for besides its bytes: a [`Bytes`] in a list that grows to
 /// twice its length. An element of a reply counts for as much.
 pub const ITEM_COST: usize = 64;
 
@@ -35,6 +35,11 @@ const SMALL: usize = 80 << 10;
 /// What is claimed at once, so that few commands have to. What is less is not counted at all: it is
 /// what one read brings.
 const STEP: usize = 16 << 10;
+
+/// Bytes that arguments count for.
+pub fn cost(args: &[Bytes]) -> usize {
+    args.iter().map(|arg| ITEM_COST + arg.len()).sum()
+}
 
 /// The memory for all clients. Clones are handles to the same.
 #[derive(Clone, Debug, Default)]
@@ -52,8 +57,6 @@ impl ClientMemory {
 pub struct PeerLimits {
     /// Where its arguments take their memory from.
     pub memory: ClientMemory,
-    /// Among whom it waits to be read on when it sends much.
-    pub turns: Turns,
     /// Whether it has yet to say who it is: until then it may send little.
     pub is_unknown: bool,
     /// Whether it may send values by reference.

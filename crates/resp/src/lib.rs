@@ -21,53 +21,29 @@
 //! ends integers near the powers of ten from 10^15 with a zero byte, and its decoder
 //! follows arrays in arrays until the stack ends. The tests hold all of it to the crate.
 //!
-//! In reading order, for a server:
+//! Nothing here does I/O. In reading order:
 //!
-//! - `parser`: bytes to commands, and its limits; no I/O;
+//! - `parser`: bytes to commands, and its limits;
 //! - `client_memory`: what arguments and large replies take, for all connections together;
-//! - `turns`: who is read on when many send much;
 //! - `inline` and `integer`: how people type commands, how Redis writes numbers;
-//! - `reader`: the receiving half of a connection, and a value as a stream;
-//! - `outbox` and `writer`: the queue of replies, and the sending half;
-//! - `connection`: both halves.
-//!
-//! For a client:
-//!
-//! - [`request`]: requests to bytes; no I/O;
-//! - [`reply`]: bytes to replies, and their limits; no I/O;
-//! - `replies`: the receiving half of a connection that holds no values.
-
+//! - `outbox`: replies to bytes;
+//! - [`request`] and [`reply`], for a client: requests to bytes, and bytes to replies.
 #![forbid(unsafe_code)]
 
 mod client_memory;
-mod connection;
 mod error;
-#[cfg(fuzzing)]
-pub mod fuzzing;
 mod inline;
 mod integer;
 mod line;
 mod outbox;
 mod parser;
 mod protocol;
-mod reader;
-mod received;
-mod replies;
 pub mod reply;
 pub mod request;
-mod timeouts;
-mod turns;
-mod writer;
 
-pub use client_memory::{CLAIM_MAX, ClientMemory, ITEM_COST, MemoryClaim, PeerLimits};
-pub use connection::{Connection, ConnectionParts};
-pub use error::{Error, ProtocolError};
+pub use client_memory::{CLAIM_MAX, ClientMemory, ITEM_COST, MemoryClaim, PeerLimits, cost};
+pub use error::ProtocolError;
 pub use integer::integer;
 pub use outbox::Outbox;
-pub use parser::{Command, STREAM_THRESHOLD};
+pub use parser::{Command, Parser, STREAM_THRESHOLD};
 pub use protocol::Protocol;
-pub use reader::{Input, Value};
-pub use replies::{ReceiveError, Replies};
-pub use timeouts::Timeouts;
-pub use turns::Turns;
-pub use writer::{Output, Writer};

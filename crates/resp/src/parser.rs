@@ -22,7 +22,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
-    client_memory::{ITEM_COST, MemoryClaim, PeerLimits},
+    client_memory::{ITEM_COST, MemoryClaim, PeerLimits, cost},
     error::ProtocolError,
     inline,
     integer::integer,
@@ -44,11 +44,6 @@ const UNKNOWN_PEER: (i64, u64) = (10, 16 * 1024);
 /// Longest line, as in Redis.
 pub(super) const MAX_LINE: usize = 64 * 1024;
 
-/// What arguments count for.
-pub(super) fn cost(args: &[Bytes]) -> usize {
-    args.iter().map(|arg| ITEM_COST + arg.len()).sum()
-}
-
 /// One request, or the first part of it.
 #[derive(Debug, Default)]
 pub struct Command {
@@ -66,8 +61,9 @@ pub struct Command {
 
 /// Cuts a byte stream into commands.
 #[derive(Debug, Default)]
-pub(super) struct Parser {
-    pub(super) limits: PeerLimits,
+pub struct Parser {
+    /// What the peer may send.
+    pub limits: PeerLimits,
     /// What is claimed for `args`.
     claim: MemoryClaim,
     /// Arguments read since the command's start, or since its last large argument.
@@ -85,7 +81,7 @@ pub(super) struct Parser {
     /// The reference that was given last, until what follows it is read.
     given: Option<Bytes>,
     /// References of commands that were thrown away.
-    pub(super) refused: Vec<Bytes>,
+    pub refused: Vec<Bytes>,
     /// Bytes of a large argument that are still in the stream.
     large: Option<u64>,
     /// How much of the input has been searched for the end of a line.
@@ -94,12 +90,12 @@ pub(super) struct Parser {
 
 impl Parser {
     /// Whether the input so far ends where a command does.
-    pub(super) fn is_between_commands(&self) -> bool {
+    pub fn is_between_commands(&self) -> bool {
         self.count == 0
     }
 
     /// How many bytes more than those in `input` are certainly needed.
-    pub(super) fn wanted(&self, input: &BytesMut) -> usize {
+    pub fn wanted(&self, input: &BytesMut) -> usize {
         let line_end = 2;
         let wanted = self.length.map_or(1, |length| length as usize + line_end);
         wanted.saturating_sub(input.len()).max(1)
@@ -109,7 +105,11 @@ impl Parser {
     ///
     /// After a command with a large argument, and once that has been
     /// [taken](Self::took), this gives the rest of the same command.
-    pub(super) fn parse(&mut self, input: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
+    ///
+    /// # Errors
+    ///
+    /// If `input` is no request, or a longer one than the peer may send.
+    pub fn parse(&mut self, input: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
         if !self.end_large(input)? {
             return Ok(None);
         }
@@ -154,19 +154,23 @@ impl Parser {
     }
 
     /// Bytes of the large argument that have not been taken from the stream.
-    pub(super) fn large(&self) -> u64 {
+    pub fn large(&self) -> u64 {
         self.large.unwrap_or(0)
     }
 
     /// Says that `count` bytes of the large argument were taken from the stream.
-    pub(super) fn took(&mut self, count: usize) {
+    pub fn took(&mut self, count: usize) {
         if let Some(large) = &mut self.large {
             *large -= count as u64;
         }
     }
 
     /// Throws away what `input` has of the command; `false` if more of it is to come.
-    pub(super) fn discard(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
+    ///
+    /// # Errors
+    ///
+    /// As of [`parse`](Self::parse).
+    pub fn discard(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         self.args.clear();
         self.claim = MemoryClaim::default();
         self.refused.extend(self.given.take());
@@ -195,10 +199,11 @@ impl Parser {
 
     /// Reads the line `*count`; `false` if it is not whole.
     fn begin(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
-        let Some(line) = self.line(input, ProtocolError::CountTooLong)? else {
+        let Some(end) = self.line_end(input, ProtocolError::CountTooLong)? else {
             return Ok(false);
         };
-        let count = integer(&line[1..]).filter(|&count| count <= MAX_ARGUMENTS);
+        let count = integer(&input[1..end]).filter(|&count| count <= MAX_ARGUMENTS);
+        input.advance(end + 2);
         let count = count.ok_or(ProtocolError::InvalidCount)?;
         if self.limits.is_unknown && count > UNKNOWN_PEER.0 {
             return Err(ProtocolError::UnknownPeerCount);
@@ -211,13 +216,12 @@ impl Parser {
 
     /// Reads an inline command; `false` if it is not whole.
     fn inline(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
-        let Some(mut line) = self.split_at(b'\n', input, ProtocolError::InlineTooLong)? else {
+        let Some(end) = self.find(b'\n', input, ProtocolError::InlineTooLong)? else {
             return Ok(false);
         };
-        if line.ends_with(b"\r") {
-            line.truncate(line.len() - 1);
-        }
-        self.args = inline::split(&line)?;
+        let line = &input[..end];
+        self.args = inline::split(line.strip_suffix(b"\r").unwrap_or(line))?;
+        input.advance(end + 1);
         if !self.claim.cover(&self.limits.memory, cost(&self.args)) {
             return Err(ProtocolError::InlineTooLong);
         }
@@ -228,9 +232,9 @@ impl Parser {
     /// The length of the next argument, reading its line if need be.
     fn length(&mut self, input: &mut BytesMut) -> Result<Option<u64>, ProtocolError> {
         if self.length.is_none()
-            && let Some(line) = self.line(input, ProtocolError::LengthTooLong)?
+            && let Some(end) = self.line_end(input, ProtocolError::LengthTooLong)?
         {
-            let text = match line.split_first() {
+            let text = match input[..end].split_first() {
                 Some((b'$', text)) => text,
                 Some((b'@', text)) if self.limits.may_refer => {
                     let end = text.iter().position(|byte| *byte == b' ');
@@ -249,6 +253,7 @@ impl Parser {
                 return Err(ProtocolError::UnknownPeerLength);
             }
             self.length = Some(length);
+            input.advance(end + 2);
         }
         Ok(self.length)
     }
@@ -310,32 +315,25 @@ impl Parser {
         }
     }
 
-    /// Splits a line that ends in CRLF off `input`, without its end.
-    fn line(
+    /// Where the CRLF of the line stands with which `input` begins.
+    fn line_end(
         &mut self,
-        input: &mut BytesMut,
+        input: &[u8],
         too_long: ProtocolError,
-    ) -> Result<Option<BytesMut>, ProtocolError> {
-        let Some(line) = self.split_at(b'\r', input, too_long)? else {
-            return Ok(None);
-        };
-        match input.first() {
-            Some(b'\n') => {
-                input.advance(1);
-                Ok(Some(line))
-            }
-            Some(_) => Err(ProtocolError::NoLineEnd),
-            None => unreachable!("`split_at` waits for the byte after a carriage return"),
+    ) -> Result<Option<usize>, ProtocolError> {
+        match self.find(b'\r', input, too_long)? {
+            Some(end) if input[end + 1] != b'\n' => Err(ProtocolError::NoLineEnd),
+            end => Ok(end),
         }
     }
 
-    /// Splits what stands before `end` off `input`, and drops `end`.
-    fn split_at(
+    /// Where `end` stands in `input`. For a carriage return it waits until the next byte is there.
+    fn find(
         &mut self,
         end: u8,
-        input: &mut BytesMut,
+        input: &[u8],
         too_long: ProtocolError,
-    ) -> Result<Option<BytesMut>, ProtocolError> {
+    ) -> Result<Option<usize>, ProtocolError> {
         let found = input[self.searched..].iter().position(|&byte| byte == end);
         let at = self.searched + found.unwrap_or(input.len() - self.searched);
         if at > MAX_LINE {
@@ -347,9 +345,7 @@ impl Parser {
             return Ok(None);
         }
         self.searched = 0;
-        let line = input.split_to(at);
-        input.advance(1);
-        Ok(Some(line))
+        Ok(Some(at))
     }
 }
 

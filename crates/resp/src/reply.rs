@@ -70,7 +70,11 @@ impl<'a> Head<'a> {
     }
 
     /// What a whole line says.
-    pub(super) fn of_line(line: &'a [u8]) -> Result<Self, ReplyError> {
+    ///
+    /// # Errors
+    ///
+    /// If it is no line of a reply.
+    pub fn of_line(line: &'a [u8]) -> Result<Self, ReplyError> {
         let line = line.strip_suffix(b"\r\n").ok_or(ReplyError::Malformed)?;
         let (mark, rest) = line.split_first().ok_or(ReplyError::Malformed)?;
         let number = || integer(rest).ok_or(ReplyError::Malformed);
@@ -109,6 +113,23 @@ pub fn take(input: &mut BytesMut, most: usize) -> Result<Option<BytesFrame>, Rep
     Ok(end.map(|end| reply(&mut input.split_to(end).freeze())))
 }
 
+/// How many bytes the first reply in `input` takes, which may be a map too; `None` if it is not whole.
+///
+/// # Errors
+///
+/// If there is no reply, or a value of more than `most` bytes in it.
+pub fn length(input: &[u8], most: usize) -> Result<Option<usize>, ReplyError> {
+    let Some(map) = input.strip_prefix(b"%") else {
+        return end(input, most, DEPTH);
+    };
+    let Some(digits) = map.windows(2).position(|it| it == b"\r\n") else {
+        return Ok(None);
+    };
+    let pairs = integer(&map[..digits]).and_then(|it| u64::try_from(it).ok());
+    let count = 2 * pairs.ok_or(ReplyError::Malformed)?;
+    end_of_elements(input, digits + "%\r\n".len(), count, most, DEPTH - 1)
+}
+
 /// Where the reply ends that `input` begins with; `None` if that is not there yet.
 fn end(input: &[u8], most: usize, depth: u8) -> Result<Option<usize>, ReplyError> {
     let Some((head, line)) = Head::read(input)? else {
@@ -125,18 +146,26 @@ fn end(input: &[u8], most: usize, depth: u8) -> Result<Option<usize>, ReplyError
             }
         }
         Head::Array(_) if depth == 0 => Err(ReplyError::Malformed),
-        Head::Array(count) => {
-            let mut at = line;
-            for _ in 0..count {
-                let Some(length) = end(&input[at..], most, depth - 1)? else {
-                    return Ok(None);
-                };
-                at += length;
-            }
-            Ok(Some(at))
-        }
+        Head::Array(count) => end_of_elements(input, line, count, most, depth - 1),
         Head::Simple(_) | Head::Error(_) | Head::Integer(_) | Head::Null => Ok(Some(line)),
     }
+}
+
+/// The same of `count` replies, of which the first begins `at` that byte.
+fn end_of_elements(
+    input: &[u8],
+    mut at: usize,
+    count: u64,
+    most: usize,
+    depth: u8,
+) -> Result<Option<usize>, ReplyError> {
+    for _ in 0..count {
+        let Some(length) = end(&input[at..], most, depth)? else {
+            return Ok(None);
+        };
+        at += length;
+    }
+    Ok(Some(at))
 }
 
 /// The reply that `input` begins with, which is known to be there.
@@ -260,5 +289,31 @@ mod tests {
         let refused = Err(ReplyError::ValueTooLong { length, most });
         assert_eq!(take(&mut input, most), refused);
         assert_eq!(take(&mut input, 11), Ok(None));
+    }
+
+    #[test]
+    fn a_reply_ends_where_the_last_of_its_parts_does() {
+        for reply in [
+            "+OK\r\n",
+            "$-1\r\n",
+            "$2\r\nab\r\n",
+            "*2\r\n*0\r\n$1\r\na\r\n",
+            "%2\r\n+a\r\n:1\r\n+b\r\n*1\r\n+c\r\n",
+        ] {
+            for end in 0..reply.len() {
+                assert_eq!(
+                    length(&reply.as_bytes()[..end], 9),
+                    Ok(None),
+                    "{reply:?} {end}"
+                );
+            }
+            let more = format!("{reply}+next\r\n");
+            assert_eq!(
+                length(more.as_bytes(), 9),
+                Ok(Some(reply.len())),
+                "{reply:?}"
+            );
+        }
+        assert_eq!(length(b"%-1\r\n", 9), Err(ReplyError::Malformed));
     }
 }

@@ -1,8 +1,9 @@
 //! A connection to a server that speaks RESP.
 
 use bytes::Buf;
+use infinicache_connection::{ReceiveError, Replies};
 use infinicache_remote::{Address, Login};
-use infinicache_resp::{ReceiveError, Replies, reply::Head, request};
+use infinicache_resp::{reply::Head, request};
 use tokio::{
     io::AsyncWriteExt,
     net::{

@@ -2,9 +2,9 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use infinicache_connection::Timeouts;
 use infinicache_engine::Budget;
 use infinicache_remote::{Address, ProxyOptions};
-use infinicache_resp::Timeouts;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split},
     net::{TcpListener, TcpStream},

@@ -5,7 +5,7 @@
 //! Without a name, the user is `default`.
 
 use bytes::Bytes;
-use infinicache_resp::{Input, Output};
+use infinicache_connection::{Input, Output};
 use tracing::debug;
 
 use super::{

@@ -20,8 +20,9 @@ use std::{
 };
 
 use bytes::Buf;
+use infinicache_connection::{Error, Output, Writer};
 use infinicache_host::{clock, task};
-use infinicache_resp::{Error, MemoryClaim, Outbox, Output, Writer};
+use infinicache_resp::{MemoryClaim, Outbox};
 use tokio::{sync::Notify, time};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::Instrument;
@@ -94,37 +95,18 @@ impl<S: Store, W: Output> Sending<S, W> {
             failed: CancellationToken::new(),
         });
         let items = queue.clone();
+        // One future: a second one around it would hold it twice.
         let work = async move {
-            match first {
-                Some(first) => first.send(&store, &*observer, &mut sender).await?,
-                None => sender.flush().await?,
-            }
-            drop(claim);
-            loop {
-                while let Some((item, claim)) = items.take() {
-                    match item {
-                        Item::Replies(replies) => {
-                            sender.flush().await?;
-                            sender.replies = replies;
-                        }
-                        Item::Value(value) => value.send(&store, &*observer, &mut sender).await?,
-                    }
-                    drop(claim);
-                    items.changed.notify_one();
+            let sent = async {
+                match first {
+                    Some(first) => first.send(&store, &*observer, &mut sender).await?,
+                    None => sender.flush().await?,
                 }
-                sender.flush().await?;
-                if items.end_if_empty() {
-                    return Ok(sender.writer);
-                }
-            }
-        };
-        let ended = queue.clone();
-        let work = async move {
-            let sent = work.await;
-            if sent.is_err() {
-                ended.fail();
-            }
-            sent
+                drop(claim);
+                items.send_all(&store, &*observer, &mut sender).await
+            };
+            sent.await.inspect_err(|_| items.fail())?;
+            Ok(sender.writer)
         };
         Self {
             queue,
@@ -223,6 +205,32 @@ impl<S: Store> PendingValue<S> {
 impl<S: Store> Queue<S> {
     fn items(&self) -> MutexGuard<'_, Option<Items<S>>> {
         self.items.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends items until there is none.
+    async fn send_all<W: Output>(
+        &self,
+        store: &S,
+        observer: &dyn Observe,
+        sender: &mut ReplySender<W>,
+    ) -> Result<(), Error> {
+        loop {
+            while let Some((item, claim)) = self.take() {
+                match item {
+                    Item::Replies(replies) => {
+                        sender.flush().await?;
+                        sender.replies = replies;
+                    }
+                    Item::Value(value) => value.send(store, observer, sender).await?,
+                }
+                drop(claim);
+                self.changed.notify_one();
+            }
+            sender.flush().await?;
+            if self.end_if_empty() {
+                return Ok(());
+            }
+        }
     }
 
     fn take(&self) -> Option<(Item<S>, Claim)> {

@@ -3,8 +3,8 @@
 use std::io;
 
 use bytes::Bytes;
+use infinicache_connection::{Input, Value};
 use infinicache_engine::Source;
-use infinicache_resp::{Input, Value};
 use infinicache_wire::{WriteId, write_reference::WriteReference};
 
 /// A value that a client is sending: the store takes it piece by piece. Or a front has sent it to

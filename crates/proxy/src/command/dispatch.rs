@@ -3,8 +3,9 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
-use infinicache_resp::{Command, Error, Input, Output};
+use infinicache_resp::Command;
 use tracing::{Instrument, debug_span};
 
 use super::{

@@ -21,7 +21,7 @@ pub(super) mod peer;
 pub(super) mod turn;
 
 use bytes::Bytes;
-use infinicache_resp::{Input, Output};
+use infinicache_connection::{Input, Output};
 use infinicache_wire::{control::ControlCommand, write_reference::WriteReference};
 use redis_protocol::resp2::types::BytesFrame;
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_resp::{Connection, Error, Timeouts};
+use infinicache_connection::{Connection, Error, Timeouts};
 use tokio::{
     io::{AsyncReadExt, DuplexStream, duplex},
     runtime, time,

@@ -1,7 +1,7 @@
 //! Runs a command on a client's connection or the server, at once or for `EXEC`.
 
 use bytes::Bytes;
-use infinicache_resp::{Input, Output};
+use infinicache_connection::{Input, Output};
 
 use super::{
     auth,

@@ -1,6 +1,7 @@
 //! Keys that did not come with their command, because they are long or many.
 
-use infinicache_resp::{Command, Connection, Error, Input, Output};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::Command;
 
 use super::{arguments::MAX_KEY, error_reply::ErrorReply, spec::KeyPlaces};
 

@@ -14,9 +14,10 @@ use std::iter;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_engine::{Condition, Terms};
 use infinicache_host::hash::HashMap;
-use infinicache_resp::{Command, Connection, Error, Input, Output};
+use infinicache_resp::Command;
 use infinicache_wire::terms::TermsError;
 use redis_protocol::resp2::types::BytesFrame;
 

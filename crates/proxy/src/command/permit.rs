@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use infinicache_resp::{Command, Error, Input, Output};
+use infinicache_connection::{Error, Input, Output};
+use infinicache_resp::Command;
 
 use super::{
     access::{accounts::Refusal, demand::Demand, denials::Refused, selector::Denied},

@@ -16,7 +16,8 @@ use futures_util::{
     future::{join, join_all},
     poll,
 };
-use infinicache_resp::{Command, Connection, Error, Input, Output};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{

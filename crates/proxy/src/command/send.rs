@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use infinicache_resp::{Error, Outbox, Output, Writer};
+use infinicache_connection::{Error, Output, Writer};
+use infinicache_resp::Outbox;
 use redis_protocol::resp2::types::BytesFrame;
 use tracing::warn;
 

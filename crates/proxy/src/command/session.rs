@@ -1,6 +1,7 @@
 //! One client's connection, and what all of them share.
 
 use std::{
+    future::pending,
     io, mem,
     pin::pin,
     sync::{
@@ -39,7 +40,8 @@ use super::{
     unread::Unread,
 };
 use crate::info::Meter;
-use infinicache_resp::{Command, Connection, Error, Input, MemoryClaim, Output, Protocol};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::{Command, MemoryClaim, Protocol};
 use infinicache_wire::Secret;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio_util::sync::CancellationToken;
@@ -290,16 +292,36 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// Waits for what is to be done next. The session ends between two commands, when `draining`.
     pub(crate) async fn next(&mut self, draining: &CancellationToken) -> Result<Next, Error> {
         let is_first = !self.connection.is_ready();
-        if is_first {
+        let (command, is_called) = if is_first {
             self.tell();
-        }
+            self.wait().await?
+        } else {
+            (self.connection.next_command(pending::<()>()).await?, false)
+        };
+        Ok(match command {
+            Some(command) => {
+                if is_first {
+                    self.begun = clock::now();
+                    self.presence.client.note_active(self.begun);
+                }
+                // What there was before the command comes before its reply.
+                self.take_messages();
+                Next::Command(command, is_first)
+            }
+            None if is_called && !draining.is_cancelled() => Next::Messages,
+            None => Next::End,
+        })
+    }
+
+    /// Waits for a command. Without one, whether others have called the session, which else ends.
+    async fn wait(&mut self) -> Result<(Option<Command>, bool), Error> {
         let mut is_called = false;
         let command = loop {
             let (backlog, inbox) = (&self.backlog, &self.presence.client.inbox);
             let failed = async {
                 match backlog {
                     Some(backlog) => backlog.failed().await,
-                    None => std::future::pending().await,
+                    None => pending().await,
                 }
             };
             let called = async {
@@ -328,19 +350,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
                 next => break next?,
             }
         };
-        Ok(match command {
-            Some(command) => {
-                if is_first {
-                    self.begun = clock::now();
-                    self.presence.client.note_active(self.begun);
-                }
-                // What there was before the command comes before its reply.
-                self.take_messages();
-                Next::Command(command, is_first)
-            }
-            None if is_called && !draining.is_cancelled() => Next::Messages,
-            None => Next::End,
-        })
+        Ok((command, is_called))
     }
 
     /// Whether the client has yet to be sent replies that it does not read.

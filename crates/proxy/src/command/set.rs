@@ -20,8 +20,9 @@
 //! that are most likely a time.
 
 use bytes::Bytes;
+use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_engine::{Condition, Expiry, Terms};
-use infinicache_resp::{Command, Connection, Error, Input, Output};
+use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{

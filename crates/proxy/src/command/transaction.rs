@@ -17,7 +17,8 @@ pub(super) mod state;
 mod watched;
 
 use bytes::Bytes;
-use infinicache_resp::{Command, Error, Input, Output};
+use infinicache_connection::{Error, Input, Output};
+use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
 use self::{queue::CommandQueue, state::Transaction, watched::WatchedKeys};

@@ -15,8 +15,8 @@ use std::{
     thread,
 };
 
+use infinicache_connection::{Error, Input, Output};
 use infinicache_host::task;
-use infinicache_resp::{Error, Input, Output};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter, migrate_maybe_tls as migrate};
 use tokio::runtime::{Builder, Handle};
 use tokio_util::{

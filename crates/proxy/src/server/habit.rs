@@ -10,7 +10,11 @@ pub(super) struct Habit(u32);
 impl Habit {
     /// It has done it, or not; whether it has so often that it can be expected to go on.
     pub(super) fn was(&mut self, done: bool) -> bool {
-        self.0 = if done { self.0 + 1 } else { 0 };
+        self.0 = if done { self.0.saturating_add(1) } else { 0 };
+        self.is_settled()
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
         self.0 >= SETTLED
     }
 }

@@ -185,6 +185,31 @@ async fn commands_that_come_together_are_left_to_the_workers() {
 }
 
 #[tokio::test]
+async fn what_follows_a_long_pipeline_of_reads_is_run_as_ever() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    assert_eq!(peer.ask("SET small value").await, ok());
+    let count = 2 * SETTLED as usize;
+    let reads = "GET small\r\n".repeat(count);
+    let rest = "MULTI\r\nGET small\r\nDISCARD\r\n";
+    let pipeline = format!("{reads}SET small other\r\n{reads}{rest}");
+    peer.send(pipeline.as_bytes()).await;
+    let queued = BytesFrame::SimpleString("QUEUED".into());
+    for (reply, times) in [
+        (bulk("value"), count),
+        (ok(), 1),
+        (bulk("other"), count),
+        (ok(), 1),
+        (queued, 1),
+        (ok(), 1),
+    ] {
+        for _ in 0..times {
+            assert_eq!(peer.reply().await.as_ref(), Some(&reply));
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_client_on_an_event_loop_sees_the_server_end_and_its_own_errors() {
     let server = Running::start().await;
     let mut broken = settled(&server).await;

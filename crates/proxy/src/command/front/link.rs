@@ -2,8 +2,9 @@
 //! replies: how many commands were answered, and how the session can be restored elsewhere.
 
 use bytes::Bytes;
+use infinicache_connection::{Connection, Input, Output};
 use infinicache_host::hash::HashSet;
-use infinicache_resp::{Connection, Input, Outbox, Output};
+use infinicache_resp::Outbox;
 use infinicache_wire::{Version, front::Mark};
 
 use super::ahead::ChangesAhead;

@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
-use infinicache_resp::{Command, Error, Input, Output};
+use infinicache_resp::Command;
 use infinicache_wire::front::{FrontCommand, Mark};
 use tokio::time;
 

@@ -3,7 +3,7 @@
 use std::{future::Future, net::Ipv4Addr, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use infinicache_resp::ConnectionParts;
+use infinicache_connection::ConnectionParts;
 use infinicache_socket::{
     Keepalive,
     entrance::Entrance,

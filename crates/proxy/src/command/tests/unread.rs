@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use infinicache_resp::Timeouts;
+use infinicache_connection::Timeouts;
 
 use super::harness::{Peer, Running, bulk, request, simple};
 use crate::server::ServerConfig;

@@ -3,9 +3,8 @@
 use std::{borrow::Cow, iter};
 
 use bytes::Bytes;
-use infinicache_resp::{
-    ClientMemory, Command, Connection, Error, ITEM_COST, Input, MemoryClaim, Output,
-};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 
 use super::super::{
     error_reply::ErrorReply,

@@ -3,8 +3,9 @@
 use std::mem;
 
 use bytes::Bytes;
+use infinicache_connection::{Error, Input, Output};
 use infinicache_host::clock;
-use infinicache_resp::{ClientMemory, Error, Input, MemoryClaim, Output};
+use infinicache_resp::{ClientMemory, MemoryClaim};
 
 use super::{
     super::{

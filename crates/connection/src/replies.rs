@@ -6,9 +6,8 @@
 
 use std::io;
 
+use infinicache_resp::reply::{Head, ReplyError};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use super::reply::{Head, ReplyError};
 
 /// What was received and not yet understood.
 #[derive(Debug)]

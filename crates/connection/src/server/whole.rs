@@ -3,12 +3,11 @@
 //! The memory for a large argument grows as its bytes come: one that is announced takes nothing.
 
 use bytes::{Bytes, BytesMut};
+use infinicache_resp::{CLAIM_MAX, Command, ITEM_COST, MemoryClaim, STREAM_THRESHOLD, cost};
 
 use super::Connection;
 use crate::{
-    client_memory::{CLAIM_MAX, ITEM_COST, MemoryClaim},
     error::Error,
-    parser::{Command, STREAM_THRESHOLD, cost},
     reader::{Input, Reader},
     writer::Output,
 };

@@ -5,15 +5,14 @@ mod whole;
 use std::{io, pin::pin, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
+use infinicache_resp::{Command, MemoryClaim, Outbox, PeerLimits, ProtocolError};
 use tokio::{io::AsyncWriteExt, time};
 
 use super::{
-    client_memory::{MemoryClaim, PeerLimits},
-    error::{Error, ProtocolError},
-    outbox::Outbox,
-    parser::Command,
+    error::Error,
     reader::{Input, Reader, Value},
     timeouts::Timeouts,
+    turns::Turns,
     writer::{Output, Writer},
 };
 
@@ -73,6 +72,11 @@ impl<R: Input, W: Output> Connection<R, W> {
     /// What the peer may send.
     pub fn limits(&mut self) -> &mut PeerLimits {
         self.reader.limits()
+    }
+
+    /// The peer waits among these to be read on when it sends much.
+    pub fn take_turns(&mut self, turns: Turns) {
+        self.reader.turns = turns;
     }
 
     /// The next command; `None` if the peer left, or `stop` completed, before there was one.

@@ -10,17 +10,17 @@
 use std::{io, mem, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use infinicache_resp::{Command, Parser, PeerLimits};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     time,
 };
 
 use super::{
-    client_memory::PeerLimits,
     error::Error,
-    parser::{Command, Parser},
     received::Received,
-    timeouts::Timeouts,
+    timeouts::{Timeouts, within},
+    turns::Turns,
 };
 
 /// How many bytes are read at once while arguments are small.
@@ -42,6 +42,7 @@ pub(super) struct Reader<R> {
     ahead: BytesMut,
     parser: Parser,
     timeouts: Timeouts,
+    pub(super) turns: Turns,
     received: Received,
     /// Whether the last read was full: there may be more to be read at once.
     may_have_more: bool,
@@ -57,6 +58,7 @@ impl<R> Reader<R> {
             ahead: self.ahead,
             parser: self.parser,
             timeouts: self.timeouts,
+            turns: self.turns,
             received: self.received,
             may_have_more: self.may_have_more,
             failure: self.failure,
@@ -72,6 +74,7 @@ impl<R: Input> Reader<R> {
             ahead: BytesMut::new(),
             parser: Parser::default(),
             timeouts,
+            turns: Turns::default(),
             received: Received::default(),
             may_have_more: false,
             failure: None,
@@ -118,8 +121,7 @@ impl<R: Input> Reader<R> {
         }
         let idle = self.parser.is_between_commands() && self.ahead.is_empty();
         if mem::take(&mut self.may_have_more) {
-            let turns = self.limits().turns.clone();
-            turns.next().await;
+            self.turns.next().await;
         }
         let most = wanted.min(self.ahead.capacity() - self.ahead.len());
         let mut room = (&mut self.ahead).limit(wanted);
@@ -211,10 +213,8 @@ async fn in_time(
     limit: Duration,
     receive: impl Future<Output = io::Result<usize>>,
 ) -> Result<usize, Error> {
-    match time::timeout(limit, receive).await {
-        Ok(received) => Ok(received?),
-        Err(_) => Err(Error::Stalled(limit)),
-    }
+    let received = within(limit, receive).await;
+    Ok(received.ok_or(Error::Stalled(limit))??)
 }
 
 /// A value on its way in. What is not read of it has to be discarded.

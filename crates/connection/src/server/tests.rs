@@ -1,12 +1,12 @@
 use std::{future::pending, io};
 
+use infinicache_resp::{CLAIM_MAX, ClientMemory, STREAM_THRESHOLD};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::io::{
     AsyncReadExt as _, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split,
 };
 
 use super::*;
-use crate::{CLAIM_MAX, STREAM_THRESHOLD, client_memory::ClientMemory};
 
 const STALL: Duration = Duration::from_secs(30);
 

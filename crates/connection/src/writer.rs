@@ -3,12 +3,10 @@
 use std::{io, time::Duration};
 
 use bytes::Buf;
-use tokio::{
-    io::{AsyncWrite, AsyncWriteExt},
-    time,
-};
+use infinicache_resp::Outbox;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::{error::Error, outbox::Outbox, received::Received};
+use super::{error::Error, received::Received, timeouts::within};
 
 /// What a connection sends to.
 pub trait Output: AsyncWrite + Unpin + Send + 'static {}
@@ -76,10 +74,10 @@ impl<W: Output> Writer<W> {
     ) -> Result<bool, Error> {
         while replies.has_remaining() {
             let write = self.socket.write_buf(replies);
-            match time::timeout(timeout, write).await {
-                Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
-                Ok(written) => written?,
-                Err(_) => return Ok(false),
+            match within(timeout, write).await {
+                Some(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+                Some(written) => written?,
+                None => return Ok(false),
             };
         }
         Ok(true)
