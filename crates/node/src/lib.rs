@@ -79,4 +79,4 @@ mod transfer;
 
 pub use config::Config;
 pub use local_link::LocalLink;
-pub use node::{Node, run};
+pub use node::{Node, run, run_process};

@@ -4,11 +4,12 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_daemon::{SecretSource, memory};
+use infinicache_daemon::{SecretSource, memory, signals};
 use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_wire::InstanceId;
 use tokio::{
+    runtime::Builder,
     task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
@@ -36,6 +37,18 @@ pub struct Node {
     supervisor: Arc<Supervisor>,
     secret: SecretSource,
     drain: Duration,
+}
+
+/// Runs a node as all that this process does, until a signal stops it.
+///
+/// It has one thread: a node is one link, and a second thread would only add hops.
+///
+/// # Errors
+///
+/// As of [`run`].
+pub fn run_process(config: Config) -> anyhow::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { run(config, signals::stop()?.boxed()).await })
 }
 
 /// Runs a node until `shutdown`, and then until it is emptied or its time to drain is over.

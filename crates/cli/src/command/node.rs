@@ -2,9 +2,6 @@
 
 use anyhow::Result;
 use clap::Args;
-use tokio::runtime::Builder;
-
-use infinicache_daemon::signals;
 
 use crate::{launcher, leash};
 
@@ -18,10 +15,6 @@ impl Node {
     pub fn run(self) -> Result<()> {
         leash::put_on()?;
         launcher::take_name();
-        // One thread, as in the node's own program: it serves one link.
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async {
-            infinicache_node::run(self.config, Box::pin(signals::stop()?)).await
-        })
+        infinicache_node::run_process(self.config)
     }
 }
