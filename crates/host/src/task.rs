@@ -2,9 +2,12 @@
 //!
 //! A simulation has many processes in one runtime: it stops, freezes and ends the tasks of one.
 //! So every task is spawned here, or is [`scoped`] where something else spawns it.
+//!
+//! Both box the future: tokio compiles 7 KiB of code for each type that it spawns.
 
 use std::num::NonZero;
 
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::task::JoinHandle;
 
 /// [`tokio::spawn`].
@@ -13,22 +16,16 @@ where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     #[cfg(feature = "simulation")]
-    return crate::simulation::spawn(future);
+    return crate::simulation::spawn(future.boxed());
     #[cfg(not(feature = "simulation"))]
-    tokio::spawn(future)
+    tokio::spawn(future.boxed())
 }
 
 /// The future as a task of this process, wherever it is polled.
-#[cfg(not(feature = "simulation"))]
-#[inline]
-pub fn scoped<F: Future>(future: F) -> F {
-    future
-}
-
-/// The future as a task of this process, wherever it is polled.
-#[cfg(feature = "simulation")]
-pub fn scoped<F: Future>(future: F) -> crate::simulation::Scoped<F> {
-    crate::simulation::Scoped::new(future)
+pub fn scoped<F: Future + Send + 'static>(future: F) -> BoxFuture<'static, F::Output> {
+    #[cfg(feature = "simulation")]
+    let future = crate::simulation::Scoped::new(future);
+    future.boxed()
 }
 
 /// [`tokio::task::spawn_blocking`]. In a simulation, which has one thread, it is done at once.

@@ -12,6 +12,7 @@
 //! Nothing here is needed for anything to work: what the system refuses stays as it is.
 #![forbid(unsafe_code)]
 
+mod common_name;
 mod congestion;
 #[cfg(feature = "simulation")]
 mod either;

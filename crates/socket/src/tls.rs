@@ -16,10 +16,9 @@ use tokio_rustls::{
     },
 };
 
-use x509_parser::prelude::{FromDer, X509Certificate};
-
 use crate::{
     Stream,
+    common_name::common_name,
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter, encrypted},
 };
 
@@ -236,14 +235,6 @@ fn roots(file: &Path, pem: &[u8]) -> io::Result<RootCertStore> {
             .map_err(|error| unusable(file, error))?;
     }
     Ok(roots)
-}
-
-/// The common name of a certificate's subject, if it has one and no other.
-fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    let mut names = certificate.subject().iter_common_name();
-    let name = names.next()?.as_str().ok()?;
-    names.next().is_none().then(|| name.to_owned())
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> io::Error {

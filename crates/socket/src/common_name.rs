@@ -1,0 +1,82 @@
+//! The common name of a certificate's subject.
+//!
+//! ```text
+//! Name ::= SEQUENCE OF SET OF SEQUENCE { type OBJECT IDENTIFIER, value ANY }     RFC 5280, 4.1.2.4
+//! ```
+
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use webpki::EndEntityCert;
+use yasna::{
+    ASN1Result, BERReader,
+    models::{ObjectIdentifier, TaggedDerValue},
+};
+
+/// `id-at-commonName`.
+const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
+
+/// The common name of a certificate's subject, if it has one and no other.
+pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let certificate = EndEntityCert::try_from(certificate).ok()?;
+    // webpki gives what is inside the sequence.
+    let name = yasna::construct_der(|name| {
+        name.write_sequence(|parts| parts.next().write_der(certificate.subject()));
+    });
+    let parts = yasna::parse_ber(&name, |name| {
+        name.collect_sequence_of(|part| part.collect_set_of(attribute))
+    });
+    let attributes = parts.ok()?.into_iter().flatten();
+    let mut names = attributes.filter(|(kind, _)| kind.components() == COMMON_NAME);
+    match (names.next(), names.next()) {
+        (Some((_, name)), None) => name.as_str().map(str::to_owned),
+        _ => None,
+    }
+}
+
+fn attribute(attribute: BERReader<'_, '_>) -> ASN1Result<(ObjectIdentifier, TaggedDerValue)> {
+    attribute.read_sequence(|it| Ok((it.next().read_oid()?, it.next().read_tagged_der()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, KeyPair};
+
+    use super::*;
+
+    fn name_of(subject: &[(DnType, DnValue)]) -> Option<String> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        for (kind, value) in subject {
+            params.distinguished_name.push(kind.clone(), value.clone());
+        }
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        common_name(certificate.der())
+    }
+
+    #[test]
+    fn the_common_name_is_found_among_other_attributes_in_either_kind_of_string() {
+        let printable = DnValue::PrintableString("ada".try_into().unwrap());
+        for name in ["ada".into(), printable] {
+            let subject = [
+                (DnType::OrganizationName, "admin".into()),
+                (DnType::CommonName, name),
+                (DnType::CountryName, "GB".into()),
+            ];
+            assert_eq!(name_of(&subject).as_deref(), Some("ada"));
+        }
+    }
+
+    #[test]
+    fn a_subject_with_no_common_name_or_with_two_names_no_user() {
+        let first = (DnType::CommonName, "ada".into());
+        let second = (DnType::CustomDnType(COMMON_NAME.into()), "admin".into());
+        assert_eq!(name_of(&[first, second]), None);
+        assert_eq!(name_of(&[(DnType::OrganizationName, "ada".into())]), None);
+        assert_eq!(name_of(&[]), None);
+    }
+
+    #[test]
+    fn two_bytes_a_character_are_not_taken_for_a_name() {
+        let wide = DnValue::BmpString("\u{6164}".try_into().unwrap());
+        assert_eq!(name_of(&[(DnType::CommonName, wide)]), None);
+    }
+}
