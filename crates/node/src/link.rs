@@ -273,8 +273,10 @@ impl Link {
                     DISK_WEIGHT,
                 ),
                 (request, _) => {
+                    let is_piggybacked =
+                        id == UNANSWERED && matches!(request.kind(), Kind::Delete | Kind::Free);
                     let reply = in_memory(request);
-                    if id != UNANSWERED || !matches!(self.rights, Rights::Proxy) {
+                    if !is_piggybacked {
                         self.outbox.push(reply.into_frame(id));
                     }
                     continue;

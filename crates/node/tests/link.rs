@@ -89,7 +89,7 @@ async fn a_full_node_refuses_units_and_keeps_what_it_has() {
 }
 
 #[tokio::test]
-async fn a_request_without_an_id_is_done_before_the_next_and_gets_no_reply() {
+async fn a_free_without_an_id_is_done_before_the_next_and_gets_no_reply() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;

@@ -6,13 +6,11 @@
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
-use yasna::{
-    ASN1Result, BERReader,
-    models::{ObjectIdentifier, TaggedDerValue},
-};
+use yasna::{ASN1Result, BERReader, models::TaggedDerValue};
 
-/// `id-at-commonName`.
-const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
+/// The object identifier 2.5.4.3, `id-at-commonName`, in DER. Those of other attributes are not decoded:
+/// their numbers may have any length.
+const COMMON_NAME: &[u8] = &[0x06, 3, 0x55, 4, 3];
 
 /// The common name of a certificate's subject, if it has one and no other.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
@@ -25,15 +23,15 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
         name.collect_sequence_of(|part| part.collect_set_of(attribute))
     });
     let attributes = parts.ok()?.into_iter().flatten();
-    let mut names = attributes.filter(|(kind, _)| kind.components() == COMMON_NAME);
+    let mut names = attributes.filter(|(kind, _)| kind == COMMON_NAME);
     match (names.next(), names.next()) {
         (Some((_, name)), None) => name.as_str().map(str::to_owned),
         _ => None,
     }
 }
 
-fn attribute(attribute: BERReader<'_, '_>) -> ASN1Result<(ObjectIdentifier, TaggedDerValue)> {
-    attribute.read_sequence(|it| Ok((it.next().read_oid()?, it.next().read_tagged_der()?)))
+fn attribute(attribute: BERReader<'_, '_>) -> ASN1Result<(Vec<u8>, TaggedDerValue)> {
+    attribute.read_sequence(|it| Ok((it.next().read_der()?, it.next().read_tagged_der()?)))
 }
 
 #[cfg(test)]
@@ -59,7 +57,10 @@ mod tests {
             let subject = [
                 (DnType::OrganizationName, "admin".into()),
                 (DnType::CommonName, name),
-                (DnType::CountryName, "GB".into()),
+                (
+                    DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 16400, 1]),
+                    "x".into(),
+                ),
             ];
             assert_eq!(name_of(&subject).as_deref(), Some("ada"));
         }
@@ -68,7 +69,7 @@ mod tests {
     #[test]
     fn a_subject_with_no_common_name_or_with_two_names_no_user() {
         let first = (DnType::CommonName, "ada".into());
-        let second = (DnType::CustomDnType(COMMON_NAME.into()), "admin".into());
+        let second = (DnType::CustomDnType(vec![2, 5, 4, 3]), "admin".into());
         assert_eq!(name_of(&[first, second]), None);
         assert_eq!(name_of(&[(DnType::OrganizationName, "ada".into())]), None);
         assert_eq!(name_of(&[]), None);

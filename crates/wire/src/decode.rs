@@ -55,6 +55,8 @@ pub struct Decoder {
     lead: usize,
     /// The length of the large payload that `ahead` was made for.
     expected: Option<usize>,
+    /// Whether another came. Payloads are copied out of `ahead` then: a short one would keep all of it.
+    is_oversized: bool,
 }
 
 impl Decoder {
@@ -167,6 +169,9 @@ impl Decoder {
             return Ok(None);
         };
         self.header = None;
+        if self.is_oversized && self.ahead.len() <= GLANCE {
+            (self.ahead, self.is_oversized) = (BytesMut::from(&self.ahead[..]), false);
+        }
         self.near_large = if is_large(&header) {
             NEAR
         } else {
@@ -175,12 +180,11 @@ impl Decoder {
         Ok(Some(Frame { header, payload }))
     }
 
-    /// A payload of `length` bytes begins. It gets the buffer that was made for it; no other payload
-    /// keeps that much memory from being freed.
+    /// A payload of `length` bytes begins. It gets the buffer that was made for it.
     fn settle(&mut self, length: usize) {
         match self.expected.take() {
             Some(expected) if expected == length => self.payload = std::mem::take(&mut self.ahead),
-            Some(_) => self.ahead = BytesMut::from(&self.ahead[..]),
+            Some(_) => self.is_oversized = true,
             None => {}
         }
     }
@@ -192,7 +196,12 @@ impl Decoder {
             self.payload.truncate(length);
             return Some(std::mem::take(&mut self.payload).freeze());
         }
-        (self.ahead.len() >= length).then(|| self.ahead.split_to(length).freeze())
+        let payload = (self.ahead.len() >= length).then(|| self.ahead.split_to(length))?;
+        Some(if self.is_oversized {
+            Bytes::copy_from_slice(&payload)
+        } else {
+            payload.freeze()
+        })
     }
 
     fn large_header(&self) -> Option<Header> {
@@ -399,9 +408,16 @@ mod tests {
 
     #[test]
     fn a_small_payload_does_not_keep_the_memory_of_a_unit_that_was_expected() {
-        let small = Frame::new(Header::of(Kind::Reply), vec![1; 100].into());
-        let (bytes, guess) = (bytes_of(&[small]), |_| MAX_PAYLOAD);
-        let (_, decoder) = decode_expecting(Decoder::new(), &bytes, usize::MAX, guess).unwrap();
+        let frames = [5_000, 100, 200_000]
+            .map(|length| Frame::new(Header::of(Kind::Reply), vec![1; length].into()));
+        let (bytes, guess) = (bytes_of(&frames), |_| MAX_PAYLOAD);
+        let (decoded, decoder) =
+            decode_expecting(Decoder::new(), &bytes, usize::MAX, guess).unwrap();
+        assert_eq!(decoded, frames);
+        for frame in decoded {
+            let own = frame.payload.try_into_mut().expect("it shares no buffer");
+            assert_eq!(own.capacity(), own.len());
+        }
         assert!(decoder.ahead.capacity() < READ_AHEAD);
     }
 

@@ -26,7 +26,7 @@ pub const HEADER_LEN: usize = 48;
 /// Most bytes of payload in one frame: one unit.
 pub const MAX_PAYLOAD: usize = 256 * 1024;
 
-/// The id of a frame whose sender waits for no reply. A node sends its proxy none.
+/// The id of a frame whose sender waits for no reply. A node sends none to such a `Delete` or `Free`.
 pub const UNANSWERED: u32 = 0;
 
 /// An enum of which each variant travels as a byte.
