@@ -245,7 +245,8 @@ async fn whole<S: Store, R: Input, W: Output>(
     );
     if is_unsubscribed {
         // What was published until then comes before the reply.
-        session.deliver_all();
+        let inbox = &session.presence.client.inbox;
+        inbox.take_all(session.connection.replies(), true);
     }
     if matches!(spec.group, "connection") && !matches!(spec.verb, Verb::Ping | Verb::Echo) {
         session.introduce();

@@ -613,12 +613,6 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         });
     }
 
-    /// Queues all that others have for the client.
-    pub(super) fn deliver_all(&mut self) {
-        let inbox = &self.presence.client.inbox;
-        inbox.take_all(self.connection.replies(), true);
-    }
-
     /// Queues an error reply.
     pub(crate) fn refuse(&mut self, refused: impl Into<ErrorReply>) {
         let refused = refused.into();

@@ -91,17 +91,11 @@ impl Membership {
         self.state().is_isolated()
     }
 
-    /// Whether the proxy has the lease of a majority of its members.
-    pub(crate) fn may_answer(&self) -> bool {
-        self.lease.may_answer()
-    }
-
     /// Waits until the proxy may answer.
     pub(crate) async fn until_may_answer(&self) {
-        let mut changes = self.changes();
         while !self.lease.may_answer() {
             // Answers to pings are not told of.
-            let _ = time::timeout(LOOK, changes.changed()).await;
+            let _ = time::timeout(LOOK, self.changes().changed()).await;
         }
     }
 
