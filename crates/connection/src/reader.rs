@@ -10,18 +10,14 @@
 use std::{io, mem, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use infinicache_host::clock::within;
 use infinicache_resp::{Command, Parser, PeerLimits};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     time,
 };
 
-use super::{
-    error::Error,
-    received::Received,
-    timeouts::{Timeouts, within},
-    turns::Turns,
-};
+use super::{error::Error, received::Received, timeouts::Timeouts, turns::Turns};
 
 /// How many bytes are read at once while arguments are small.
 pub(super) const READ_AHEAD: usize = 16 * 1024;

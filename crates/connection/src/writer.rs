@@ -3,10 +3,11 @@
 use std::{io, time::Duration};
 
 use bytes::Buf;
+use infinicache_host::clock::within;
 use infinicache_resp::Outbox;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::{error::Error, received::Received, timeouts::within};
+use super::{error::Error, received::Received};
 
 /// What a connection sends to.
 pub trait Output: AsyncWrite + Unpin + Send + 'static {}

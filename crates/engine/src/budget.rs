@@ -57,11 +57,6 @@ impl Budget {
         if self.free.available_permits() < self.capacity / 4 * 3 + bytes {
             return None;
         }
-        self.try_reserve(bytes)
-    }
-
-    /// Sets `bytes` aside if they are free now. They are not while others wait.
-    pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         let permits = u32::try_from(bytes).ok()?;
         self.free
             .clone()

@@ -12,8 +12,8 @@ use std::{collections::VecDeque, future::Future, ops::Range, pin::Pin, time::Dur
 
 use bytes::Bytes;
 use infinicache_erasure::{Geometry, UNIT_MAX};
-use infinicache_host::task;
-use tokio::{sync::mpsc, time};
+use infinicache_host::{clock, task};
+use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::fetch::Fetch;
@@ -34,11 +34,8 @@ const MEMORY_DEADLINE: Duration = Duration::from_secs(60);
 ///
 /// [`Error::TimedOut`] if it does not become free.
 pub async fn reserve(budget: &Budget, bytes: usize) -> Result<Reservation, Error> {
-    if let Some(memory) = budget.try_reserve(bytes) {
-        return Ok(memory);
-    }
-    let reserving = time::timeout(MEMORY_DEADLINE, budget.reserve(bytes)).await;
-    reserving.map_err(|_| Error::TimedOut("no buffer memory became free".into()))
+    let reserved = clock::within(MEMORY_DEADLINE, budget.reserve(bytes)).await;
+    reserved.ok_or_else(|| Error::TimedOut("no buffer memory became free".into()))
 }
 
 /// Bytes of a value that are on their way at once, and stripes, at least and at most.

@@ -3,12 +3,26 @@
 //! A test that pauses tokio's timers pauses the monotonic clock with them, and a
 //! simulation has clocks of its own.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    task::Poll,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
 /// The monotonic clock. Unlike [`Instant::now`], it stands still while a test has paused tokio's
 /// timers.
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
+}
+
+/// Waits for `future`; `None` after `limit`. It makes no timer for what is ready at once.
+pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
+    let mut future = pin!(future);
+    match poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => tokio::time::timeout(limit, future).await.ok(),
+    }
 }
 
 /// The clock of leases: the monotonic one, but it goes on while the machine is suspended.

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use infinicache_engine::{Error, LatencyTracker};
 use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_membership::quorum_timeout::QuorumTimeout;
@@ -126,11 +126,11 @@ impl QuorumCaller {
     /// [`Error::TimedOut`] if there may be one by now.
     pub(super) async fn confirm_lease(&self) -> Result<(), Error> {
         stall_point("confirm_lease").await;
-        let is_leader = || self.membership.until_may_answer();
-        if fail_point("lease_again") || is_leader().now_or_never().is_some() {
+        if fail_point("lease_again") {
             return Ok(());
         }
-        let in_time = time::timeout(LEASE_WAIT, is_leader()).await;
-        in_time.map_err(|_| UNKNOWN_OUTCOME)
+        let is_leader = self.membership.until_may_answer();
+        let in_time = clock::within(LEASE_WAIT, is_leader).await;
+        in_time.ok_or(UNKNOWN_OUTCOME)
     }
 }
