@@ -172,11 +172,10 @@ fn bulk(text: impl AsRef<[u8]>) -> BytesFrame {
 }
 
 fn introduction(protocol: Protocol) -> BytesFrame {
-    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let fields = [
         ("server", bulk("redis")),
         ("version", bulk(REDIS_VERSION)),
-        ("proto", BytesFrame::Integer(version)),
+        ("proto", BytesFrame::Integer(protocol as i64)),
         ("id", BytesFrame::Integer(1)),
         ("mode", bulk("standalone")),
         ("role", bulk("master")),
@@ -217,6 +216,7 @@ mod tests {
         assert_eq!(said(ask(&mut greeting, "PING")), "+PONG\r\n");
         assert_eq!(said(ask(&mut greeting, "ping hi")), "$2\r\nhi\r\n");
         assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Part);
+        assert_eq!(said(Reaction::Part), "+OK\r\n");
         for line in ["SELECT 3", "CLIENT SETNAME a", "CLIENT SETINFO LIB-NAME b"] {
             assert_eq!(said(ask(&mut greeting, line)), "+OK\r\n", "{line}");
         }

@@ -22,6 +22,9 @@ use libfuzzer_sys::fuzz_target;
 /// Bytes of a payload that the input gives.
 const HEAD: usize = 16;
 
+/// What a decoder reads beyond a payload that it expects.
+const GLANCE: usize = 512;
+
 /// Most bytes of a stream: a dozen of the largest frames.
 const MOST: usize = 12 * MAX_PAYLOAD;
 
@@ -82,10 +85,12 @@ fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<()
             Ok(None) => {
                 // Every other payload is expected to be as long as the one before.
                 let last = frames.last().filter(|_| frames.len() % 2 == 1);
-                decoder.expect(last.map_or(0, |it| it.payload.len()));
+                let expected = last.map_or(0, |it| it.payload.len());
+                decoder.expect(expected);
                 let mut buffer = decoder.buffer();
                 let room = buffer.remaining_mut();
-                assert!((1..=MAX_PAYLOAD + READ_AHEAD).contains(&room));
+                let most = MAX_PAYLOAD.max(READ_AHEAD);
+                assert!((1..=most.max(HEADER_LEN + expected + GLANCE)).contains(&room));
                 let (piece, after) = later.split_at(step.min(later.len()).min(room));
                 buffer.put(piece);
                 later = after;

@@ -295,6 +295,8 @@ mod tests {
     fn a_reply_ends_where_the_last_of_its_parts_does() {
         for reply in [
             "+OK\r\n",
+            "-ERR no\r\n",
+            ":1\r\n",
             "$-1\r\n",
             "$2\r\nab\r\n",
             "*2\r\n*0\r\n$1\r\na\r\n",

@@ -47,11 +47,7 @@ async fn a_large_value_is_read_piece_by_piece_and_then_its_options() {
     let request = [set(&value, EX), b"PING\r\n".to_vec()].concat();
     let sending = tokio::spawn(async move { peer.write_all(&request).await.map(|()| peer) });
 
-    let command = connection
-        .next_command(pending::<()>())
-        .await
-        .unwrap()
-        .unwrap();
+    let command = next(&mut connection).await;
     assert_eq!(
         (&command.args[..], command.large),
         (&["SET".into(), "k".into()][..], Some(300_000))
@@ -67,12 +63,7 @@ async fn a_large_value_is_read_piece_by_piece_and_then_its_options() {
     }
     assert_eq!(received, value);
     assert_eq!(connection.rest().await.unwrap().args, ["EX", "9"]);
-    let next = connection
-        .next_command(pending::<()>())
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(next.args, ["PING"]);
+    assert_eq!(next(&mut connection).await.args, ["PING"]);
     drop(sending.await.unwrap());
     let next = connection.next_command(pending::<()>()).await;
     assert!(matches!(next, Ok(None)), "{next:?}");
@@ -89,20 +80,11 @@ async fn a_large_value_can_be_thrown_away_at_any_point() {
         peer.write_all(b"PING\r\n").await.map(|()| peer)
     });
     for taken in [0, 100_000, 300_000] {
-        connection
-            .next_command(pending::<()>())
-            .await
-            .unwrap()
-            .unwrap();
+        next(&mut connection).await;
         assert_eq!(connection.value().read(taken).await.unwrap().len(), taken);
         connection.discard_rest().await.unwrap();
     }
-    let next = connection
-        .next_command(pending::<()>())
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(next.args, ["PING"]);
+    assert_eq!(next(&mut connection).await.args, ["PING"]);
     sending.await.unwrap().unwrap();
 }
 
@@ -203,11 +185,7 @@ async fn a_value_that_stops_coming_breaks_the_connection_once() {
     peer.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\nabc")
         .await
         .unwrap();
-    connection
-        .next_command(pending::<()>())
-        .await
-        .unwrap()
-        .unwrap();
+    next(&mut connection).await;
     let begun = time::Instant::now();
     let error = connection.value().read(50_000).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -263,11 +241,7 @@ async fn replies_are_gathered_until_no_command_is_left() {
 async fn a_connection_that_is_given_away_keeps_what_was_read_ahead() {
     let (mut connection, mut peer) = pair(1_000);
     peer.write_all(b"IC.LINK\r\nframes").await.unwrap();
-    connection
-        .next_command(pending::<()>())
-        .await
-        .unwrap()
-        .unwrap();
+    next(&mut connection).await;
     connection
         .replies()
         .frame(&BytesFrame::SimpleString("OK".into()));
