@@ -135,7 +135,7 @@ impl Mux {
     }
 
     /// Ends the connection; the piggybacked frames that the peer has not confirmed, in their order.
-    pub fn into_unconfirmed(self) -> Vec<Frame> {
+    pub fn close_with_unconfirmed(&self) -> Vec<Frame> {
         self.close();
         self.shared().slots().take_unconfirmed()
     }

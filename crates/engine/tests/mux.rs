@@ -433,7 +433,7 @@ async fn a_link_that_ends_gives_back_what_was_piggybacked_since_the_last_answere
     drop(peer);
     mux.closed().await;
     mux.piggyback(frame(4), latest);
-    assert_eq!(mux.into_unconfirmed(), [frame(3), frame(4)]);
+    assert_eq!(mux.close_with_unconfirmed(), [frame(3), frame(4)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

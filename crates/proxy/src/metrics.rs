@@ -33,8 +33,6 @@ pub(crate) struct Metrics {
     registry: Registry,
     incidents: Family<ByReason, Counter>,
     removals: Family<ByReason, Counter>,
-    /// That of them which each overwrite counts.
-    replaced: Counter,
     losses: Counter,
     writes_aborted: Counter,
     wakes: Family<ByResult, Counter>,
@@ -74,12 +72,10 @@ pub(crate) struct Figures {
 impl Metrics {
     pub(crate) fn new() -> Self {
         let mut registry = Registry::with_prefix("infinicache_proxy");
-        let removals = Family::<ByReason, Counter>::default();
         let mut metrics = Self {
             registry: Registry::default(),
             incidents: Family::default(),
-            replaced: removals.get_or_create_owned(&ByReason { reason: "replaced" }),
-            removals,
+            removals: Family::default(),
             losses: Counter::default(),
             writes_aborted: Counter::default(),
             wakes: Family::default(),
@@ -253,10 +249,7 @@ impl Metrics {
     /// An object was removed: `deleted`, `replaced`, `expired`, `evicted`, `flushed` or `lost`; or
     /// it was `parked`, and so removed from the nodes.
     pub(crate) fn removed(&self, reason: &'static str) {
-        match reason {
-            "replaced" => self.replaced.inc(),
-            _ => self.removals.get_or_create(&ByReason { reason }).inc(),
-        };
+        self.removals.get_or_create(&ByReason { reason }).inc();
         if reason == "lost" {
             self.losses.inc();
         }

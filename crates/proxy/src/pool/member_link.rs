@@ -43,7 +43,7 @@ impl MemberLink {
 
     pub(super) fn cut(&mut self) {
         if let Some(link) = self.current.take() {
-            self.ahead = link.mux().clone().into_unconfirmed();
+            self.ahead = link.mux().close_with_unconfirmed();
         }
     }
 }
