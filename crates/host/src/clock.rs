@@ -76,6 +76,22 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The wall clock in seconds, as it was at the kernel's last tick: that is read much faster, and is
+/// some milliseconds behind.
+pub fn unix_seconds() -> u64 {
+    #[cfg(feature = "simulation")]
+    if let Some(now) = crate::simulation::unix_ms() {
+        return now / 1000;
+    }
+    #[cfg(target_os = "linux")]
+    return rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse)
+        .tv_sec
+        .try_into()
+        .unwrap_or(0);
+    #[cfg(not(target_os = "linux"))]
+    return unix_ms() / 1000;
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -108,5 +124,11 @@ mod tests {
     fn the_wall_clock_counts_milliseconds() {
         let year_2020 = 1_577_836_800_000;
         assert!((year_2020..4 * year_2020).contains(&unix_ms()));
+    }
+
+    #[test]
+    fn the_seconds_of_the_wall_clock_are_at_most_one_behind() {
+        let (before, seconds, after) = (unix_ms(), unix_seconds(), unix_ms());
+        assert!((before / 1000 - 1..=after / 1000).contains(&seconds));
     }
 }

@@ -8,8 +8,9 @@
 
 use bytes::Bytes;
 use infinicache_wire::WriteId;
-use prometheus_client::metrics::counter::Counter;
 use quick_cache::{Weighter, sync::Cache};
+
+use crate::per_thread_counter::PerThreadCounter;
 
 /// Bytes that an entry takes besides its value.
 const OVERHEAD: u64 = 128;
@@ -25,8 +26,8 @@ pub(crate) struct HotCache {
 /// How often a small value was here, and how often it was not.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lookups {
-    pub(crate) hits: Counter,
-    pub(crate) misses: Counter,
+    pub(crate) hits: PerThreadCounter,
+    pub(crate) misses: PerThreadCounter,
 }
 
 #[derive(Clone, Debug)]

@@ -45,6 +45,7 @@ mod info;
 mod key_space;
 mod metadata;
 mod metrics;
+mod per_thread_counter;
 mod policies;
 mod pool;
 mod pool_clock;

@@ -389,7 +389,7 @@ async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
 fn open(cache: &Cache) {
     let nodes = cache.nodes();
     nodes.membership().isolate();
-    let prepare = nodes.prepare_phase().current().take();
+    let prepare = nodes.prepare_phase().end();
     let heard: BTreeSet<InstanceId> = prepare.iter().flat_map(Prepare::instances).collect();
     nodes.membership().announce();
     // Those that the run before did not count, or knew nothing of, join as they are: empty,

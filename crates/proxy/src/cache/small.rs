@@ -9,7 +9,7 @@
 
 use std::{convert::Infallible, ops::Range};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use infinicache_engine::{CommitOutcome, Error, Pool, Terms, read::reserve};
 use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
@@ -167,9 +167,12 @@ impl Cache {
     /// A part of a small value from memory, if that is there.
     pub(crate) fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let ObjectRef(object) = found;
-        let value = self.0.hot_cache.get(object.write(), object.size())?;
+        let mut value = self.0.hot_cache.get(object.write(), object.size())?;
         self.0.metrics.served().given_out(range.end - range.start);
-        Some(value.slice(range.start as usize..range.end as usize))
+        // A slice would count one more reference to it, where all cores do.
+        value.truncate(range.end as usize);
+        value.advance(range.start as usize);
+        Some(value)
     }
 
     /// Keeps a small value that was read from its members.

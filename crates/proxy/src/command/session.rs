@@ -291,25 +291,21 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 
     /// Waits for what is to be done next. The session ends between two commands, when `draining`.
     pub(crate) async fn next(&mut self, draining: &CancellationToken) -> Result<Next, Error> {
-        let is_first = !self.connection.is_ready();
-        let (command, is_called) = if is_first {
-            self.tell();
-            self.wait().await?
-        } else {
-            (self.connection.next_command(pending::<()>()).await?, false)
-        };
-        Ok(match command {
-            Some(command) => {
-                if is_first {
-                    self.begun = clock::now();
-                    self.presence.client.note_active(self.begun);
-                }
-                // What there was before the command comes before its reply.
+        // What there was before a command comes before its reply.
+        if let Some(command) = self.connection.ready() {
+            self.take_messages();
+            return Ok(Next::Command(command, false));
+        }
+        self.tell();
+        Ok(match self.wait().await? {
+            (Some(command), _) => {
+                self.begun = clock::now();
+                self.presence.client.note_active(self.begun);
                 self.take_messages();
-                Next::Command(command, is_first)
+                Next::Command(command, true)
             }
-            None if is_called && !draining.is_cancelled() => Next::Messages,
-            None => Next::End,
+            (None, true) if !draining.is_cancelled() => Next::Messages,
+            (None, _) => Next::End,
         })
     }
 
@@ -548,9 +544,8 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             peer: &self.client.peer,
             name: &self.client.name,
         };
-        let is_fast = spec.flags.contains(&"fast");
         self.state.slow_log.ran(args, count, elapsed, sender);
-        self.state.latency.ran(is_fast, elapsed);
+        self.state.latency.ran(spec, elapsed);
     }
 
     /// Reports the commands that were answered to the observer.

@@ -1,7 +1,7 @@
 //! Metrics of requests: what clients ask for and get.
 //!
 //! A small value is given out hundreds of thousands of times a second, so what is counted for
-//! each of them is at hand, or is counted for many at once.
+//! each of them is counted by each thread for itself, or for many at once.
 
 use infinicache_host::hash::{IdDashMap, dash_map};
 use prometheus_client::{
@@ -17,6 +17,7 @@ use super::{
 use crate::{
     command::{CommandRecord, CommandResult},
     hot_cache::Lookups,
+    per_thread_counter::PerThreadCounter,
 };
 
 /// By command and by the magnitude of the value.
@@ -42,23 +43,23 @@ struct ByDirection {
 pub(crate) struct RequestMetrics {
     commands: Family<ByCommandResult, Counter>,
     seconds: Family<ByCommand, Histogram>,
-    /// The series of both by command, result and size: a family hashes its labels slowly.
-    series: IdDashMap<[&'static str; 3], (Counter, Histogram)>,
-    bytes: Family<ByDirection, Counter>,
-    taken_in: Counter,
-    given_out: Counter,
+    /// The series of both by command, success and magnitude: a family hashes its labels slowly.
+    series: IdDashMap<(&'static str, bool, usize), (Counter, Histogram)>,
+    bytes: Family<ByDirection, PerThreadCounter>,
+    taken_in: PerThreadCounter,
+    given_out: PerThreadCounter,
     relayed: Counter,
     reads: Family<ByResult, Counter>,
     hits: Counter,
     misses: Counter,
     lost: Counter,
-    small_reads: Family<ByResult, Counter>,
+    small_reads: Family<ByResult, PerThreadCounter>,
     last_use: LastUse,
 }
 
 impl Default for RequestMetrics {
     fn default() -> Self {
-        let bytes = Family::<ByDirection, Counter>::default();
+        let bytes = Family::<ByDirection, PerThreadCounter>::default();
         let moved = |direction| bytes.get_or_create_owned(&ByDirection { direction });
         let reads = Family::<ByResult, Counter>::default();
         let read = |result| reads.get_or_create_owned(&ByResult { result });
@@ -109,15 +110,15 @@ impl RequestMetrics {
     /// Commands were answered.
     pub(crate) fn commands(&self, answered: &[CommandRecord]) {
         self.last_use.commands(answered);
-        let kind = |it: &CommandRecord| (it.name, it.result, magnitude(it.bytes));
+        let kind = |it: &CommandRecord| {
+            let is_ok = it.result == CommandResult::Ok;
+            (it.name, is_ok, magnitude(it.bytes))
+        };
         for alike in answered.chunk_by(|one, other| kind(one) == kind(other)) {
-            let (command, result, size) = kind(&alike[0]);
-            let result = match result {
-                CommandResult::Ok => "ok",
-                CommandResult::Error | CommandResult::Rejected => "error",
-            };
-            let labels = [command, result, size];
+            let labels @ (command, is_ok, magnitude) = kind(&alike[0]);
             let series = self.series.get(&labels).unwrap_or_else(|| {
+                let result = if is_ok { "ok" } else { "error" };
+                let size = MAGNITUDES[magnitude].0;
                 let counter = ByCommandResult { command, result };
                 let counter = self.commands.get_or_create_owned(&counter);
                 let seconds = ByCommand { command, size };
@@ -190,16 +191,20 @@ impl RequestMetrics {
     }
 }
 
-/// The magnitude of a value.
-fn magnitude(bytes: u64) -> &'static str {
-    match bytes {
-        0..=1_024 => "1KiB",
-        1_025..=32_768 => "32KiB",
-        32_769..=1_048_576 => "1MiB",
-        1_048_577..=16_777_216 => "16MiB",
-        16_777_217..=268_435_456 => "256MiB",
-        _ => "more",
-    }
+/// The label of each magnitude of values, and the longest value of it.
+const MAGNITUDES: [(&str, u64); 6] = [
+    ("1KiB", 1 << 10),
+    ("32KiB", 32 << 10),
+    ("1MiB", 1 << 20),
+    ("16MiB", 16 << 20),
+    ("256MiB", 256 << 20),
+    ("more", u64::MAX),
+];
+
+/// Which of [`MAGNITUDES`] a value is of.
+fn magnitude(bytes: u64) -> usize {
+    let smaller = MAGNITUDES.iter().take_while(|(_, most)| *most < bytes);
+    smaller.count()
 }
 
 #[cfg(test)]

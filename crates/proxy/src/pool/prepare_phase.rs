@@ -1,6 +1,9 @@
 //! The prepare phase of this run, while it goes on, and the epoch that it goes by.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 use infinicache_host::{clock, fail_point};
 use infinicache_membership::{
@@ -16,6 +19,8 @@ use super::{lease::AnswerLease, member::Member, members::Members, membership::Me
 #[derive(Debug)]
 pub(crate) struct PreparePhase {
     current: Mutex<Option<Prepare>>,
+    /// Whether there is a `current` one. Every command asks, so it takes no lock.
+    is_recovering: AtomicBool,
     epoch: Epoch,
     lease: Arc<AnswerLease>,
     members: Arc<Members>,
@@ -32,6 +37,7 @@ impl PreparePhase {
     ) -> Self {
         Self {
             current: Mutex::new(None),
+            is_recovering: AtomicBool::new(false),
             epoch,
             lease: lease.clone(),
             members: members.clone(),
@@ -42,10 +48,19 @@ impl PreparePhase {
     /// Begins to listen to what instances tell of the run before; none of them counts while the
     /// prepare phase goes on.
     pub(crate) fn begin(&self, prepare: Prepare) {
-        *self.current() = Some(prepare);
+        let mut current = self.current();
+        *current = Some(prepare);
+        self.is_recovering.store(true, SeqCst);
     }
 
-    /// The prepare phase that was begun, while it goes on.
+    /// Ends the prepare phase, and gives what it has heard.
+    pub(crate) fn end(&self) -> Option<Prepare> {
+        let mut current = self.current();
+        self.is_recovering.store(false, SeqCst);
+        current.take()
+    }
+
+    /// The prepare phase that was begun, until its [`end`](Self::end).
     pub(crate) fn current(&self) -> MutexGuard<'_, Option<Prepare>> {
         let current = self.current.lock();
         current.unwrap_or_else(PoisonError::into_inner)
@@ -53,7 +68,7 @@ impl PreparePhase {
 
     /// Whether it is not known yet what there is.
     pub(crate) fn is_recovering(&self) -> bool {
-        self.current().is_some()
+        self.is_recovering.load(SeqCst)
     }
 
     /// Has every instance dial and tell anew.

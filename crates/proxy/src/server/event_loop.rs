@@ -23,7 +23,7 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::AbortOnDropHandle,
 };
-use tracing::{Instrument, warn};
+use tracing::warn;
 
 use super::habit::Habit;
 use crate::command::{self, Flow, Next, RedisSession, Store};
@@ -80,7 +80,8 @@ impl EventLoops {
             let flow = commands_now(&mut session, &draining).await;
             (session, flow)
         };
-        let serving = AbortOnDropHandle::new(event_loop.spawn(serving.in_current_span()));
+        // Outside the connection's span, which is entered for each command: an event loop logs nothing.
+        let serving = AbortOnDropHandle::new(event_loop.spawn(serving));
         let (session, flow) = serving.await.map_err(io::Error::other)?;
         let here = Handle::current();
         let session = session.adopted(|reader, writer| migrate(reader, writer, &here))?;

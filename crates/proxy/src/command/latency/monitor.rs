@@ -11,6 +11,8 @@ use std::{
 
 use infinicache_host::clock;
 
+use super::super::spec::Spec;
+
 /// Seconds that are remembered of an event.
 const SAMPLES: usize = 160;
 
@@ -36,10 +38,11 @@ pub(super) struct LatencyEvent {
 
 impl LatencyMonitor {
     /// A command on values was run.
-    pub(in super::super) fn ran(&self, is_fast: bool, elapsed: Duration) {
+    pub(in super::super) fn ran(&self, spec: &Spec, elapsed: Duration) {
         let threshold = self.threshold.load(Relaxed);
         let elapsed = elapsed.as_millis() as i64;
         if threshold > 0 && elapsed >= threshold {
+            let is_fast = spec.flags.contains(&"fast");
             let now = (clock::unix_ms() / 1_000) as i64;
             self.with(|events| events[usize::from(is_fast)].add(now, elapsed));
         }

@@ -50,18 +50,21 @@ pub(crate) trait ChunkReclaimer: Send + Sync {
 }
 
 /// A committed value.
+///
+/// What every read needs comes first and stays in this order, in two lines of the processor's cache.
+#[repr(C)]
 pub(crate) struct Object {
     key: Box<[u8]>,
-    write: WriteId,
-    version: Version,
-    geometry: Geometry,
-    holders: Mutex<Box<[MemberId]>>,
     expiration: Expiration,
+    geometry: Geometry,
+    write: WriteId,
     reference_bit: ReferenceBit,
-    pub(crate) residence: Residence,
-    dead: AtomicBool,
     /// Where it is in the ring.
     pub(super) slot: AtomicU32,
+    version: Version,
+    holders: Mutex<Box<[MemberId]>>,
+    pub(crate) residence: Residence,
+    dead: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
 }
 

@@ -54,7 +54,7 @@ impl ReferenceBit {
 
 /// This second, where the last one is kept. It begins anew every 68 years.
 fn second() -> u32 {
-    ((clock::unix_ms() / 1000) as u32) << 1
+    (clock::unix_seconds() as u32) << 1
 }
 
 #[cfg(test)]
