@@ -94,6 +94,10 @@ impl<R: Input> Reader<R> {
 
     /// The next command, if it has been received.
     pub(super) fn parse(&mut self) -> Result<Option<Command>, Error> {
+        // As it is most times: a session asks more than once whether a command is ready.
+        if self.ahead.is_empty() {
+            return Ok(None);
+        }
         Ok(self.parser.parse(&mut self.ahead)?)
     }
 

@@ -74,7 +74,7 @@ impl<W: Output> Writer<W> {
         timeout: Duration,
     ) -> Result<bool, Error> {
         while replies.has_remaining() {
-            let write = self.socket.write_buf(replies);
+            let write = self.write(replies);
             match within(timeout, write).await {
                 Some(Ok(0)) => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 Some(written) => written?,
@@ -82,5 +82,15 @@ impl<W: Output> Writer<W> {
             };
         }
         Ok(true)
+    }
+
+    /// Writes once. One piece goes by `send`, which is spared the file system's part of `writev`.
+    async fn write(&mut self, replies: &mut Outbox) -> io::Result<usize> {
+        if replies.chunk().len() < replies.remaining() {
+            return self.socket.write_buf(replies).await;
+        }
+        let written = self.socket.write(replies.chunk()).await?;
+        replies.advance(written);
+        Ok(written)
     }
 }

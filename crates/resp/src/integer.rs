@@ -4,18 +4,16 @@
 /// plus sign, no leading zeros, no minus zero, within 64 bits.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = match digits {
-        b"0" => digits.len() == text.len(),
-        [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    // Below zero, where there is room for one number more.
-    let shift = |sum: i64, digit: &u8| sum.checked_mul(10)?.checked_sub(i64::from(digit - b'0'));
-    let negative = canonical.then(|| digits.iter().try_fold(0, shift))??;
+    // No more than 19 digits fit, and so many do not overflow the sum.
+    if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
+        return (text == b"0").then_some(0);
+    }
+    let shift = |sum: u64, digit: &u8| Some(sum * 10 + u64::from(char::from(*digit).to_digit(10)?));
+    let magnitude = digits.iter().try_fold(0, shift)?;
     if digits.len() < text.len() {
-        Some(negative)
+        0_i64.checked_sub_unsigned(magnitude)
     } else {
-        negative.checked_neg()
+        magnitude.try_into().ok()
     }
 }
 

@@ -4,32 +4,31 @@ use bytes::BufMut;
 
 /// Appends the head of what has so many bytes or elements.
 pub(super) fn head(out: &mut impl BufMut, mark: u8, number: u64) {
-    out.put_u8(mark);
-    decimal(out, number);
-    out.put_slice(b"\r\n");
+    line(out, [mark], number);
 }
 
 /// Appends an integer.
 pub(super) fn integer(out: &mut impl BufMut, number: i64) {
-    out.put_u8(b':');
     if number < 0 {
-        out.put_u8(b'-');
+        line(out, *b":-", number.unsigned_abs());
+    } else {
+        line(out, *b":", number.unsigned_abs());
     }
-    decimal(out, number.unsigned_abs());
-    out.put_slice(b"\r\n");
 }
 
 /// A load generator writes more of these than of anything else.
-fn decimal(out: &mut impl BufMut, mut number: u64) {
-    let mut digits = [0; 20];
-    let mut at = digits.len();
+fn line<const MARKS: usize>(out: &mut impl BufMut, marks: [u8; MARKS], mut number: u64) {
+    // Room for the longest, which is filled from its end.
+    let mut line = *b":-18446744073709551615\r\n";
+    let mut at = line.len() - 2;
     loop {
         at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
+        line[at] = b'0' + (number % 10) as u8;
         number /= 10;
         if number == 0 {
             break;
         }
     }
-    out.put_slice(&digits[at..]);
+    line[at - MARKS..at].copy_from_slice(&marks);
+    out.put_slice(&line[at - MARKS..]);
 }

@@ -42,7 +42,11 @@ impl Outbox {
             BytesFrame::Integer(number) => line::integer(&mut self.tail, *number),
             BytesFrame::BulkString(value) => {
                 self.begin_bulk(value.len() as u64);
-                self.part(value.clone());
+                if value.len() <= COPY_UP_TO {
+                    self.copy(value);
+                } else {
+                    self.part(value.clone());
+                }
                 self.end_bulk();
             }
             BytesFrame::Array(items) => {

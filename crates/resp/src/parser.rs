@@ -38,6 +38,9 @@ pub(super) const MAX_BUFFERED: usize = 1024 * 1024 + STREAM_THRESHOLD;
 /// Most arguments of one command, as in Redis.
 const MAX_ARGUMENTS: i64 = 1024 * 1024;
 
+/// The parser makes room for so many arguments before they have come.
+const USUAL_ARGUMENTS: usize = 8;
+
 /// What a client may send that has not said who it is, as in Redis: so many arguments, each so long.
 const UNKNOWN_PEER: (i64, u64) = (10, 16 * 1024);
 
@@ -211,6 +214,7 @@ impl Parser {
         // Like Redis: an empty or a null array is no command, and not an error.
         self.count = count.max(0) as usize;
         self.missing = self.count;
+        self.args = Vec::with_capacity(self.count.min(USUAL_ARGUMENTS));
         Ok(true)
     }
 
@@ -279,9 +283,9 @@ impl Parser {
         if end != b"\r\n" {
             return Err(ProtocolError::NoLineEnd);
         }
-        let arg = input.split_to(length).freeze();
-        input.advance(2);
-        Ok(Some(arg))
+        let mut arg = input.split_to(length + 2);
+        arg.truncate(length);
+        Ok(Some(arg.freeze()))
     }
 
     fn keep(&mut self, arg: Bytes) {
