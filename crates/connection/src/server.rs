@@ -129,9 +129,12 @@ impl<R: Input, W: Output> Connection<R, W> {
 
     /// The next command, if it has been received already. What is wrong with it is reported later.
     pub fn ready(&mut self) -> Option<Command> {
-        let ready = self.is_ready().then(|| self.next.take()?.ok()).flatten();
-        self.taken += u64::from(ready.is_some());
-        ready
+        if !self.is_ready() {
+            return None;
+        }
+        self.held = Default::default();
+        self.taken += 1;
+        self.next.take()?.ok()
     }
 
     /// Leaves the command that was [ready](Self::ready) for later.

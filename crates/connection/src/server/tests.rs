@@ -112,6 +112,20 @@ async fn a_command_is_made_whole_if_there_is_memory_for_it() {
 }
 
 #[tokio::test]
+async fn a_command_that_was_made_whole_claims_nothing_once_the_next_is_taken() {
+    let memory = ClientMemory::default();
+    let (mut connection, mut peer) = pair(1 << 20);
+    connection.limits().memory = memory.clone();
+    let requests = [&set(&[7; STREAM_THRESHOLD + 1], EX)[..], b"PING\r\n"].concat();
+    peer.write_all(&requests).await.unwrap();
+    let command = next(&mut connection).await;
+    connection.whole(command).await.unwrap();
+    assert!(memory.used() > STREAM_THRESHOLD);
+    assert_eq!(connection.ready().unwrap().args, ["PING"]);
+    assert_eq!(memory.used(), 0);
+}
+
+#[tokio::test]
 async fn an_answer_does_not_wait_for_what_is_thrown_away() {
     let (mut connection, mut peer) = pair(1_000);
     let begun = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n";
