@@ -85,6 +85,8 @@ impl Fills {
         cache: &Cache,
         key: &[u8],
     ) -> Result<Option<ObjectRef>, Error> {
+        // An event loop polls once, for what is at hand. A fill that it began would run there.
+        tokio::task::yield_now().await;
         for _ in 0..ATTEMPTS {
             let token = self.join(cache, key)?;
             // A fill that has the locks of a command ends with it.
@@ -266,4 +268,24 @@ async fn commit(cache: Cache, key: &[u8], filling: Filling) -> Result<(), Error>
         cache.deletes().delete_in_background(&expired, "expired");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::poll;
+
+    use super::*;
+    use crate::cache::fixture::OneNode;
+
+    #[tokio::test]
+    async fn a_look_for_what_is_at_hand_begins_no_fill() {
+        let (one, fills) = (OneNode::new().await, Arc::new(Fills::default()));
+        let mut reading = pin!(fills.read_through(&one.cache, b"key"));
+        assert!(poll!(&mut reading).is_pending());
+        assert_eq!(fills.tokens().len(), 0);
+        assert!(poll!(&mut reading).is_pending());
+        assert_eq!(fills.tokens().len(), 1);
+    }
 }
