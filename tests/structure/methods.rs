@@ -8,7 +8,7 @@ use super::{glossary, without_tests};
 const MOST: usize = 25;
 
 /// The number of methods of each type, such as `proxy::Cache`, in its inherent impls in all files
-/// of its crate, but for what is for tests only.
+/// of its crate, but for what is for tests only; and that of each trait.
 fn methods(crates: &Path) -> BTreeMap<String, usize> {
     let mut methods = BTreeMap::new();
     for (module, file) in glossary::modules(crates) {
@@ -35,6 +35,7 @@ fn counted(source: &str) -> BTreeMap<String, usize> {
             }
             None if line.starts_with("impl") => of_type = implemented(line),
             None if line == "}" => of_type = None,
+            None => of_type = declared(line).or(of_type),
             _ => {}
         }
         is_for_tests = line.trim() == "#[cfg(test)]";
@@ -53,6 +54,13 @@ fn implemented(line: &str) -> Option<String> {
     let is_of_name = |it: &char| it.is_alphanumeric() || *it == '_';
     let name: String = of_type.chars().take_while(is_of_name).collect();
     (!name.is_empty() && !line.contains(" for ")).then_some(name)
+}
+
+/// The trait that a line declares.
+fn declared(line: &str) -> Option<String> {
+    let (before, rest) = line.split_once("trait ")?;
+    let name = rest.split(|it: char| !it.is_alphanumeric()).next()?;
+    (before.is_empty() || before.starts_with("pub")).then(|| format!("trait {name}"))
 }
 
 fn is_method(item: &str) -> bool {
@@ -102,9 +110,14 @@ impl Other {
         Self
     }
 }
+/// A trait of its own.
+pub(crate) trait Ask: Send {
+    fn ask(&self);
+}
 fn free() {}
 ";
     let counted = counted(source);
-    let expected = [("Other".to_owned(), 1), ("Pool".to_owned(), 2)];
+    let expected = [("Other", 1), ("Pool", 2), ("trait Ask", 1)];
+    let expected = expected.map(|(name, count)| (name.to_owned(), count));
     assert_eq!(counted, expected.into());
 }

@@ -94,25 +94,6 @@ impl store::Store for Keyspace {
         self.cache.metadata().now_ms()
     }
 
-    fn keys(&self) -> &KeySpace {
-        &self.keys
-    }
-
-    fn within(&self, keys: KeySpace) -> Self {
-        Self {
-            keys,
-            ..self.clone()
-        }
-    }
-
-    fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
-        self.cache.metadata().set_tenants(tenants);
-    }
-
-    fn key_changes(&self) -> KeyChanges {
-        self.cache.metadata().catalog.key_changes().clone()
-    }
-
     async fn stat(&self, key: &[u8]) -> Result<Option<store::ValueInfo>, Error> {
         let info = |ObjectRef(object): ObjectRef| store::ValueInfo {
             size: object.size(),
@@ -128,11 +109,6 @@ impl store::Store for Keyspace {
     async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {
         let found = self.cache.metadata().peek(&self.keys.stored(key));
         Ok(found.map(|ObjectRef(object)| object.reference_bit().idle()))
-    }
-
-    async fn len(&self) -> Result<u64, Error> {
-        let metadata = self.cache.metadata();
-        Ok(metadata.catalog.live(&self.keys, metadata.now_ms()))
     }
 
     async fn find(&self, key: &[u8]) -> Result<Option<ObjectRef>, Error> {
@@ -179,17 +155,6 @@ impl store::Store for Keyspace {
             watched,
             start,
         }
-    }
-
-    async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
-        let run = self.cache.settings().epoch.get();
-        let from = place(cursor, run);
-        let (keys, next) = self.cache.metadata().scan(&self.keys, from, count);
-        Ok((keys, cursor_of(next, run)))
-    }
-
-    async fn random_key(&self) -> Result<Option<Bytes>, Error> {
-        Ok(self.cache.metadata().random_key(&self.keys))
     }
 
     fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
@@ -277,21 +242,6 @@ impl store::Store for Keyspace {
         self.cache.set_expiry(&self.keys.stored(key), at).await
     }
 
-    async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
-        let database = match scope {
-            ClearScope::Database => Some(self.keys.database),
-            ClearScope::All => None,
-        };
-        let is_wanted = |key: &[u8]| {
-            self.keys
-                .of(database.unwrap_or(Database::of(key)))
-                .key(key)
-                .is_some()
-        };
-        self.tiers.fills.revoke_all(&self.cache, is_wanted).await;
-        self.cache.clear(&self.keys.prefix, database).await
-    }
-
     fn committed(&self) -> Option<Version> {
         self.cache.is_open().ok().map(|()| last_commit(&self.cache))
     }
@@ -335,6 +285,58 @@ impl store::Store for Keyspace {
             *key = self.keys.kept(key);
         }
         control::run(&self.cache, &self.tiers, owned, command).await
+    }
+}
+
+impl store::Databases for Keyspace {
+    fn keys(&self) -> &KeySpace {
+        &self.keys
+    }
+
+    fn within(&self, keys: KeySpace) -> Self {
+        Self {
+            keys,
+            ..self.clone()
+        }
+    }
+
+    fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
+        self.cache.metadata().set_tenants(tenants);
+    }
+
+    fn key_changes(&self) -> KeyChanges {
+        self.cache.metadata().catalog.key_changes().clone()
+    }
+
+    async fn len(&self) -> Result<u64, Error> {
+        let metadata = self.cache.metadata();
+        Ok(metadata.catalog.live(&self.keys, metadata.now_ms()))
+    }
+
+    async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
+        let run = self.cache.settings().epoch.get();
+        let from = place(cursor, run);
+        let (keys, next) = self.cache.metadata().scan(&self.keys, from, count);
+        Ok((keys, cursor_of(next, run)))
+    }
+
+    async fn random_key(&self) -> Result<Option<Bytes>, Error> {
+        Ok(self.cache.metadata().random_key(&self.keys))
+    }
+
+    async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
+        let database = match scope {
+            ClearScope::Database => Some(self.keys.database),
+            ClearScope::All => None,
+        };
+        let is_wanted = |key: &[u8]| {
+            self.keys
+                .of(database.unwrap_or(Database::of(key)))
+                .key(key)
+                .is_some()
+        };
+        self.tiers.fills.revoke_all(&self.cache, is_wanted).await;
+        self.cache.clear(&self.keys.prefix, database).await
     }
 }
 
@@ -623,7 +625,10 @@ impl TakeOver for ToRelay {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::{store::Store, *};
+    use super::{
+        store::{Databases, Store},
+        *,
+    };
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]

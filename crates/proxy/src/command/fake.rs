@@ -23,8 +23,8 @@ use super::{
     observe::{CommandRecord, Observe},
     statistics::CommandStatistics,
     store::{
-        ClearScope, KeyHistory, Resources, SetOutcome, Store, StoredValue, Upload, ValueInfo,
-        ValueStream, Watch,
+        ClearScope, Databases, KeyHistory, Resources, SetOutcome, Store, StoredValue, Upload,
+        ValueInfo, ValueStream, Watch,
     },
 };
 use crate::{
@@ -191,20 +191,6 @@ impl Store for FakeStore {
         clock::unix_ms()
     }
 
-    fn keys(&self) -> &KeySpace {
-        &self.2
-    }
-
-    fn within(&self, keys: KeySpace) -> Self {
-        Self(self.0.clone(), self.1.clone(), keys)
-    }
-
-    fn set_tenants(&self, _: PerTenant<Option<u64>>) {}
-
-    fn key_changes(&self) -> KeyChanges {
-        self.0.lock().unwrap().key_changes.clone()
-    }
-
     async fn stat(&self, key: &[u8]) -> Result<Option<ValueInfo>, Error> {
         self.travel().await;
         Ok(self.live(key).map(|value| ValueInfo {
@@ -234,24 +220,6 @@ impl Store for FakeStore {
     async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<Value>>, Error> {
         let _lock = self.1.wait().await;
         Ok(keys.iter().map(|key| self.live(key)).collect())
-    }
-
-    async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
-        let mut keys = self.all_keys();
-        keys.sort();
-        let from = (cursor as usize).min(keys.len());
-        let to = from.saturating_add(count).min(keys.len());
-        let next = if to == keys.len() { 0 } else { to as u64 };
-        Ok((keys[from..to].to_vec(), next))
-    }
-
-    async fn random_key(&self) -> Result<Option<Bytes>, Error> {
-        Ok(self.all_keys().pop())
-    }
-
-    async fn len(&self) -> Result<u64, Error> {
-        self.travel().await;
-        Ok(self.all_keys().len() as u64)
     }
 
     async fn find(&self, key: &[u8]) -> Result<Option<Value>, Error> {
@@ -368,24 +336,6 @@ impl Store for FakeStore {
         Ok(true)
     }
 
-    async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
-        let goes = |stored: &Bytes| {
-            let keys = match scope {
-                ClearScope::Database => self.2.clone(),
-                ClearScope::All => self.2.of(Database::of(stored)),
-            };
-            keys.key(stored).is_some()
-        };
-        let _flushing = self.key_changes().flushing(self.2.prefix.clone());
-        let mut fakes = self.0.lock().unwrap();
-        let stored: Vec<Bytes> = fakes.values.keys().cloned().collect();
-        for stored in stored.iter().filter(|stored| goes(stored)) {
-            fakes.change(stored, Change::Flushed);
-            fakes.values.remove(stored);
-        }
-        Ok(())
-    }
-
     fn through_front(&self) -> Self {
         self.clone()
     }
@@ -419,6 +369,58 @@ impl Store for FakeStore {
 
     async fn control(&self, _: &mut Holdings, _: ControlCommand) -> Answer {
         Err(ErrorReply::text("ERR no pool here"))
+    }
+}
+
+impl Databases for FakeStore {
+    fn keys(&self) -> &KeySpace {
+        &self.2
+    }
+
+    fn within(&self, keys: KeySpace) -> Self {
+        Self(self.0.clone(), self.1.clone(), keys)
+    }
+
+    fn set_tenants(&self, _: PerTenant<Option<u64>>) {}
+
+    fn key_changes(&self) -> KeyChanges {
+        self.0.lock().unwrap().key_changes.clone()
+    }
+
+    async fn len(&self) -> Result<u64, Error> {
+        self.travel().await;
+        Ok(self.all_keys().len() as u64)
+    }
+
+    async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
+        let mut keys = self.all_keys();
+        keys.sort();
+        let from = (cursor as usize).min(keys.len());
+        let to = from.saturating_add(count).min(keys.len());
+        let next = if to == keys.len() { 0 } else { to as u64 };
+        Ok((keys[from..to].to_vec(), next))
+    }
+
+    async fn random_key(&self) -> Result<Option<Bytes>, Error> {
+        Ok(self.all_keys().pop())
+    }
+
+    async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
+        let goes = |stored: &Bytes| {
+            let keys = match scope {
+                ClearScope::Database => self.2.clone(),
+                ClearScope::All => self.2.of(Database::of(stored)),
+            };
+            keys.key(stored).is_some()
+        };
+        let _flushing = self.key_changes().flushing(self.2.prefix.clone());
+        let mut fakes = self.0.lock().unwrap();
+        let stored: Vec<Bytes> = fakes.values.keys().cloned().collect();
+        for stored in stored.iter().filter(|stored| goes(stored)) {
+            fakes.change(stored, Change::Flushed);
+            fakes.values.remove(stored);
+        }
+        Ok(())
     }
 }
 

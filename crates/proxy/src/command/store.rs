@@ -25,7 +25,7 @@ const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// A map of keys to values. Expired keys are not in it.
-pub(crate) trait Store: Clone + Send + Sync + 'static {
+pub(crate) trait Store: Databases + Clone + Send + Sync + 'static {
     /// A value that was current when it was found, and can be read until this is dropped, and its
     /// clones. It may carry its bytes.
     type Value: StoredValue + Clone;
@@ -47,28 +47,6 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
 
     /// Milliseconds since 1970, by the clock that expires its keys.
     fn now(&self) -> u64;
-
-    /// Who wants to hear of changes of keys, in all databases.
-    fn key_changes(&self) -> KeyChanges;
-
-    /// Which keys can be named.
-    fn keys(&self) -> &KeySpace;
-
-    /// The same store, in which others can be. What is held stays held.
-    fn within(&self, keys: KeySpace) -> Self;
-
-    /// There are these tenants from now on, each with the bytes of values that it may have.
-    fn set_tenants(&self, tenants: PerTenant<Option<u64>>);
-
-    /// The database whose keys these are.
-    fn database(&self) -> Database {
-        self.keys().database
-    }
-
-    /// The same store with the keys of another database.
-    fn select(&self, database: Database) -> Self {
-        self.within(self.keys().of(database))
-    }
 
     /// What is known of a value without reading it. To ask is no use.
     fn stat(&self, key: &[u8]) -> impl Future<Output = Result<Option<ValueInfo>, Error>> + Send;
@@ -94,9 +72,6 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
     /// Looks from now on whether a key is changed.
     fn watch(&self, key: &[u8]) -> impl Future<Output = Self::Watch> + Send;
 
-    /// How many keys there are.
-    fn len(&self) -> impl Future<Output = Result<u64, Error>> + Send;
-
     /// The current value of a key, to be read.
     ///
     /// # Cancellation
@@ -109,18 +84,6 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
         &self,
         keys: &[Bytes],
     ) -> impl Future<Output = Result<Vec<Option<Self::Value>>, Error>> + Send;
-
-    /// Some keys, about `count`, beginning at `cursor`; and where to go on, which is 0 at the end.
-    ///
-    /// Who goes on from 0 to the end meets each key at least once that has had a value all the time.
-    fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-    ) -> impl Future<Output = Result<(Vec<Bytes>, u64), Error>> + Send;
-
-    /// Any key.
-    fn random_key(&self) -> impl Future<Output = Result<Option<Bytes>, Error>> + Send;
 
     /// A part of a value that was found, if its bytes are here: it came with them, or they are in
     /// memory. What is given counts as given out.
@@ -183,9 +146,6 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
         at: Option<u64>,
     ) -> impl Future<Output = Result<bool, Error>> + Send;
 
-    /// Removes every key.
-    fn clear(&self, scope: ClearScope) -> impl Future<Output = Result<(), Error>> + Send;
-
     /// The last commit; none while it does not know what there is.
     fn committed(&self) -> Option<Version>;
 
@@ -204,6 +164,49 @@ pub(crate) trait Store: Clone + Send + Sync + 'static {
         owned: &mut Self::Resources,
         command: ControlCommand,
     ) -> impl Future<Output = Answer> + Send;
+}
+
+/// The keys of a [`Store`] as a whole: which of them a client can name, and which there are.
+pub(crate) trait Databases: Sized {
+    /// Which keys can be named.
+    fn keys(&self) -> &KeySpace;
+
+    /// The same store, in which others can be. What is held stays held.
+    fn within(&self, keys: KeySpace) -> Self;
+
+    /// There are these tenants from now on, each with the bytes of values that it may have.
+    fn set_tenants(&self, tenants: PerTenant<Option<u64>>);
+
+    /// The database whose keys these are.
+    fn database(&self) -> Database {
+        self.keys().database
+    }
+
+    /// The same store with the keys of another database.
+    fn select(&self, database: Database) -> Self {
+        self.within(self.keys().of(database))
+    }
+
+    /// Who wants to hear of changes of keys, in all databases.
+    fn key_changes(&self) -> KeyChanges;
+
+    /// How many keys there are.
+    fn len(&self) -> impl Future<Output = Result<u64, Error>> + Send;
+
+    /// Some keys, about `count`, beginning at `cursor`; and where to go on, which is 0 at the end.
+    ///
+    /// Who goes on from 0 to the end meets each key at least once that has had a value all the time.
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+    ) -> impl Future<Output = Result<(Vec<Bytes>, u64), Error>> + Send;
+
+    /// Any key.
+    fn random_key(&self) -> impl Future<Output = Result<Option<Bytes>, Error>> + Send;
+
+    /// Removes every key.
+    fn clear(&self, scope: ClearScope) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 /// Waits a moment until the store may answer: most of its members may just have said goodbye, and
