@@ -20,9 +20,9 @@ use infinicache_wire::class::CLASS_LABEL;
 use crate::{
     pool::{PoolManifest, quantity},
     service::{
-        Capabilities, Container, HttpGet, Item, Map, Metadata, Mount, Name, Port, Probe, Projected,
-        Resources, RevisionSpec, SeccompProfile, SecretItems, SecurityContext, Selector, Service,
-        Source, Spread, Template, Variable, Volume, VolumeSource, map,
+        Capabilities, Container, HttpGet, Item, Map, Mount, Name, ObjectMeta, Port, Probe,
+        Projected, Resources, RevisionSpec, SeccompProfile, SecretItems, SecurityContext, Selector,
+        Service, Source, Spread, Template, Variable, Volume, VolumeSource, map,
     },
 };
 
@@ -70,7 +70,7 @@ pub fn service(pool: &PoolManifest, number: usize) -> Service {
         "networking.knative.dev/visibility".into(),
         "cluster-local".into(),
     );
-    let metadata = Metadata {
+    let metadata = ObjectMeta {
         name: pool.name(number),
         namespace: pool.namespace.clone(),
         labels,
@@ -107,10 +107,10 @@ fn add_disk(pod: &mut RevisionSpec, size: ByteSize) {
 
 fn template(pool: &PoolManifest, number: usize) -> Template {
     Template {
-        metadata: Metadata {
+        metadata: ObjectMeta {
             labels: labels(pool),
             annotations: annotations(pool, number),
-            ..Metadata::default()
+            ..ObjectMeta::default()
         },
         spec: RevisionSpec {
             container_concurrency: 0,

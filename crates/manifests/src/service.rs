@@ -30,13 +30,13 @@ pub fn map<const N: usize>(entries: [(&str, &str); N]) -> Map {
 pub struct Service {
     pub api_version: &'static str,
     pub kind: &'static str,
-    pub metadata: Metadata,
+    pub metadata: ObjectMeta,
     pub spec: ServiceSpec,
 }
 
 impl Service {
     /// A Service with this metadata, whose revisions follow `template`.
-    pub fn new(metadata: Metadata, template: Template) -> Self {
+    pub fn new(metadata: ObjectMeta, template: Template) -> Self {
         Self {
             api_version: "serving.knative.dev/v1",
             kind: "Service",
@@ -47,7 +47,7 @@ impl Service {
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Metadata {
+pub struct ObjectMeta {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -65,7 +65,7 @@ pub struct ServiceSpec {
 /// What a revision is made from.
 #[derive(Clone, Debug, Serialize)]
 pub struct Template {
-    pub metadata: Metadata,
+    pub metadata: ObjectMeta,
     pub spec: RevisionSpec,
 }
 
