@@ -169,6 +169,7 @@ impl Cache {
         let ObjectRef(object) = found;
         let mut value = self.0.hot_cache.get(object.write(), object.size())?;
         self.0.metrics.served().given_out(range.end - range.start);
+        assert!(range.end <= value.len() as u64, "{range:?} of {object:?}");
         // A slice would count one more reference to it, where all cores do.
         value.truncate(range.end as usize);
         value.advance(range.start as usize);
