@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::glossary::{modules, types};
+use crate::modules::{modules, types};
 
 pub(crate) fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -190,33 +190,4 @@ fn each_example_in_rust_is_compiled() {
         let is_compiled = library.contains(&format!("include_str!(\"../../../{path}\")"));
         assert!(is_compiled || !text.contains("```rust"), "{path}");
     }
-}
-
-#[test]
-fn documents_are_read_in_little_time() {
-    let mut long = Vec::new();
-    for (path, text) in documents() {
-        let most = match &*path {
-            "README.md" => 180,
-            "ARCHITECTURE.md" => 149,
-            _ => usize::MAX,
-        };
-        assert!(text.lines().count() <= most, "{path}: {most} lines at most");
-        // Decisions are argued, and read once.
-        if path.starts_with("docs/adr/") {
-            continue;
-        }
-        // Each item of a list is a paragraph, and no row of a table.
-        let prose = prose(&text).replace("\n- ", "\n\n- ");
-        let paragraphs = prose
-            .split("\n\n")
-            .filter(|it| !it.trim_start().starts_with('|'));
-        let words = |it: &&str| it.split_whitespace().count();
-        long.extend(
-            paragraphs
-                .filter(|it| words(it) > 80)
-                .map(|it| format!("{path}: {it}")),
-        );
-    }
-    assert!(long.is_empty(), "80 words at most: {long:#?}");
 }

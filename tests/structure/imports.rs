@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use super::glossary;
+use super::modules;
 
 /// By module, those that it imports. What only tests import does not count.
 #[derive(Clone, Debug, Default)]
@@ -19,8 +19,8 @@ pub(crate) struct Imports(BTreeMap<String, BTreeSet<String>>);
 impl Imports {
     /// Those of the modules of all crates below `crates`, and of the roots of these.
     pub(crate) fn of_files(crates: &Path) -> Self {
-        let files = glossary::modules(crates).into_iter();
-        let roots = glossary::roots(crates).into_iter();
+        let files = modules::modules(crates).into_iter();
+        let roots = modules::roots(crates).into_iter();
         let files = files.chain(roots).collect::<BTreeMap<_, _>>();
         let sources = files.into_iter();
         let sources = sources.map(|(module, file)| (module, fs::read_to_string(file).unwrap()));

@@ -1,12 +1,9 @@
-//! The sources keep to the architecture: within a crate, modules import each other in one direction,
-//! and no type is everything. And documents keep to the sources.
+//! Checks that modules import each other in one direction, and that documents match the sources.
 
 mod configuration;
 mod documents;
-mod glossary;
 mod imports;
-mod methods;
-mod prose;
+mod modules;
 mod public_api;
 mod simulated;
 

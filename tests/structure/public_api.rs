@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, env, fs};
 
-use crate::{crates, documents::root, glossary::modules, without_tests};
+use crate::{crates, documents::root, modules::modules, without_tests};
 
 /// What a line begins, and where it stands.
 enum Place {

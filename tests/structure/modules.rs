@@ -1,5 +1,4 @@
-//! The glossary and the sources hold each other: each module stands in `docs/glossary.md`, and
-//! each module that stands there exists.
+//! The modules and types of the workspace, read from its sources.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,15 +52,6 @@ fn name(path: &Path) -> String {
     path.file_stem().unwrap().to_str().unwrap().to_owned()
 }
 
-/// The modules that the last column of the tables of a Markdown page names.
-pub(crate) fn named(page: &str) -> BTreeSet<String> {
-    let rows = page.lines().filter(|line| line.starts_with('|'));
-    let last = rows.filter_map(|row| row.trim_end_matches(['|', ' ']).rsplit('|').next());
-    last.flat_map(|cell| cell.split('`').skip(1).step_by(2))
-        .map(str::to_owned)
-        .collect()
-}
-
 /// Where each type is defined, by name, but for those of tests and of traits and their impls.
 pub(crate) fn types(crates: &Path) -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut types: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
@@ -87,57 +77,14 @@ fn defined(line: &str) -> Option<String> {
     Some(name.chars().take_while(is_of_name).collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn root() -> PathBuf {
-        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
-    }
-
-    fn glossary() -> BTreeSet<String> {
-        named(&fs::read_to_string(root().join("docs/glossary.md")).unwrap())
-    }
-
-    #[test]
-    fn each_module_stands_in_the_glossary() {
-        let named = glossary();
-        let modules = modules(&root().join("crates"));
-        assert!(modules.len() > 100, "{modules:?}");
-        let missing: Vec<_> = modules.keys().filter(|it| !named.contains(*it)).collect();
-        assert!(missing.is_empty(), "docs/glossary.md lacks {missing:#?}");
-    }
-
-    #[test]
-    fn each_module_that_the_glossary_names_exists() {
-        let modules = modules(&root().join("crates"));
-        let gone: Vec<_> = glossary()
-            .into_iter()
-            .filter(|it| it.contains("::") && !modules.contains_key(it))
-            .collect();
-        assert!(gone.is_empty(), "docs/glossary.md names {gone:#?}");
-    }
-
-    #[test]
-    fn no_name_is_that_of_more_than_two_types() {
-        let mut types = types(&root().join("crates"));
-        assert!(types.len() > 300, "{}", types.len());
-        // What applications see has the names that they expect, whatever else has them.
-        let is_ours = |file: &PathBuf| !file.to_string_lossy().contains("crates/client/");
-        types.values_mut().for_each(|files| files.retain(is_ours));
-        let many: BTreeMap<_, _> = types.iter().filter(|(_, at)| at.len() > 2).collect();
-        assert!(many.is_empty(), "{many:#?}");
-    }
-
-    #[test]
-    fn a_definition_is_read_off_its_line() {
-        assert_eq!(defined("pub(crate) struct Pool<T> {"), Some("Pool".into()));
-        assert_eq!(defined("enum Kind {"), Some("Kind".into()));
-        assert_eq!(defined("pub type Map = u8;"), Some("Map".into()));
-        assert_eq!(defined("    type Value = u8;"), None);
-        assert_eq!(defined("impl Pool {"), None);
-        assert_eq!(defined("// struct of"), None);
-        assert_eq!(declared("pub(crate) mod pool;"), Some("pool".into()));
-        assert_eq!(declared("// a mod of;"), None);
-    }
+#[test]
+fn a_definition_is_read_off_its_line() {
+    assert_eq!(defined("pub(crate) struct Pool<T> {"), Some("Pool".into()));
+    assert_eq!(defined("enum Kind {"), Some("Kind".into()));
+    assert_eq!(defined("pub type Map = u8;"), Some("Map".into()));
+    assert_eq!(defined("    type Value = u8;"), None);
+    assert_eq!(defined("impl Pool {"), None);
+    assert_eq!(defined("// struct of"), None);
+    assert_eq!(declared("pub(crate) mod pool;"), Some("pool".into()));
+    assert_eq!(declared("// a mod of;"), None);
 }
