@@ -39,6 +39,12 @@ fn decay_after(time: Duration) -> tikv_jemalloc_ctl::Result<()> {
     Ok(())
 }
 
+/// Returns the page size that the allocator was built for, in bytes. It may exceed the kernel's.
+pub fn allocator_page_bytes() -> Option<u64> {
+    let bytes: usize = b"arenas.page\0".name().read().ok()?;
+    Some(bytes as u64)
+}
+
 /// Resident bytes of this process; 0 where the system does not tell.
 pub fn resident_bytes() -> u64 {
     // The second number of `statm`, in pages; there is none but on Linux.
@@ -113,6 +119,12 @@ mod tests {
             assert_eq!(time, 1234);
         }
         background_thread::write(true).unwrap();
+    }
+
+    #[test]
+    fn allocator_pages_are_whole_pages_of_the_kernel() {
+        let bytes = allocator_page_bytes().unwrap();
+        assert!(bytes.is_power_of_two() && bytes >= rustix::param::page_size() as u64);
     }
 
     #[cfg(target_os = "linux")]

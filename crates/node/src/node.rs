@@ -7,7 +7,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_daemon::{SecretSource, memory, signals};
 use infinicache_host::{clock, random, task};
 use infinicache_socket::{Keepalive, Listener};
-use infinicache_wire::InstanceId;
+use infinicache_wire::{InstanceId, footprint};
 use tokio::{
     runtime::Builder,
     task::JoinSet,
@@ -62,9 +62,23 @@ pub fn run(
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     let running = async {
         memory::decay();
+        warn_of_large_pages();
         Node::bind(config).await?.run(shutdown).await
     };
     running.boxed()
+}
+
+/// Warns if the allocator's pages are larger than those that the node accounts for. Units then share
+/// slabs, and a slab is returned to the system only when all of its units are deleted.
+fn warn_of_large_pages() {
+    if let Some(page_bytes) = memory::allocator_page_bytes().filter(|it| *it > footprint::PAGE) {
+        warn!(
+            event = "large_allocator_pages",
+            page_bytes,
+            "the allocator's pages exceed 4 KiB, so memory use can exceed the node's capacity; \
+             build with JEMALLOC_SYS_WITH_LG_PAGE=12, or set --memory to 2/3 of the memory limit"
+        );
+    }
 }
 
 impl Node {

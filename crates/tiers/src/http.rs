@@ -27,6 +27,13 @@ const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        tracing::warn!(
+            event = "no_ca_certificates",
+            "no CA certificates found, so https stores and origins will fail; \
+             install ca-certificates or set SSL_CERT_FILE"
+        );
+    }
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring has ciphers for the default versions")

@@ -21,7 +21,7 @@ pub fn label_weight(label: usize) -> u64 {
 pub const SHARED_PAGES_MAX: u64 = 16 * 1024;
 
 /// Bytes of a page of memory, as far as it is accounted for.
-pub(crate) const PAGE: u64 = 4096;
+pub const PAGE: u64 = 4096;
 
 /// Bytes of a node's memory that a unit of `bytes` bytes takes: a long one takes whole pages.
 pub fn unit_weight(bytes: u64) -> u64 {
