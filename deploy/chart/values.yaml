@@ -1,10 +1,10 @@
 # Written by a test: crates/operator/tests/install.rs says how.
 affinity: {}
-image: dev.local/infinicache-operator:0.1.0
+image: dev.local/infinicache-operator:0.2.0
 imagePullSecrets: []
-nodeImage: dev.local/infinicache-node:0.1.0
+nodeImage: dev.local/infinicache-node:0.2.0
 nodeSelector: {}
-proxyImage: dev.local/infinicache-proxy:0.1.0
+proxyImage: dev.local/infinicache-proxy:0.2.0
 resources:
   limits:
     memory: 256Mi

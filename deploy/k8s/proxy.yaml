@@ -55,7 +55,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: proxy
-          image: dev.local/infinicache-proxy:0.1.0
+          image: dev.local/infinicache-proxy:0.2.0
           imagePullPolicy: IfNotPresent
           args:
             - --discover=kubernetes

@@ -217,14 +217,14 @@ spec:
             fieldRef:
               fieldPath: metadata.namespace
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.1.0
+          value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.1.0
+          value: dev.local/infinicache-node:0.2.0
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.1.0
+        image: dev.local/infinicache-operator:0.2.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
@@ -364,14 +364,14 @@ spec:
             fieldRef:
               fieldPath: metadata.namespace
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.1.0
+          value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.1.0
+          value: dev.local/infinicache-node:0.2.0
         - name: INFINICACHE_LOG
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.1.0
+        image: dev.local/infinicache-operator:0.2.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:

@@ -7,19 +7,22 @@ use serde_json::{Value, json};
 
 use crate::{outside, repository, scratch::Scratch};
 
-const IMAGE: &str = "dev.local/infinicache:0.1.0";
-const BINARY: &str = env!("CARGO_BIN_EXE_infinicache");
+const IMAGE: &str = "dev.local/infinicache:test";
 
-/// Writes the image of the command line.
-fn archive() -> Vec<u8> {
+/// Returns the image archive of `binary`.
+fn archive_of(binary: &Path) -> Vec<u8> {
     let mut script = Command::new(repository("docker/archive"));
-    let output = outside::run(script.args([BINARY, IMAGE]));
+    let output = outside::run(script.arg(binary).arg(IMAGE));
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
     output.stdout
+}
+
+fn archive() -> Vec<u8> {
+    archive_of(&outside::infinicache())
 }
 
 fn unpack(archive: &Path, directory: &Path) {
@@ -38,7 +41,17 @@ fn read(path: &Path) -> Value {
 fn an_image_that_was_made_without_an_engine_holds_all_that_its_program_needs() {
     let scratch = Scratch::new("archive");
     let at = |name: &str| scratch.0.join(name);
-    fs::write(at("image.tar"), archive()).unwrap();
+    // The release build has no debug information that could be stripped.
+    let (section, binary) = (
+        format!(".debug_info={}", repository("LICENSE").display()),
+        at("infinicache"),
+    );
+    let mut objcopy = Command::new("objcopy");
+    objcopy
+        .args(["--add-section", &section])
+        .arg(outside::infinicache());
+    outside::run(objcopy.arg(&binary));
+    fs::write(at("image.tar"), archive_of(&binary)).unwrap();
     unpack(&at("image.tar"), &at("image"));
     let manifest = read(&at("image/manifest.json"));
     let expected = json!([{
@@ -62,8 +75,10 @@ fn an_image_that_was_made_without_an_engine_holds_all_that_its_program_needs() {
         let output = outside::run(Command::new("objdump").arg("-h").arg(program));
         outside::said(&output)
     };
-    assert!(sections(Path::new(BINARY)).contains(".debug_info"));
+    assert!(sections(&binary).contains(".debug_info"));
     assert!(!sections(&program).contains(".debug_info"));
+    let certificates = fs::read_to_string(inside("/etc/ssl/certs/ca-certificates.crt")).unwrap();
+    assert!(certificates.contains("BEGIN CERTIFICATE"));
 
     // By the loader and the libraries that are in it, and no others.
     let [loader, libraries] = match std::env::consts::ARCH {
@@ -97,7 +112,7 @@ fn an_archive_is_written_to_the_file_that_is_named() {
     let scratch = Scratch::new("archive-file");
     let file = scratch.0.join("image.tar");
     let mut script = Command::new(repository("docker/archive"));
-    let output = outside::run(script.args([BINARY, IMAGE]).arg(&file));
+    let output = outside::run(script.arg(outside::infinicache()).arg(IMAGE).arg(&file));
     assert!(output.status.success(), "{}", outside::said(&output));
     assert!(output.stdout.is_empty());
     assert!(fs::read(file).unwrap() == archive());

@@ -7,7 +7,6 @@
 //! - [`shape`]: which fields there may be, as data;
 //! - [`knative`]: which a Knative Service may have without feature flags;
 //! - [`policy`]: what network policies let through;
-//! - [`dockerfile`]: what the steps of a Dockerfile do;
 //! - [`outside`]: programs that others wrote;
 //! - [`scratch`]: a place for files.
 //!
@@ -21,17 +20,18 @@
 //! - `flows`: the table in docs/operations.md against the policies;
 //! - `footprint`, `rights`: how little the cache asks for;
 //! - `monitoring`: alerts and dashboards;
-//! - `images`: the Dockerfiles' steps, and the binaries in the images;
+//! - `images`: what the Dockerfiles must agree with (`scripts/check-images` builds them);
 //! - `archive`: images that were made without an engine;
 //! - `scripts`: the scripts, as far as they can be looked at;
 //! - `cluster`: the script for a cluster, on one that is a test.
 #![cfg(target_os = "linux")]
 
-mod dockerfile;
 mod knative;
 mod kustomize;
+#[path = "../support/outside.rs"]
 mod outside;
 mod policy;
+#[path = "../support/scratch.rs"]
 mod scratch;
 mod shape;
 
@@ -53,7 +53,5 @@ use std::path::{Path, PathBuf};
 
 /// A file or directory of the repository.
 fn repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }

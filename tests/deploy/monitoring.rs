@@ -33,9 +33,6 @@ fn questions() -> Vec<String> {
 
 #[test]
 fn prometheus_takes_all_rules_and_questions() {
-    if !outside::is_there("promtool") {
-        return;
-    }
     let questions = questions();
     assert!(questions.len() > 20);
     let as_rule = |(number, question): (usize, &String)| json!({ "record": format!("question:{number}"), "expr": question });

@@ -65,9 +65,6 @@ fn around(cache: &Cache) -> Vec<Value> {
 
 #[test]
 fn kubernetes_takes_all_that_the_operator_makes_and_is_installed_by() {
-    if !outside::is_there("kubernetes-validate") {
-        return;
-    }
     let mut all = install::documents(&Installation::default());
     all.push(install::definition());
     for cache in caches() {

@@ -186,9 +186,6 @@ fn of_kubernetes(overlay: &[Value]) -> Vec<Value> {
 
 #[test]
 fn kubernetes_takes_every_document_of_every_overlay() {
-    if !outside::is_there("kubernetes-validate") {
-        return;
-    }
     let doctor = documents(&repository("deploy/doctor.yaml"));
     for name in OVERLAYS {
         let documents = [of_kubernetes(&overlay(name)), doctor.clone()].concat();
@@ -202,9 +199,6 @@ fn kubernetes_takes_every_document_of_every_overlay() {
 
 #[test]
 fn kubernetes_refuses_each_bad_document() {
-    if !outside::is_there("kubernetes-validate") {
-        return;
-    }
     const CONTAINER: &str = "/spec/template/spec/containers/0";
     let container = |field: &str| format!("{CONTAINER}/{field}");
     let bad = [

@@ -7,18 +7,6 @@ use infinicache_wire::PROTOCOL_VERSION;
 use crate::{outside, repository};
 
 #[test]
-fn shellcheck_finds_nothing_in_the_scripts() {
-    if !outside::is_there("shellcheck") {
-        return;
-    }
-    let scripts = ["tests/cluster/run", "docker/archive", ".ci/run"].map(repository);
-    let stand_ins = fs::read_dir(repository("tests/deploy/cluster/bin")).unwrap();
-    let stand_ins = stand_ins.map(|it| it.unwrap().path());
-    let output = outside::run(Command::new("shellcheck").args(scripts).args(stand_ins));
-    assert!(output.status.success(), "{}", outside::said(&output));
-}
-
-#[test]
 fn without_a_cluster_the_script_says_so_and_fails() {
     let mut script = Command::new(repository("tests/cluster/run"));
     let output = outside::run(script.env_remove("KUBECONFIG"));

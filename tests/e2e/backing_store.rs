@@ -96,9 +96,7 @@ async fn what_is_backed_up_outlives_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cache_finds_in_s3_what_was_parked_and_nothing_that_was_changed() {
-    let Some(s3) = Minio::start().await else {
-        return;
-    };
+    let s3 = Minio::start().await;
     let start = || Cluster::start(|up| parking(s3.admit(up), "s3://bucket/cache"));
     let (cluster, long) = (start().await, Value::new(1, (17 << 20) + 5));
     let mut raw = cluster.raw().await;
@@ -133,9 +131,7 @@ async fn another_cache_finds_in_s3_what_was_parked_and_nothing_that_was_changed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_the_store_is_frozen_only_changes_of_what_it_has_fail() {
-    let Some(s3) = Minio::start().await else {
-        return;
-    };
+    let s3 = Minio::start().await;
     let cluster = Cluster::start(|up| backing_up(s3.admit(up), "s3://bucket")).await;
     let mut raw = cluster.raw().await;
     raw.ask("MSET first 1 second 1").await;

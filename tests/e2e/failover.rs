@@ -200,7 +200,7 @@ async fn redis_py_notices_nothing() {
     let front = Front::start(&cluster).await;
     let address = front.address;
     let script = tokio::task::spawn_blocking(move || {
-        other_clients::python_at("failover.py", "redis", address);
+        other_clients::python_at("failover.py", address);
     });
     let mut redis = cluster.redis().await;
     let begun = until("the script begins, or is skipped", async || {

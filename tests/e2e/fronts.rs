@@ -40,7 +40,7 @@ impl Front {
     pub(crate) async fn start_at(proxy: SocketAddr, env: &[(&str, &str)]) -> Self {
         let [port] = ports();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let process = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+        let process = Command::new(crate::outside::infinicache())
             .args(["front", "--listen", &address.to_string()])
             .args(["--server", &proxy.to_string()])
             // The machine may be busy with other tests.
@@ -181,5 +181,5 @@ async fn a_front_that_dies_leaves_neither_writes_nor_clients_behind() {
 async fn redis_py_does_through_a_front_what_it_does_with_the_proxy() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
-    other_clients::python_at("redis_sync.py", "redis", front.address);
+    other_clients::python_at("redis_sync.py", front.address);
 }

@@ -142,7 +142,7 @@ async fn a_put_that_is_cancelled_leaves_the_old_value() {
 async fn a_smart_client_that_dies_in_a_put_leaves_the_old_value_and_no_trace() {
     let cluster = Cluster::start(|up| up).await;
     let old = old_value(&cluster).await;
-    let mut put = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+    let mut put = Command::new(crate::outside::infinicache())
         .args(["put", "key", "-", "--quiet", "--server"])
         .arg(cluster.address().to_string())
         .stdin(Stdio::piped())

@@ -265,7 +265,7 @@ async fn proxy_and_nodes_that_are_all_replaced_at_once_lose_nothing() {
 
 /// Has the doctor look: whether nothing is bad, and what is not good.
 async fn examined(platform: &Platform) -> (bool, Vec<String>) {
-    let output = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+    let output = Command::new(crate::outside::infinicache())
         .args(["doctor", "--json"])
         .env("KUBECONFIG", platform.api.kubeconfig())
         .output()

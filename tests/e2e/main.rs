@@ -49,13 +49,13 @@ mod cluster;
 mod exposition;
 mod history;
 mod minio;
-#[path = "../deploy/outside.rs"]
+#[path = "../support/outside.rs"]
 mod outside;
 #[path = "../../crates/cli/tests/processes/mod.rs"]
 mod processes;
 mod random;
 mod resp;
-#[path = "../deploy/scratch.rs"]
+#[path = "../support/scratch.rs"]
 mod scratch;
 mod stored;
 mod traffic;

@@ -20,7 +20,7 @@ use crate::{
 
 const TRACE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/data/ibm-docker-registry-dal09.csv"
+    "/../crates/cli/data/ibm-docker-registry-dal09.csv"
 );
 
 /// Requests of it that are replayed.
@@ -33,21 +33,15 @@ struct Redis {
 }
 
 impl Redis {
-    /// Starts one, if there is the program. Without it a test is skipped, but not in CI.
-    async fn start() -> Option<Self> {
+    async fn start() -> Self {
         let [port] = ports();
-        let started = Command::new("redis-server")
+        let server = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
             .stdout(Stdio::null())
             .kill_on_drop(true)
-            .spawn();
-        let Ok(server) = started else {
-            let in_ci = env::var("CI").is_ok_and(|ci| ci == "true");
-            assert!(!in_ci, "redis-server is missing");
-            eprintln!("SKIPPED: redis-server is missing");
-            return None;
-        };
+            .spawn()
+            .expect("redis-server");
         let listening = async {
             while tokio::net::TcpStream::connect(("127.0.0.1", port))
                 .await
@@ -57,10 +51,10 @@ impl Redis {
             }
         };
         time::timeout(PATIENCE, listening).await.unwrap();
-        Some(Self {
+        Self {
             _server: server,
             url: format!("redis://127.0.0.1:{port}"),
-        })
+        }
     }
 }
 
@@ -90,7 +84,7 @@ impl Drop for Scratch {
 
 /// Runs `infinicache` to its end, with words as arguments and some as they are.
 pub(crate) async fn infinicache(words: &str, more: &[&str]) -> Output {
-    let running = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+    let running = Command::new(crate::outside::infinicache())
         .args(words.split_ascii_whitespace())
         .args(more)
         .stdin(Stdio::null())
@@ -173,9 +167,7 @@ async fn at_a_rate_every_request_that_was_due_is_accounted_for() {
 
 #[tokio::test]
 async fn a_benchmark_tells_how_two_targets_compare() {
-    let Some(redis) = Redis::start().await else {
-        return;
-    };
+    let redis = Redis::start().await;
     let cluster = small_cluster().await;
     let json = Scratch::new("versus.json");
     let words = format!(
@@ -210,7 +202,7 @@ async fn a_benchmark_starts_caches_of_its_own_and_leaves_nothing_of_them() {
     let mark = format!("INFINICACHE_E2E_MARK={}", std::process::id());
     let (name, value) = mark.split_once('=').unwrap();
     let (json, html) = (Scratch::new("nodes.json"), Scratch::new("nodes.html"));
-    let mut benchmark = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+    let mut benchmark = Command::new(crate::outside::infinicache())
         .args("bench --nodes 3,5 --size 20KiB --size 100KiB --mix get".split(' '))
         .args("--keys 20 --requests 50 --duration 60s --warm-up 0s".split(' '))
         .args(["--json", json.path(), "--html", html.path()])
@@ -324,9 +316,7 @@ async fn a_replay_hits_what_was_asked_for_before_and_tells_what_the_nodes_cost()
 
 #[tokio::test]
 async fn a_replay_to_redis_hits_the_same() {
-    let Some(redis) = Redis::start().await else {
-        return;
-    };
+    let redis = Redis::start().await;
     let json = Scratch::new("replay-redis.json");
     let words = format!(
         "replay {TRACE} {} --speed 100000 -c 1 --limit {REPLAYED} --largest 256KiB",

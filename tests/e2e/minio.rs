@@ -24,9 +24,9 @@ pub(crate) struct Minio {
 }
 
 impl Minio {
-    /// Starts one that has `s3://bucket`; none, if the program is missing.
-    pub(crate) async fn start() -> Option<Self> {
-        let [port] = outside::is_there("minio").then(ports)?;
+    /// Starts one that has `s3://bucket`.
+    pub(crate) async fn start() -> Self {
+        let [port] = ports();
         let files = Scratch::new(&format!("minio-{port}"));
         fs::create_dir_all(files.0.join("data/bucket")).unwrap();
         let process = Command::new("minio")
@@ -43,7 +43,7 @@ impl Minio {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()
-            .unwrap();
+            .expect("minio");
         until("MinIO is ready", async || {
             let answer = http::get(
                 ([127, 0, 0, 1], port).into(),
@@ -54,11 +54,11 @@ impl Minio {
             answer.ok().filter(|(status, _)| status.is_success())
         })
         .await;
-        Some(Self {
+        Self {
             process,
             port,
             _files: files,
-        })
+        }
     }
 
     /// The same options, for a cache that may use it.

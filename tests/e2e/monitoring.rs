@@ -72,7 +72,7 @@ async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
         .flat_map(|page| Metrics::parse(page).unwrap().names());
     let served: BTreeSet<String> = served.collect();
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/monitoring");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring");
     for file in [
         "alerts.yaml",
         "dashboards/cache.json",

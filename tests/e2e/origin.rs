@@ -255,9 +255,7 @@ async fn policies_follow_their_file_unless_it_makes_no_sense() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
-    let Some(s3) = Minio::start().await else {
-        return;
-    };
+    let s3 = Minio::start().await;
     let files = Scratch::new("s3-origin");
     let policies = files.0.join("policies");
     fs::write(

@@ -23,22 +23,13 @@ const DEADLINE: &str = "300";
 
 /// The scripts of a language.
 fn scripts(language: &str) -> PathBuf {
-    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/clients");
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
     clients.join(language)
 }
 
 /// Where the packages of Node.js are installed, and scripts have to be that use them.
 fn node_packages() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("../clients")
-}
-
-/// Whether a package is installed that scripts need. Without it a test is skipped, but not in CI.
-fn is_installed(package: &str, is_there: bool) -> bool {
-    if !is_there {
-        assert!(!outside::in_ci(), "{package} is missing");
-        eprintln!("SKIPPED: {package} is missing");
-    }
-    is_there
 }
 
 /// A command that has to end in time.
@@ -57,29 +48,20 @@ fn run(command: &mut Command, server: SocketAddr) -> String {
 }
 
 /// Runs a script of Python.
-async fn python(script: &str, package: &str) {
+async fn python(script: &str) {
     let cluster = Cluster::start(|up| up).await;
-    python_at(script, package, cluster.address());
+    python_at(script, cluster.address());
 }
 
 /// Runs a script of Python against a server.
-pub(crate) fn python_at(script: &str, package: &str, server: SocketAddr) {
-    let import = format!("import {package}");
-    let asked = Command::new("python3").args(["-c", &import]).output();
-    if !is_installed(package, asked.is_ok_and(|asked| asked.status.success())) {
-        return;
-    }
+pub(crate) fn python_at(script: &str, server: SocketAddr) {
     let script = scripts("python").join(script);
     run(client("python3").arg(script), server);
 }
 
 /// Runs a script of Node.js.
-async fn node(script: &str, package: &str) {
+async fn node(script: &str) {
     let packages = node_packages();
-    let is_there = packages.join("node_modules").join(package).exists();
-    if !is_installed(package, is_there) {
-        return;
-    }
     fs::copy(scripts("node").join(script), packages.join(script)).unwrap();
     let cluster = Cluster::start(|up| up).await;
     run(client("node").arg(packages.join(script)), cluster.address());
@@ -87,59 +69,56 @@ async fn node(script: &str, package: &str) {
 
 #[tokio::test]
 async fn redis_py() {
-    python("redis_sync.py", "redis").await;
+    python("redis_sync.py").await;
 }
 
 #[tokio::test]
 async fn redis_py_with_asyncio() {
-    python("redis_async.py", "hiredis").await;
+    python("redis_async.py").await;
 }
 
 #[tokio::test]
 async fn django() {
-    python("django_caches.py", "django_redis").await;
+    python("django_caches.py").await;
 }
 
 #[tokio::test]
 async fn flask_caching() {
-    python("flask_caching_.py", "flask_caching").await;
+    python("flask_caching_.py").await;
 }
 
 #[tokio::test]
 async fn celery() {
-    python("celery_results.py", "celery").await;
+    python("celery_results.py").await;
 }
 
 #[tokio::test]
 async fn aiocache() {
-    python("aiocache_.py", "aiocache").await;
+    python("aiocache_.py").await;
 }
 
 #[tokio::test]
 async fn dogpile() {
-    python("dogpile_.py", "dogpile.cache").await;
+    python("dogpile_.py").await;
 }
 
 #[tokio::test]
 async fn ioredis() {
-    node("ioredis.js", "ioredis").await;
+    node("ioredis.js").await;
 }
 
 #[tokio::test]
 async fn node_redis() {
-    node("node_redis.js", "redis").await;
+    node("node_redis.js").await;
 }
 
 #[tokio::test]
 async fn keyv_and_cache_manager_and_sessions_of_express() {
-    node("stores.js", "connect-redis").await;
+    node("stores.js").await;
 }
 
 #[tokio::test]
 async fn redis_benchmark() {
-    if !outside::is_there("redis-benchmark") {
-        return;
-    }
     let cluster = Cluster::start(|up| up).await;
     let port = cluster.address().port().to_string();
     for how in [
@@ -167,9 +146,6 @@ fn sources(compiler: &str) -> PathBuf {
 /// A file that is compiled again is taken from the cache.
 #[tokio::test]
 async fn ccache() {
-    if !outside::is_there("ccache") {
-        return;
-    }
     let cluster = Cluster::start(|up| up).await;
     let folder = sources("ccache");
     let storage = format!("redis://127.0.0.1:{}", cluster.address().port());
@@ -205,11 +181,7 @@ fn of_pip(program: &str) -> Option<PathBuf> {
 /// The same with its own server, and for a while only.
 #[tokio::test]
 async fn sccache() {
-    let program = of_pip("sccache");
-    if !is_installed("the sccache of PyPI", program.is_some()) {
-        return;
-    }
-    let program = program.unwrap();
+    let program = of_pip("sccache").expect("the sccache of PyPI");
     let cluster = Cluster::start(|up| up).await;
     let folder = sources("sccache");
     let [port] = ports();

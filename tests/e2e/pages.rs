@@ -59,9 +59,6 @@ async fn served(address: SocketAddr) -> BTreeSet<String> {
 
 /// Prometheus's own tool finds nothing wrong with a page of metrics.
 fn check(text: &str) {
-    if !outside::is_there("promtool") {
-        return;
-    }
     let tool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())

@@ -52,9 +52,6 @@ async fn run(cluster: &Cluster, args: &[&str], from: Stdio, to: &Path) {
 
 #[tokio::test]
 async fn a_large_file_goes_in_and_out_bit_by_bit() {
-    if !outside::is_there("redis-cli") {
-        return;
-    }
     let cluster = Cluster::start(|up| up).await;
     let (input, output) = (Scratch::new("input"), Scratch::new("output"));
     let value = Value::new(1, 64 << 20);
@@ -87,9 +84,6 @@ async fn printed(cluster: &Cluster, args: &[&str], input: &str) -> String {
 
 #[tokio::test]
 async fn it_looks_through_all_keys() {
-    if !outside::is_there("redis-cli") {
-        return;
-    }
     let cluster = Cluster::start(|up| up).await;
     // Twice as many as it asks for at once.
     let sets: String = (0..2000)
@@ -167,9 +161,6 @@ impl Terminal {
 
 #[tokio::test]
 async fn a_terminal_has_hints_and_help() {
-    if !outside::is_there("redis-cli") || !outside::is_there("script") {
-        return;
-    }
     let cluster = Cluster::start(|up| up).await;
     let prompt = format!("{}> ", cluster.address());
     let program = format!("redis-cli -p {}", cluster.address().port());

@@ -52,9 +52,6 @@ async fn browse(admin: SocketAddr) -> String {
 
 #[tokio::test]
 async fn the_page_shows_what_has_happened_and_no_key() {
-    if !outside::is_there("chromium") {
-        return;
-    }
     let cluster =
         Cluster::start(|up| up.nodes(4).code(2, 1).env("INFINICACHE_ZONE", "<i>north")).await;
     let report =
@@ -100,9 +97,6 @@ async fn the_page_shows_what_has_happened_and_no_key() {
 
 #[tokio::test]
 async fn the_page_of_a_follower_tells_which_proxy_leads() {
-    if !outside::is_there("chromium") {
-        return;
-    }
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).proxies(2)).await;
     // On a busy machine another may lead by the time that the browser has started.
     until("it names the leader", async || {

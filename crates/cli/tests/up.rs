@@ -1,4 +1,4 @@
-//! `infinicache up` as a user has it: the program, its processes, a Redis client.
+//! Smoke tests of `infinicache up`, with real processes and a Redis client.
 #![cfg(target_os = "linux")]
 
 mod processes;
@@ -14,7 +14,7 @@ use std::{
 use axum::{body::Body, extract::Request};
 use infinicache::http;
 use processes::{DEADLINE, is_running, kill, ports, until_gone};
-use redis::Commands;
+use redis::{AsyncConnectionConfig, FromRedisValue};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::{
@@ -93,27 +93,40 @@ impl Up {
         proxy.into_iter().chain(nodes).collect()
     }
 
-    /// Sets a value, gets it, and compares; tries again while there is no proxy.
+    /// Sets a value, gets it, and compares.
     async fn round_trip(&self) {
-        let url = format!("redis://127.0.0.1:{}", self.redis);
         let value: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
-        let once = move || -> redis::RedisResult<bool> {
-            let client = redis::Client::open(url.as_str())?;
-            let mut connection = client.get_connection_with_timeout(DEADLINE)?;
-            let () = connection.set("key", &value)?;
-            Ok(connection.get::<_, Vec<u8>>("key")? == value)
-        };
-        let tried = async {
-            loop {
-                let once = once.clone();
-                match tokio::task::spawn_blocking(once).await.unwrap() {
-                    Ok(same) => return same,
-                    Err(_) => time::sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
-        assert!(time::timeout(DEADLINE, tried).await.unwrap());
+        let () = request(self.redis, redis::cmd("SET").arg("key").arg(&value)).await;
+        assert!(request::<Vec<u8>>(self.redis, redis::cmd("GET").arg("key")).await == value);
     }
+}
+
+/// Sends a command on a new connection, and retries it while it fails.
+async fn request<T: FromRedisValue>(port: u16, command: &redis::Cmd) -> T {
+    let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
+    let config = AsyncConnectionConfig::new().set_response_timeout(Some(DEADLINE));
+    let give_up = time::Instant::now() + DEADLINE;
+    loop {
+        let attempt = async {
+            let connecting = client.get_multiplexed_async_connection_with_config(&config);
+            command.query_async(&mut connecting.await?).await
+        };
+        match attempt.await {
+            Ok(reply) => return reply,
+            Err(error) => assert!(time::Instant::now() < give_up, "{error}"),
+        }
+        time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Returns a value of several stripes.
+fn large_value() -> Vec<u8> {
+    (0..6_000_000u32).map(|i| (i % 251) as u8).collect()
+}
+
+async fn is_leader(admin: SocketAddr) -> bool {
+    let (_, metrics) = http::get(admin, "/metrics", DEADLINE).await.unwrap();
+    String::from_utf8_lossy(&metrics).contains("infinicache_replica_role{role=\"leader\"} 1")
 }
 
 #[tokio::test]
@@ -126,6 +139,73 @@ async fn ctrl_c_stops_everything_in_good_order() {
     let status = time::timeout(DEADLINE, up.child.wait()).await.unwrap();
     assert_eq!(status.unwrap().code(), Some(0));
     assert!(pids.iter().all(|pid| !is_running(*pid)));
+}
+
+#[tokio::test]
+async fn a_value_survives_two_killed_nodes() {
+    let [redis, admin] = ports();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
+    command.arg("up").stdin(Stdio::null()).kill_on_drop(true);
+    command.args([
+        "--port",
+        &redis.to_string(),
+        "--admin-port",
+        &admin.to_string(),
+    ]);
+    let up = Up::from(command, redis).await;
+    let value = large_value();
+    let () = request(redis, redis::cmd("SET").arg("key").arg(&value)).await;
+
+    // Only the nodes that hold a chunk have been woken.
+    for pid in &up.pids().await[1..3] {
+        kill(*pid, Signal::KILL);
+        until_gone(*pid).await;
+    }
+    assert!(request::<Vec<u8>>(redis, redis::cmd("GET").arg("key")).await == value);
+}
+
+#[tokio::test]
+async fn a_follower_serves_a_value_after_the_leader_is_killed() {
+    let [redis, admin] = ports();
+    let mut command = command(redis, admin);
+    command.args(["--proxies", "2"]);
+    let up = Up::from(command, redis).await;
+    let value = large_value();
+    let () = request(redis, redis::cmd("SET").arg("key").arg(&value)).await;
+
+    let proxies = up.page("/proxies").await;
+    let address = |at: usize, name: &str| -> SocketAddr {
+        proxies[at][name].as_str().unwrap().parse().unwrap()
+    };
+    let leader = usize::from(!is_leader(address(0, "admin")).await);
+    let follower = 1 - leader;
+    let pid = proxies[leader]["pid"].as_u64().unwrap();
+    kill(pid, Signal::KILL);
+    until_gone(pid).await;
+
+    let port = address(follower, "redis").port();
+    assert!(request::<Vec<u8>>(port, redis::cmd("GET").arg("key")).await == value);
+}
+
+#[tokio::test]
+async fn a_missing_ca_bundle_is_reported_at_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let (policies, log) = (
+        directory.path().join("policies"),
+        directory.path().join("log"),
+    );
+    // It is never contacted.
+    fs::write(&policies, "* origin=https://127.0.0.1:1/{key}\n").unwrap();
+    let [redis, admin] = ports();
+    let mut command = command(redis, admin);
+    command.arg("--policy-file").arg(&policies);
+    command
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("SSL_CERT_DIR");
+    command.stderr(fs::File::create(&log).unwrap());
+    let _up = Up::from(command, redis).await;
+    let log = fs::read_to_string(log).unwrap();
+    assert!(log.contains("no_ca_certificates"), "{log}");
 }
 
 #[tokio::test]

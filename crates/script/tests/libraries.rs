@@ -2,7 +2,6 @@
 
 use std::{
     cell::RefCell,
-    env,
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
     process::{Child, Command, Stdio},
@@ -20,24 +19,19 @@ struct Redis {
 }
 
 impl Redis {
-    /// `None`, with a message, where there is no Redis; CI has to have it.
-    fn start() -> Option<Self> {
+    fn start() -> Self {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
         let port = free.unwrap().port();
-        let started = Command::new("redis-server")
+        let mut process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
             .stdout(Stdio::piped())
-            .spawn();
-        let Ok(mut process) = started else {
-            assert!(env::var_os("CI").is_none(), "CI needs redis-server");
-            eprintln!("SKIPPED: redis-server is missing");
-            return None;
-        };
+            .spawn()
+            .expect("redis-server");
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap().contains("Ready to accept connections")));
         let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        Some(Self { process, socket })
+        Self { process, socket }
     }
 
     fn eval(&mut self, script: &str, args: &[Bytes]) -> BytesFrame {
@@ -70,9 +64,7 @@ impl Drop for Redis {
 
 /// Runs a script with many arguments, here and there.
 fn compare(script: &str, args: impl Strategy<Value = Vec<Vec<u8>>>) {
-    let Some(redis) = Redis::start().map(RefCell::new) else {
-        return;
-    };
+    let redis = RefCell::new(Redis::start());
     let ours = Script::new(script.to_owned().into());
     let compared = TestRunner::default().run(&args, |args| {
         let args: Vec<Bytes> = args.into_iter().map(Bytes::from).collect();
@@ -116,12 +108,14 @@ fn value_at() -> impl Strategy<Value = String> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn values_become_the_same_message_pack() {
     let values = values().prop_map(|values| vec![format!("return {values}").into_bytes()]);
     compare("return cmsgpack.pack(loadstring(ARGV[1])())", values);
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn values_become_the_same_json() {
     let values = values().prop_map(|values| vec![format!("return {values}").into_bytes()]);
     compare(
@@ -132,6 +126,7 @@ fn values_become_the_same_json() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn any_text_is_the_same_json_or_none() {
     let token = r#"[{}\[\]:, ]|true|null|-?[0-9]{1,3}(\.[0-9]{1,20})?(e-?[0-9]{1,2})?|[+-]?(nan|Inf|infinity|0x[0-9a-f]{0,3}(\.8)?(p-?[0-9])?|[.e0-9+-]{1,5})|"([a-z/ ]|\\[bntr/u"\\]|\\u00[0-9a-f]{2}|\\ud83d\\ude0[0-9])*""#;
     let texts = prop::collection::vec(token, 1..6).prop_map(|tokens| tokens.concat());
@@ -150,6 +145,7 @@ fn any_text_is_the_same_json_or_none() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn json_is_written_and_read_as_it_is_set() {
     let settings = "[01] [0-3] (1?[0-9]) [1-6] ([1-9]|1[0-4]) (off|on|null) (off|on) [1-6]";
     let invalid = prop::sample::select(vec!["0/0", "1/0", "-1/0", "{[12]=1}", "1"]);
@@ -176,6 +172,7 @@ fn json_is_written_and_read_as_it_is_set() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn any_bytes_are_the_same_message_pack_or_none() {
     let kinds = prop_oneof![any::<u8>(), 0x80..0xe0_u8, Just(1)];
     let bytes = prop::collection::vec(kinds, 1..20).prop_map(|bytes| vec![bytes]);
@@ -187,6 +184,7 @@ fn any_bytes_are_the_same_message_pack_or_none() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn values_are_laid_out_in_the_same_way() {
     let item = "[bBhHlLTxfds ]|[iI][1-8]|[iI]|c[0-3]|c|[<>]|!|![1248]|![03]|i99";
     let format = prop::collection::vec(item, 0..8).prop_map(|items| items.concat().into_bytes());
@@ -206,6 +204,7 @@ fn values_are_laid_out_in_the_same_way() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn any_bytes_are_the_same_values_or_none() {
     let item = "[bBhHlLTxfds]|[iI][1-8]|c[0-3]|[<>]|![1248]";
     // A fraction is no length: what C takes it for is not defined.

@@ -7,17 +7,15 @@ mod search;
 
 use std::{collections::BTreeSet, env, fs, path::Path};
 
-use infinicache_sim::{RULES, Rule, Scenario, run};
+use infinicache_sim::{RULES, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
 /// Seeds within which a rule has to be missed, in its world.
 const ENOUGH: u64 = 50;
 
-/// Seeds of a world in which its fail point has to be reached.
-const SEEDS: u64 = 8;
-
 #[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
 fn a_rule_that_is_left_out_is_missed() {
     let chosen = env::var("SIMULATION_RULE").ok();
     let faults = chosen_faults();
@@ -75,14 +73,4 @@ fn collect(folder: &Path, found: &mut BTreeSet<String>) {
             found.extend(points.map(|it| it.split('"').next().unwrap().to_owned()));
         }
     }
-}
-
-#[test]
-fn the_programs_come_by_each_fail_point_in_its_world() {
-    let is_missed = |rule: &&Rule| {
-        let (sum, _) = search(0, SEEDS, &Scenario::directed(rule.world));
-        !sum.reached.contains_key(rule.name)
-    };
-    let missing: Vec<_> = RULES.iter().filter(is_missed).collect();
-    assert!(missing.is_empty(), "{missing:?}");
 }

@@ -1,4 +1,4 @@
-//! Many seeds of the programs as they are.
+//! Seeds of the programs as they are: a few of each world, or hundreds with `SIMULATION_FULL=1`.
 //!
 //! `SIMULATION_SEED` is the first seed and `SIMULATION_COUNT` how many there are;
 //! `SIMULATION_FAULTS` chooses `within`, `often` or `beyond`, `SIMULATION_WORLD` a directed world, and
@@ -8,24 +8,43 @@ mod search;
 
 use std::env;
 
-use infinicache_sim::{Directed, Faults, Outcome, Scenario, run};
+use infinicache_sim::{Directed, Faults, Outcome, RULES, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
-/// Seeds of each kind of faults, unless the environment says otherwise.
-const SEEDS: u64 = 200;
+/// How many seeds a world gets unless `SIMULATION_COUNT` is set.
+struct Seeds {
+    short: u64,
+    full: u64,
+}
 
-/// Seeds of each kind of faults and number of proxies beside each other.
-const REPLICA_SEEDS: u64 = 40;
+impl Seeds {
+    fn count(&self) -> u64 {
+        setting("SIMULATION_COUNT").unwrap_or(if is_full() { self.full } else { self.short })
+    }
+}
+
+fn is_full() -> bool {
+    env::var_os("SIMULATION_FULL").is_some()
+}
+
+/// Seeds of each kind of faults, with one proxy.
+const SEEDS: Seeds = Seeds {
+    short: 3,
+    full: 200,
+};
+
+/// Seeds of each kind of faults, with replicas, a store or classes.
+const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 
 /// Seeds of each directed world.
-const DIRECTED_SEEDS: u64 = 8;
+const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 8 };
 
 fn hold(faults: Faults) {
     if chosen_faults().is_some_and(|chosen| chosen != faults) {
         return;
     }
-    let count = setting("SIMULATION_COUNT").unwrap_or(SEEDS);
+    let count = SEEDS.count();
     let sum = search_or_panic(count, &Scenario::random(faults));
     // One seed alone may be an unlucky one.
     assert!(
@@ -57,12 +76,21 @@ fn search_or_panic(count: u64, scenario: &Scenario) -> Outcome {
 }
 
 #[test]
-fn nothing_is_wrong_in_directed_worlds() {
+fn nothing_is_wrong_in_directed_worlds_and_they_reach_their_fail_points() {
     let chosen = env::var("SIMULATION_WORLD").ok();
-    let count = setting("SIMULATION_COUNT").unwrap_or(DIRECTED_SEEDS);
+    let count = DIRECTED_SEEDS.count();
     for world in Directed::ALL {
         if chosen.as_ref().is_none_or(|it| *it == format!("{world:?}")) {
-            search_or_panic(count, &Scenario::directed(*world));
+            let sum = search_or_panic(count, &Scenario::directed(*world));
+            let rules = RULES.iter().filter(|rule| rule.world == *world);
+            let unreached: Vec<_> = rules
+                .filter(|it| !sum.reached.contains_key(it.name))
+                .collect();
+            // A few seeds may all miss a fail point.
+            assert!(
+                count < DIRECTED_SEEDS.full || unreached.is_empty(),
+                "{unreached:?}"
+            );
         }
     }
 }
@@ -84,7 +112,7 @@ fn nothing_is_wrong_beyond_the_tolerance() {
 
 /// Searches a kind of world under each kind of faults; `is_busy` says whether so many seeds did enough.
 fn hold_all(world: impl Fn(Scenario) -> Scenario, is_busy: impl Fn(&Outcome, u64) -> bool) {
-    let count = setting("SIMULATION_COUNT").unwrap_or(REPLICA_SEEDS);
+    let count = REPLICA_SEEDS.count();
     for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
         if chosen_faults().is_none_or(|chosen| chosen == faults) {
             let sum = search_or_panic(count, &world(Scenario::random(faults)));
@@ -129,7 +157,8 @@ fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
 
 #[test]
 fn a_seed_gives_the_same_run_again() {
-    for first in 0..10 {
+    // The last has both a store and classes.
+    for first in if is_full() { 0..10 } else { 9..10 } {
         let mut runs = (first..100).step_by(10).map(|seed| {
             let mut scenario = Scenario::random(Faults::Beyond).with_seed(seed).logged();
             scenario.has_store = first >= 4;

@@ -29,6 +29,8 @@ pub(crate) fn avoid_pacing<T>(_socket: &T) {}
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::io::{self, Write};
+
     use rustix::net::sockopt;
     use tokio::net::{TcpListener, TcpSocket};
 
@@ -38,7 +40,9 @@ mod tests {
     async fn what_is_accepted_is_not_paced_either() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         if sockopt::set_tcp_congestion(&listener, "bbr").is_err() {
-            return println!("skipped: this system has no BBR");
+            // Written directly, because the harness hides `eprintln!` of a test that passes.
+            let message = b"SKIPPED: this kernel does not offer BBR to this user\n";
+            return io::stderr().write_all(message).unwrap();
         }
         avoid_pacing(&listener);
         let address = listener.local_addr().unwrap();
@@ -52,9 +56,7 @@ mod tests {
     #[test]
     fn what_does_not_pace_is_left_as_it_is() {
         let socket = TcpSocket::new_v4().unwrap();
-        if sockopt::set_tcp_congestion(&socket, "reno").is_err() {
-            return println!("skipped: this system has no Reno");
-        }
+        sockopt::set_tcp_congestion(&socket, "reno").expect("Linux always has Reno");
         avoid_pacing(&socket);
         assert_eq!(sockopt::tcp_congestion(&socket).unwrap(), "reno");
     }

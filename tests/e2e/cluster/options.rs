@@ -96,13 +96,13 @@ impl Options {
 
     /// The command that starts it.
     pub(super) fn command(&self) -> Command {
-        let program = env!("CARGO_BIN_EXE_infinicache");
+        let program = crate::outside::infinicache();
         let mut command = match self.open_files {
             None => Command::new(program),
             Some((soft, hard)) => {
                 let limits = format!("ulimit -Sn {soft}; ulimit -Hn {hard}; exec \"$0\" \"$@\"");
                 let mut shell = Command::new("sh");
-                shell.args(["-c", &limits, program]);
+                shell.args(["-c", &limits]).arg(program);
                 shell
             }
         };

@@ -90,7 +90,7 @@ impl Cluster {
             .collect();
         let local = |port: u16| format!("127.0.0.1:{port}");
         let log = self.log.with_extension(format!("rival-{redis}.log"));
-        let process = Command::new(env!("CARGO_BIN_EXE_infinicache"))
+        let process = Command::new(crate::outside::infinicache())
             .arg("proxy")
             .env("INFINICACHE_LISTEN", local(redis))
             .env("INFINICACHE_ADMIN_LISTEN", local(admin))

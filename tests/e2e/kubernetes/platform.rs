@@ -103,7 +103,7 @@ fn local(port: u16) -> SocketAddr {
 
 /// All documents of a directory of manifests.
 fn checked_in(directory: &str) -> Vec<Value> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let files = fs::read_dir(root.join(directory)).unwrap();
     let files = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
     let documents = files.flat_map(|text| serde_saphyr::from_multiple(&text).unwrap());
@@ -197,7 +197,7 @@ impl Platform {
         let node = service["metadata"]["name"].as_str().unwrap();
         let name = format!("{node}-00001-deployment-{port}");
         let template = &service["spec"]["template"];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
+        let mut command = Command::new(crate::outside::infinicache());
         command.arg("node");
         for variable in template["spec"]["containers"][0]["env"].as_array().unwrap() {
             let text = |field: &str| variable[field].as_str().unwrap();
@@ -351,7 +351,7 @@ impl Platform {
             it if it.starts_with("--advertise=") => format!("--advertise={}", self.nodes),
             it => it.replace("$(POD_NAMESPACE)", "infinicache"),
         });
-        let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
+        let mut command = Command::new(crate::outside::infinicache());
         command.arg("proxy").args(arguments);
         for (name, value) in configuration["data"].as_object().unwrap() {
             command.env(name, self.here(value.as_str().unwrap()));

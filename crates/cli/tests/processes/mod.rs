@@ -1,10 +1,14 @@
 //! Processes of the system, as a test sees them.
 
 use std::{
+    collections::VecDeque,
     fs,
     net::{Ipv4Addr, TcpListener},
     process,
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -54,19 +58,30 @@ pub(crate) fn is_running(pid: u64) -> bool {
 /// these proxies sleep, or are started anew.
 const OF_ONE: u16 = 32;
 
-/// Ports that no process has, one after the other, and that no other cache of these tests is given.
+/// How many blocks one process keeps reserved: more than its concurrent tests use.
+const RESERVED_BLOCKS: usize = 256;
+
+/// Returns consecutive free ports from a block that no other test is given.
+///
+/// A listener on the last port of the block reserves it against other test processes, also while a
+/// restarting proxy leaves its own ports free.
 pub(crate) fn ports<const N: usize>() -> [u16; N] {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    static RESERVED: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
     let (first, end) = PORTS;
     let blocks = (end - first) / u32::from(OF_ONE);
-    // Processes that run at once mostly have ids that are near each other.
-    let start = process::id().wrapping_mul(64);
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let bind = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
     let block = (0..blocks).find_map(|_| {
-        let number = start.wrapping_add(GIVEN.fetch_add(1, Relaxed));
+        let number = process::id() + TRIED.fetch_add(1, Relaxed);
         let port = first as u16 + (number % blocks) as u16 * OF_ONE;
-        (port..port + N as u16).all(is_free).then_some(port)
+        let last = port + OF_ONE - 1;
+        let reservation = bind(last)?;
+        let is_free = (port..last).all(|port| bind(port).is_some());
+        is_free.then_some((port, reservation))
     });
-    let block = block.expect("free ports");
-    std::array::from_fn(|index| block + index as u16)
+    let (port, reservation) = block.expect("free ports");
+    let mut reserved = RESERVED.lock().unwrap();
+    reserved.push_front(reservation);
+    reserved.truncate(RESERVED_BLOCKS);
+    std::array::from_fn(|index| port + index as u16)
 }

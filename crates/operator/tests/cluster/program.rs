@@ -3,6 +3,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use infinicache_operator::kinds::Kind;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio::time;
 
@@ -59,9 +60,8 @@ async fn it_makes_a_cache_over_http_and_ends_when_it_is_asked_to() {
     };
     time::timeout(Duration::from_secs(120), made).await.unwrap();
     assert_eq!(world.names(Kind::NODE).len(), 14);
-    let pid = program.id().unwrap().to_string();
-    let asked = Command::new("kill").arg(pid).status().unwrap();
-    assert!(asked.success());
+    let pid = Pid::from_raw(program.id().unwrap().try_into().unwrap()).unwrap();
+    kill_process(pid, Signal::TERM).unwrap();
     let ended = time::timeout(Duration::from_secs(60), program.wait()).await;
     assert!(ended.unwrap().unwrap().success());
     fs::remove_file(&file).unwrap();

@@ -25,10 +25,8 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = "needs kube-apiserver, kube-controller-manager and etcd"]
 async fn a_real_api_server_answers_as_recorded_and_the_operator_does_there_what_it_does_here() {
-    if !server::is_there() {
-        return;
-    }
     let mut server = Server::start().await;
     let [admin, operator] = server.install().await;
 

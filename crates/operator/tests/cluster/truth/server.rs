@@ -4,7 +4,7 @@ use std::{
     env, fs,
     net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command},
     time::Duration,
 };
 
@@ -45,20 +45,6 @@ impl Drop for Server {
         }
         let _ = fs::remove_dir_all(&self.directory);
     }
-}
-
-/// Whether there is one to be started. Says so if not, and fails in CI.
-pub(crate) fn is_there() -> bool {
-    let asked = Command::new("kube-apiserver")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .status();
-    if asked.is_err() {
-        let in_ci = env::var("CI").is_ok_and(|ci| ci == "true");
-        assert!(!in_ci, "kube-apiserver is missing");
-        eprintln!("SKIPPED: kube-apiserver is missing");
-    }
-    asked.is_ok()
 }
 
 fn free_ports() -> [u16; 2] {

@@ -288,8 +288,9 @@ const SESSION: &str = "a ACL|a ACL NOSUCH|a ACL WHOAMI x|a ACL WHOAMI|a ACL USER
     a ACL SETUSER default on|u PING";
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn the_proxy_tells_users_what_redis_tells_them() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = [server.connect().await, server.connect().await];
     let mut theirs = [redis.connect().await, redis.connect().await];
@@ -377,8 +378,9 @@ fn verdict(answer: &BytesFrame) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn any_rules_allow_what_they_allow_in_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let mut runner = TestRunner::deterministic();

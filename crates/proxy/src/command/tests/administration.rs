@@ -140,8 +140,9 @@ INFO cluster
 INFO modules";
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn the_server_is_asked_as_redis_is() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let mut wrong = Vec::new();
@@ -164,8 +165,9 @@ async fn fields(peer: &mut Peer) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn info_has_the_fields_of_redis_but_those_of_its_process_and_allocator() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let (ours, theirs) = (fields(&mut ours).await, fields(&mut theirs).await);

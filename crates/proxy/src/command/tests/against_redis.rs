@@ -25,19 +25,11 @@ pub(super) struct Redis {
 }
 
 impl Redis {
-    /// `None`, with a message, where there is no Redis 7.0; CI has to have it.
-    pub(super) fn start() -> Option<Self> {
+    /// Starts `redis-server`, which must be version 7.0: replies differ between versions.
+    pub(super) fn start() -> Self {
         let version = Command::new("redis-server").arg("--version").output();
-        let version = version.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        if !version
-            .as_ref()
-            .is_ok_and(|version| version.contains("v=7.0."))
-        {
-            let ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
-            assert!(!ci, "CI needs redis-server 7.0, found {version:?}");
-            eprintln!("skipped: needs redis-server 7.0, found {version:?}");
-            return None;
-        }
+        let version = String::from_utf8(version.expect("redis-server").stdout).unwrap();
+        assert!(version.contains("v=7.0."), "expected 7.0: {version}");
         let port = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -53,7 +45,7 @@ impl Redis {
         let mut output = BufReader::new(process.stdout.take().unwrap()).lines();
         let ready = output.any(|line| line.unwrap().contains("Ready to accept connections"));
         assert!(ready, "redis-server ended");
-        Some(Self { process, port })
+        Self { process, port }
     }
 
     pub(super) async fn connect(&self) -> Peer {
@@ -626,8 +618,9 @@ RESET x
 QUIT";
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn replies_are_those_of_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let mut wrong = Vec::new();
@@ -715,6 +708,7 @@ const ON_KEYS: &[&str] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn any_commands_are_answered_as_redis_answers_them_one_by_one_or_together() {
     const KEYS: [&str; 4] = ["a", "b", "c", "d"];
     const NUMBERS: [&str; 9] = [
@@ -729,7 +723,7 @@ async fn any_commands_are_answered_as_redis_answers_them_one_by_one_or_together(
         "x",
     ];
     const VALUES: [&str; 5] = ["", "v", "ohmytext", "mynewtext", "10"];
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let mut runner = TestRunner::deterministic();
@@ -807,8 +801,9 @@ const SCRIPTS: &[&str] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn scripts_are_answered_as_redis_answers_them() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let mut wrong = Vec::new();
@@ -858,8 +853,9 @@ async fn scripts_are_answered_as_redis_answers_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn replies_of_version_3_are_those_of_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let requests = "\
@@ -890,8 +886,9 @@ fn without_ids(replies: Vec<u8>) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn unknown_commands_are_quoted_as_redis_does() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let (long, longer) = ([b'a'; 100], [b'b'; 300]);
@@ -915,8 +912,9 @@ async fn unknown_commands_are_quoted_as_redis_does() {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn an_unknown_command_that_is_no_text_is_quoted_byte_by_byte() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     for args in [
         &[&b"\xff\xfex"[..], b"\x80", b"a\0b"][..],
@@ -930,8 +928,9 @@ async fn an_unknown_command_that_is_no_text_is_quoted_byte_by_byte() {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn framing_is_judged_as_redis_does() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (long, digits) = ("a".repeat(70_000), "1".repeat(70_000));
     let (count, length) = (format!("*{digits}"), format!("*1\r\n${digits}"));
@@ -975,8 +974,9 @@ async fn framing_is_judged_as_redis_does() {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn what_the_table_tells_is_what_redis_tells() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     // Those of smart clients, and newer ones, are none of this Redis. Since 7.2 it takes commands of

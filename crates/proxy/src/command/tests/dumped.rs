@@ -23,8 +23,9 @@ async fn hand_over(from: &mut Peer, to: &mut Peer, value: &[u8]) {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn what_is_dumped_is_restored_on_either_side() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let (mut ours, mut theirs) = (server.connect().await, redis.connect().await);
     let noise: Vec<u8> = (0..70_000u32)

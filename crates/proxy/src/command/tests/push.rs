@@ -297,8 +297,9 @@ m RESET
 m GET k"#;
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn what_clients_do_to_each_other_is_what_they_do_in_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
     let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
@@ -410,8 +411,9 @@ b SET k 1
 t PING"#;
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn pushes_are_those_of_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
     let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
@@ -463,8 +465,9 @@ w SET a 1
 s PING"#;
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn what_happens_to_keys_is_published_as_by_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let mut ours = Clients::of(server.address).await;
     let mut theirs = Clients::of(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
@@ -635,8 +638,9 @@ async fn shown(address: SocketAddr) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server 7.0"]
 async fn monitors_are_shown_what_redis_shows_them() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = Running::start().await;
     let theirs = shown(SocketAddr::from(([127, 0, 0, 1], redis.port))).await;
     assert_eq!(shown(server.address).await, theirs);

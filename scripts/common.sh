@@ -1,0 +1,94 @@
+# shellcheck shell=bash
+# Sourced by the other scripts: changes to the repository's root and defines what they share.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+# Scripts find what cargo builds in target/.
+export CARGO_TARGET_DIR=$PWD/target
+# Where scripts/install-tools puts programs.
+tools=$PWD/target/tools
+export PATH=$tools/venv/bin:$tools/conda/bin:$PATH
+
+VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+# Features of the `infinicache` that is released.
+FEATURES=infinicache/kubernetes,infinicache/otlp
+export VERSION FEATURES
+
+step() { printf '\n== %s (%ss)\n' "$*" "$SECONDS"; }
+
+fail() {
+    echo "$0: $*" >&2
+    exit 1
+}
+
+# Runs a command as root.
+as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
+
+# Prints the program, which is also the image name, of docker/$1.Dockerfile.
+program_of() { if [ "$1" = cli ]; then echo infinicache; else echo "infinicache-$1"; fi; }
+
+# Prints the name that Debian and image registries have for the architecture $1.
+image_architecture() {
+    case $1 in
+        x86_64) echo amd64 ;;
+        aarch64) echo arm64 ;;
+        *) fail "unsupported architecture $1: expected x86_64 or aarch64" ;;
+    esac
+}
+
+# Sets `scratch` to a new directory. At exit, background jobs are stopped and it is removed.
+make_scratch() {
+    scratch=$(mktemp -d)
+    trap 'stop_jobs; rm -rf "$scratch"' EXIT
+}
+
+stop_jobs() {
+    local pid
+    for pid in $(jobs -p); do kill "$pid" 2>/dev/null || true; done
+    wait
+}
+
+# Prints $1 ports that are free now, below those that the kernel gives to outgoing connections.
+free_ports() {
+    local port=$((20000 + RANDOM % 10000)) left=$1
+    while [ "$left" -gt 0 ]; do
+        port=$((port + 1))
+        if ! grep -qsi ":$(printf %04x "$port") " /proc/net/tcp /proc/net/tcp6; then
+            echo "$port"
+            left=$((left - 1))
+        fi
+    done
+}
+
+# Waits up to a minute for the proxy whose admin port is $1. Other arguments are a prefix for curl.
+wait_until_ready() {
+    "${@:2}" curl --fail --silent --output /dev/null --max-time 5 --retry 60 --retry-delay 1 --retry-max-time 60 \
+        --retry-all-errors --noproxy '*' "http://127.0.0.1:$1/readyz" || fail "the cache did not become ready"
+}
+
+# Stores and reads 50 MB in the cache at port $1. The other arguments are a command that runs
+# `infinicache` with access to $scratch/data.
+round_trip() {
+    local server=127.0.0.1:$1 data=$scratch/data
+    shift
+    install -d -m 777 "$data"
+    head -c 50000000 /dev/urandom >"$data/sent"
+    rm -f "$data/received"
+    timeout 300 "$@" put --server "$server" file "$data/sent"
+    timeout 300 "$@" get --server "$server" file -o "$data/received"
+    cmp "$data/sent" "$data/received"
+    echo "round trip: $(wc -c <"$data/received") bytes are identical"
+}
+
+# Runs `up`, `put` and `get` with the command that the arguments give.
+check_up() {
+    local ports up
+    mapfile -t ports < <(free_ports 2)
+    "$@" --version
+    "$@" up --port "${ports[0]}" --admin-port "${ports[1]}" &
+    up=$!
+    wait_until_ready "${ports[1]}"
+    round_trip "${ports[0]}" "$@"
+    kill "$up"
+    wait "$up"
+}
