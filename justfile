@@ -1,30 +1,43 @@
-# Shorthands for what CONTRIBUTING.md and docs/development.md tell. `just` lists them.
+# Shorthands for what CONTRIBUTING.md and docs/development.md describe. `just` lists them.
 
 _default:
     @just --list --unsorted
 
-# All that a change has to pass
+# Everything that a change has to pass
 check:
     .ci/run
 
-# Format, clippy and spelling, which take a minute once all is compiled
-lint:
-    cargo fmt --all --check
-    cargo clippy --workspace --all-targets --locked -- -D warnings
-    cargo clippy --package infinicache --locked -- -D warnings
-    typos
+# Install the programs that the other recipes need
+tools:
+    scripts/install-tools
 
-# Licences and sources of what is linked, and what is known of its faults
-deny:
-    cargo deny --workspace check
+# Formatting, clippy, rustdoc, spelling, licenses, scripts and workflows
+lint: tools
+    scripts/lint
 
-# Tests whose names contain FILTER
+# First tier: tests whose names contain FILTER
 test FILTER="":
     cargo test --workspace --locked -- {{FILTER}}
 
-# So many seeds of each kind in the simulation
+# Second tier, or some PARTS of it: peers, e2e, simulation, fuzz
+test-full *PARTS: tools
+    scripts/test-full {{PARTS}}
+
+# Build all images with buildah, start a cache from them, and store and read 50 MB; needs root
+images: tools
+    scripts/check-images
+
+# Install from git and from the packages, and run `up`, `put` and `get` with each
+check-install *CARGO_ARGUMENTS:
+    scripts/check-install {{CARGO_ARGUMENTS}}
+
+# Licenses, sources and security advisories of dependencies
+deny:
+    cargo deny --workspace check
+
+# COUNT seeds of each world in the simulation
 seeds COUNT="1000":
-    SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --test seeds nothing
+    TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds nothing
 
 # Replaces the proxies of an earlier commit by those of this tree, under load; it takes root
 rolling-update COMMIT:
@@ -33,18 +46,19 @@ rolling-update COMMIT:
     cargo build --release --locked
     sudo tests/measure/failover target/release/infinicache --before target/before/target/release/infinicache --kinds resign --times 3
 
-# A fuzz target for so many seconds
+# Run a fuzz target for SECONDS
 fuzz TARGET SECONDS="60":
-    cargo +nightly fuzz run --fuzz-dir crates/fuzz {{TARGET}} -- -max_total_time={{SECONDS}}
+    # A cargo-fuzz that was built for musl would choose that target, where the sanitizer cannot link.
+    cargo +nightly fuzz run --fuzz-dir crates/fuzz --target "$(rustc --print host-tuple)" {{TARGET}} -- -max_total_time={{SECONDS}}
 
-# Each crate by itself: that it names all it needs
+# Check that each crate builds with only the features that it declares
 alone:
     for crate in crates/*/Cargo.toml; do [ "$crate" = crates/fuzz/Cargo.toml ] || cargo check --manifest-path "$crate" --locked || exit 1; done
 
-# How much of the code the tests run
-coverage:
-    cargo llvm-cov --workspace --locked --html
+# Coverage of the first tier, and of the tests that need a real Redis or Kubernetes API server
+coverage: tools
+    PATH="$PWD/target/tools/conda/bin:$PATH" TEST_TIMEOUT=3600 cargo llvm-cov --workspace --locked --html -- --include-ignored
 
-# What CHANGELOG.md tells of a version
+# Print the section of CHANGELOG.md for VERSION
 notes VERSION:
-    @awk -v heading='## {{VERSION}}' 'index($0, "## ") == 1 { is_it = index($0, heading " ") == 1; next } is_it { print; found = 1 } END { exit !found }' CHANGELOG.md
+    @scripts/release/notes v{{VERSION}}

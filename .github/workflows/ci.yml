@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -15,11 +16,39 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
+    container:
+      # Debian 12 has the Redis version that tests compare with.
+      image: rust:1.95-bookworm
+      # buildah mounts file systems, and tests leave killed processes to be reaped.
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
         with:
+          micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
       - run: .ci/run
+
+  images:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      # With the base images that users get.
+      - run: >-
+          sudo RUST_IMAGE=docker.io/library/rust:1.95-bookworm RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
+          COMPOSE="docker compose" scripts/check-images
+
+  install:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory '*'
+      - run: scripts/check-install

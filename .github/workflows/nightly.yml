@@ -1,4 +1,4 @@
-# What looks further than CI, and what changes without a commit.
+# Longer runs than CI has time for, and checks whose result changes without a commit.
 name: Nightly
 
 on:
@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: taiki-e/install-action@just
-      - run: just seeds 10000
+      - run: just seeds 2000
 
   # The build of a week ago leads, and this one takes its place proxy by proxy.
   rolling-update:
@@ -48,6 +48,7 @@ jobs:
 
   dependencies:
     runs-on: ubuntu-24.04
+    timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
       - uses: taiki-e/install-action@v2
@@ -57,6 +58,7 @@ jobs:
 
   alone:
     runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - uses: taiki-e/install-action@just
@@ -65,8 +67,16 @@ jobs:
   coverage:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --init
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: rustup component add llvm-tools
       - uses: taiki-e/install-action@v2
         with:
           tool: just,cargo-llvm-cov

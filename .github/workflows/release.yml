@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 becomes a release, with what CHANGELOG.md tells of it.
+# A tag such as v0.2.0 becomes a release. The steps are the scripts in scripts/release.
 name: Release
 
 on:
@@ -6,18 +6,72 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
-  release:
-    runs-on: ubuntu-24.04
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  binaries:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
+    # Linked against the runner's newer C library, the programs would not start on the systems below.
+    container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - uses: taiki-e/install-action@just
-      - run: just notes "${GITHUB_REF_NAME#v}" > notes.md
-      - run: cargo build --release --locked --features kubernetes
-      - run: tar --create --gzip --file "infinicache-$GITHUB_REF_NAME-x86_64-linux.tar.gz" --directory target/release infinicache
-      - run: gh release create "$GITHUB_REF_NAME" --notes-file notes.md infinicache-*.tar.gz
+      - run: scripts/release/notes "$GITHUB_REF_NAME"
+      - run: scripts/release/binaries
+      - uses: actions/upload-artifact@v4
+        with:
+          name: binaries-${{ matrix.runner }}
+          path: |
+            target/dist
+            target/programs
+
+  systems:
+    needs: binaries
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        system: ["debian:12", "ubuntu:22.04", registry.access.redhat.com/ubi9/ubi]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: binaries-${{ matrix.runner }}
+          path: target
+      - run: >-
+          docker run --rm --init --volume "$PWD:/src:ro" "$SYSTEM" sh -c
+          'if command -v apt-get; then apt-get update && apt-get install -y curl; else dnf install -y diffutils; fi
+          && /src/scripts/release/check-archive'
         env:
-          GH_TOKEN: ${{ github.token }}
+          SYSTEM: ${{ matrix.system }}
+
+  publish:
+    needs: [ci, systems]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: binaries-*
+          merge-multiple: true
+          path: target
+      - run: echo "REGISTRY=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_ENV"
+      - run: scripts/release/manifests "$REGISTRY"
+      - run: scripts/release/checksums
+      - run: scripts/release/notes "$GITHUB_REF_NAME" >notes.md
+      - run: echo "$GH_TOKEN" | buildah login --username "$GITHUB_ACTOR" --password-stdin "${REGISTRY%%/*}"
+      - run: scripts/release/images "$REGISTRY" --push
+      - run: gh release create "$GITHUB_REF_NAME" --notes-file notes.md target/dist/*
