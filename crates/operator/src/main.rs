@@ -5,16 +5,15 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use axum::{Router, routing::get};
-use clap::{Parser, Subcommand};
-use infinicache_daemon::{files, process_metrics, signals, telemetry};
+use clap::Parser;
+use infinicache_daemon::{files, signals, telemetry};
 use infinicache_doorman::Lobby;
-use infinicache_manifests::proxy::ADMIN_PORT;
 use infinicache_operator::{
-    Context, OperatorSettings,
+    Context,
     controller::{self, Scope},
-    doorman,
+    doorman, metrics,
     proxies::ClusterProxies,
+    settings::{Other, Program},
 };
 use infinicache_socket::Listener;
 use kube::Client;
@@ -26,37 +25,6 @@ const LISTED: Duration = Duration::from_secs(20);
 
 /// How long it serves those who are in after that.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
-
-/// Makes the Cache resources of a cluster true, and says what is wrong with them.
-#[derive(Parser)]
-#[command(version, max_term_width = 100)]
-struct Program {
-    #[command(flatten)]
-    settings: OperatorSettings,
-
-    /// Namespaces whose caches are looked after; all, if none is given
-    #[arg(
-        long,
-        env = "INFINICACHE_NAMESPACES",
-        value_delimiter = ',',
-        value_name = "NAME"
-    )]
-    namespaces: Vec<String>,
-
-    /// Port for metrics and health
-    #[arg(long, global = true, env = "INFINICACHE_ADMIN_PORT", default_value_t = ADMIN_PORT)]
-    admin_port: u16,
-
-    #[command(subcommand)]
-    other: Option<Other>,
-}
-
-/// What else the program can be.
-#[derive(Subcommand)]
-enum Other {
-    /// Answers for caches whose proxies are not there, and has them started
-    Doorman,
-}
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
@@ -85,11 +53,7 @@ async fn main() -> anyhow::Result<()> {
     };
     info!(version = settings.version, ?scope, "operator started");
     let context = Context::new(client, ClusterProxies::default(), settings);
-    let metrics = context.metrics.clone();
-    let pages = Router::new().route("/healthz", get(async || "ok\n")).route(
-        "/metrics",
-        get(async move || infinicache_pages::metrics(process_metrics() + &metrics.render())),
-    );
+    let pages = metrics::routes(context.metrics.clone());
     tokio::spawn(infinicache_pages::serve(Arc::new(admin), pages, pending()));
     controller::run(context, scope, stopped).await;
     info!("operator ended");

@@ -2,10 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 
-use infinicache_daemon::exposition;
+use axum::{Router, routing::get};
+use infinicache_daemon::{exposition, process_metrics};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -95,4 +96,12 @@ impl OperatorMetrics {
         }
         exposition::text(&self.registry)
     }
+}
+
+/// Returns the routes of the operator's admin port: `/healthz` and `/metrics`.
+pub fn routes(metrics: Arc<OperatorMetrics>) -> Router {
+    Router::new().route("/healthz", get(async || "ok\n")).route(
+        "/metrics",
+        get(async move || infinicache_pages::metrics(process_metrics() + &metrics.render())),
+    )
 }

@@ -1,6 +1,40 @@
 //! How an operator is configured: each flag is an environment variable too.
 
-use clap::Args;
+use clap::{Args, Parser, Subcommand};
+use infinicache_manifests::proxy::ADMIN_PORT;
+
+/// Makes the Cache resources of a cluster true, and says what is wrong with them.
+#[derive(Parser)]
+#[command(version, max_term_width = 100)]
+pub struct Program {
+    /// Settings applied to every cache.
+    #[command(flatten)]
+    pub settings: OperatorSettings,
+
+    /// Namespaces whose caches are looked after; all, if none is given
+    #[arg(
+        long,
+        env = "INFINICACHE_NAMESPACES",
+        value_delimiter = ',',
+        value_name = "NAME"
+    )]
+    pub namespaces: Vec<String>,
+
+    /// Port for metrics and health
+    #[arg(long, global = true, env = "INFINICACHE_ADMIN_PORT", default_value_t = ADMIN_PORT)]
+    pub admin_port: u16,
+
+    /// The subcommand, or `None` to run the operator.
+    #[command(subcommand)]
+    pub other: Option<Other>,
+}
+
+/// What else the program can be.
+#[derive(Subcommand)]
+pub enum Other {
+    /// Answers for caches whose proxies are not there, and has them started
+    Doorman,
+}
 
 /// What the operator brings to each cache.
 #[derive(Args, Clone, Debug)]
