@@ -1,0 +1,115 @@
+//! Subcommands, flags and their variables, read from the parsers that the programs run.
+
+use std::iter;
+
+use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser};
+use infinicache::command::Cli;
+use infinicache_replica::ReplicaOptions;
+
+use crate::release::{self, Items};
+
+/// Calls `visit` for each program and subcommand, once for each way to spell it.
+fn for_each_command(mut visit: impl FnMut(&str, &Command)) {
+    fn walk(path: &str, command: &Command, visit: &mut impl FnMut(&str, &Command)) {
+        visit(path, command);
+        for subcommand in command.get_subcommands() {
+            // Clap generates a copy of the whole tree below `help`.
+            if subcommand.get_name() != "help" {
+                for name in iter::once(subcommand.get_name()).chain(subcommand.get_all_aliases()) {
+                    walk(&format!("{path} {name}"), subcommand, visit);
+                }
+            }
+        }
+    }
+
+    let proxy = ReplicaOptions::augment_args(Command::new("infinicache-proxy"));
+    let operator = infinicache_operator::settings::Program::command();
+    for (name, mut program) in [
+        ("infinicache", Cli::command()),
+        ("infinicache-node", infinicache_node::Config::command()),
+        ("infinicache-operator", operator),
+        ("infinicache-proxy", proxy),
+    ] {
+        // Numbers the positional arguments, and copies global flags into subcommands.
+        program.build();
+        walk(name, &program, &mut visit);
+    }
+}
+
+/// Returns every spelling of an argument: `--long`, `-s`, their aliases, or its position as `<1>`.
+fn spellings(argument: &Arg) -> Vec<String> {
+    let longs = argument.get_all_aliases().unwrap_or_default();
+    let longs = longs.into_iter().chain(argument.get_long());
+    let shorts = argument.get_all_short_aliases().unwrap_or_default();
+    let shorts = shorts.into_iter().chain(argument.get_short());
+    longs
+        .map(|long| format!("--{long}"))
+        .chain(shorts.map(|short| format!("-{short}")))
+        .chain(argument.get_index().map(|index| format!("<{index}>")))
+        .collect()
+}
+
+/// Returns the ways to use an argument, each as the text that follows its spelling in the list.
+fn usages(argument: &Arg) -> Vec<String> {
+    let count = argument.get_num_args().expect("the command is built");
+    let is_repeatable = matches!(argument.get_action(), ArgAction::Append | ArgAction::Count);
+    let delimiter = argument.get_value_delimiter();
+    let mut usages = Vec::new();
+    usages.extend((count.min_values() == 0).then(String::new));
+    usages.extend(count.takes_values().then(|| " VALUE".to_owned()));
+    usages.extend(is_repeatable.then(|| " repeatable".to_owned()));
+    usages.extend(delimiter.map(|delimiter| format!(" VALUE{delimiter}VALUE")));
+    for value in argument.get_possible_values() {
+        usages.extend(value.get_name_and_aliases().map(|name| format!(" ={name}")));
+    }
+    usages
+}
+
+#[test]
+fn released_subcommands_and_flags_exist() {
+    let mut current = Items::new();
+    for_each_command(|path, command| {
+        current.insert(path.to_owned());
+        if command.is_subcommand_required_set() {
+            current.insert(release::required(&format!("{path} <subcommand>")));
+        }
+        for argument in command.get_arguments() {
+            for spelling in spellings(argument) {
+                let subject = format!("{path} {spelling}");
+                current.extend(usages(argument).iter().map(|it| format!("{subject}{it}")));
+                if argument.is_required_set() {
+                    current.insert(release::required(&subject));
+                }
+            }
+        }
+    });
+    release::assert_kept("flags.txt", &current);
+    release::assert_nothing_newly_required("flags.txt", &current, |subject| {
+        subject.rsplit_once(' ').unwrap().0.to_owned()
+    });
+}
+
+#[test]
+fn released_variables_set_the_same_flags() {
+    let mut current = Items::new();
+    for_each_command(|path, command| {
+        for argument in command.get_arguments() {
+            if let Some(variable) = argument.get_env() {
+                let item = |flag| format!("{path} {} {flag}", variable.display());
+                current.extend(spellings(argument).into_iter().map(item));
+            }
+        }
+    });
+    release::assert_kept("variables.txt", &current);
+}
+
+/// Covers the syntax of values that have their own parser, which clap cannot enumerate.
+#[test]
+fn released_command_lines_parse() {
+    let list = "command-lines.txt";
+    let rejected = release::released(list).into_iter().filter_map(|line| {
+        let error = Cli::try_parse_from(line.split(' ')).err()?;
+        Some(format!("{line}: {error}"))
+    });
+    release::assert_none(list, "rejected", rejected);
+}

@@ -1,0 +1,21 @@
+//! Checks that everything a release offered still works. See `docs/compatibility.md`.
+//!
+//! Each release has a directory here, named after its version, with lists of what it offered and a
+//! backing store that it wrote. Every test checks the current programs against all of them.
+#![cfg(target_os = "linux")]
+
+#[allow(dead_code, reason = "shared with other test binaries")]
+#[path = "../processes/mod.rs"]
+mod processes;
+
+mod command_line;
+mod harness;
+mod kubernetes;
+mod release;
+mod servers;
+mod store;
+mod variables;
+
+// The compiler checks these: one module for each release.
+#[path = "0.1.0/client_api.rs"]
+mod client_api_0_1_0;

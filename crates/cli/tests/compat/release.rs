@@ -1,0 +1,111 @@
+//! The frozen lists of each release, and how the current programs are compared with them.
+
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+/// Every release, oldest first. Each has a directory of this name.
+const VERSIONS: &[&str] = &["0.1.0"];
+
+/// Set to a version to write its generated lists and its store before they are checked.
+const RECORD: &str = "INFINICACHE_COMPAT_RECORD";
+
+/// Ends an item that says that users must supply its subject.
+const REQUIRED: &str = " required";
+
+/// The lines of a list. The words of a line are separated by single spaces.
+pub(crate) type Items = BTreeSet<String>;
+
+/// A released version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Release(&'static str);
+
+impl Release {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        VERSIONS.iter().copied().map(Self)
+    }
+
+    /// Returns the release that this run records, if any.
+    pub(crate) fn being_recorded() -> Option<Self> {
+        let version = env::var(RECORD).ok()?;
+        let release = Self::all().find(|release| release.0 == version);
+        Some(release.unwrap_or_else(|| panic!("{RECORD}={version}: add it to VERSIONS first")))
+    }
+
+    pub(crate) fn version(self) -> &'static str {
+        self.0
+    }
+
+    pub(crate) fn path(self, name: &str) -> PathBuf {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat");
+        root.join(self.0).join(name)
+    }
+
+    /// Reads a list. Panics if it is missing or empty, because that would check nothing.
+    pub(crate) fn read(self, list: &str) -> Items {
+        let text = fs::read_to_string(self.path(list));
+        let text = text.unwrap_or_else(|error| panic!("{}/{list}: {error}", self.0));
+        let items: Items = text.lines().map(str::to_owned).collect();
+        assert!(!items.is_empty(), "{}/{list} is empty", self.0);
+        items
+    }
+
+    pub(crate) fn write(self, list: &str, items: &Items) {
+        let lines: Vec<&str> = items.iter().map(String::as_str).collect();
+        fs::write(self.path(list), lines.join("\n") + "\n").unwrap();
+    }
+}
+
+/// Returns the items that `list` has in any release.
+pub(crate) fn released(list: &str) -> Items {
+    Release::all().flat_map(|it| it.read(list)).collect()
+}
+
+/// Returns the item that marks `subject` as required.
+pub(crate) fn required(subject: &str) -> String {
+    format!("{subject}{REQUIRED}")
+}
+
+/// Panics unless `current` has every item that a release has in `list`.
+///
+/// Something that was required may become optional.
+pub(crate) fn assert_kept(list: &str, current: &Items) {
+    if let Some(release) = Release::being_recorded() {
+        release.write(list, current);
+    }
+    let mut missing = &released(list) - current;
+    missing.retain(|item| !item.ends_with(REQUIRED));
+    assert_none(list, "released items are missing", missing);
+}
+
+/// Panics if `current` requires something that users of a release could omit.
+///
+/// `parent` returns the item of the command or object that a subject belongs to. A parent that is
+/// newer than the release may require anything.
+pub(crate) fn assert_nothing_newly_required(
+    list: &str,
+    current: &Items,
+    parent: impl Fn(&str) -> String,
+) {
+    for release in Release::all() {
+        let items = release.read(list);
+        let added = current.difference(&items).filter(|item| {
+            let subject = item.strip_suffix(REQUIRED);
+            subject.is_some_and(|subject| items.contains(&parent(subject)))
+        });
+        let problem = format!("required now, but not in {}", release.0);
+        assert_none(list, &problem, added.cloned());
+    }
+}
+
+/// Panics with all `failures`, if there are any.
+pub(crate) fn assert_none(list: &str, problem: &str, failures: impl IntoIterator<Item = String>) {
+    let failures: Vec<String> = failures.into_iter().collect();
+    assert!(
+        failures.is_empty(),
+        "{list}: {problem} (see docs/compatibility.md):\n  {}",
+        failures.join("\n  ")
+    );
+}

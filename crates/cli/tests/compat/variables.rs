@@ -1,0 +1,194 @@
+//! Environment variables that belong to no flag. Each has a probe that observes its effect.
+
+use std::{env, fs};
+
+use infinicache_daemon::telemetry;
+use infinicache_operator::events::{self, Happening};
+use infinicache_tiers::Provider;
+use redis::AsyncCommands;
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::{
+    harness::{self, Cache, MockServer, PROGRAM},
+    release::{self, Items},
+};
+
+const LIST: &str = "other-variables.txt";
+
+/// The full name of the test below, which [`in_child`] runs again.
+const TEST: &str = "variables::released_variables_without_a_flag_take_effect";
+
+/// Tells the child process what to evaluate.
+const CHILD_TASK: &str = "INFINICACHE_COMPAT_CHILD_TASK";
+
+#[tokio::test]
+async fn released_variables_without_a_flag_take_effect() {
+    if let Ok(task) = env::var(CHILD_TASK) {
+        return println!("result: {}", evaluate(&task).await);
+    }
+    let mut probes = Vec::new();
+    probes.extend(logging().await);
+    probes.extend(parent().await);
+    probes.extend(tracing().await);
+    probes.extend(kubernetes().await);
+    probes.extend(s3().await);
+    probes.extend(google_and_azure().await);
+    let effective = probes.into_iter().filter(|(_, has_effect)| *has_effect);
+    let current: Items = effective.map(|(name, _)| name.to_owned()).collect();
+    release::assert_kept(LIST, &current);
+}
+
+/// A variable, and whether it had its effect.
+type Probe = (&'static str, bool);
+
+/// Runs [`evaluate`] in a copy of this test binary that has `variables` set.
+///
+/// This is for library code whose program is in another package, or would call a cloud service.
+async fn in_child(task: &str, variables: &[(&str, &str)]) -> String {
+    let mut child = harness::command(env::current_exe().unwrap());
+    child
+        .args(["--exact", TEST, "--nocapture"])
+        .env(CHILD_TASK, task)
+        .envs(variables.iter().copied());
+    let output = harness::run(&mut child).await;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let result = stdout.lines().find_map(|it| it.split_once("result: "));
+    let (_, result) = result.unwrap_or_else(|| panic!("{task}: {output:?}"));
+    result.to_owned()
+}
+
+async fn evaluate(task: &str) -> String {
+    match task.split_once(' ').unwrap_or((task, "")) {
+        ("log-filter", _) => telemetry::filter_from_env(),
+        // Builds the client from the environment. It sends no request.
+        ("store-is-valid", url) => Provider::new(url).is_ok().to_string(),
+        ("publish-event", url) => {
+            let recorder = events::recorder(&harness::kubernetes_client(url));
+            let cache = json!({
+                "metadata": { "name": "cache", "namespace": "default" },
+                "spec": { "nodes": { "max": 14 } },
+            });
+            let event = Happening {
+                reason: "Probe".into(),
+                note: String::new(),
+                is_warning: false,
+            };
+            let cache = serde_json::from_value(cache).unwrap();
+            events::publish(&recorder, &cache, vec![event]).await;
+            "sent".into()
+        }
+        _ => panic!("unknown task {task:?}"),
+    }
+}
+
+async fn logging() -> [Probe; 3] {
+    let filter = in_child("log-filter", &[("INFINICACHE_LOG", "compat=trace")]).await;
+    let directory = TempDir::new().unwrap();
+    let first_line = async |format: &str| {
+        let log = directory.path().join(format);
+        let cache = Cache::start(PROGRAM, |up| {
+            up.env("INFINICACHE_LOG", "info")
+                .env("INFINICACHE_LOG_FORMAT", format)
+                .stderr(fs::File::create(&log).unwrap())
+        });
+        cache.await.stop().await;
+        let log = fs::read_to_string(log).unwrap();
+        log.lines().next().expect("a log line").to_owned()
+    };
+    let is_json = |line: &str| serde_json::from_str::<serde_json::Value>(line).is_ok();
+    let (json, text) = tokio::join!(first_line("json"), first_line("text"));
+    [
+        ("INFINICACHE_LOG", filter == "compat=trace"),
+        ("INFINICACHE_LOG_FORMAT=json", is_json(&json)),
+        ("INFINICACHE_LOG_FORMAT=text", !is_json(&text)),
+    ]
+}
+
+async fn parent() -> [Probe; 1] {
+    // `--nodes 1` is invalid too, so `up` exits even if it ignores the variable.
+    let mut up = harness::command(PROGRAM);
+    up.args(["up", "--nodes", "1"])
+        .env("INFINICACHE_PARENT", "compat-parent");
+    let error = String::from_utf8(harness::run(&mut up).await.stderr).unwrap();
+    [("INFINICACHE_PARENT", error.contains("compat-parent"))]
+}
+
+async fn tracing() -> [Probe; 1] {
+    let mut collector = MockServer::start().await;
+    let cache = Cache::start(PROGRAM, |up| {
+        up.env("INFINICACHE_OTLP_ENDPOINT", &collector.url)
+            .env("INFINICACHE_OTLP_SAMPLE_RATIO", "1")
+            .env("INFINICACHE_LOG", "off")
+            .env("OTEL_BSP_SCHEDULE_DELAY", "50")
+            .env("OTEL_SERVICE_NAME", "compat-service")
+    })
+    .await;
+    let () = cache.connect(0).await.set("key", "value").await.unwrap();
+    let spans = collector.requests().await;
+    [("OTEL_SERVICE_NAME", spans.contains("compat-service"))]
+}
+
+async fn kubernetes() -> [Probe; 2] {
+    let mut api = MockServer::start().await;
+    let task = format!("publish-event {}", api.url);
+    in_child(&task, &[("HOSTNAME", "compat-pod")]).await;
+    let event = api.requests().await;
+
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("kubeconfig");
+    let kubeconfig = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{ "name": "mock", "cluster": { "server": api.url } }],
+        "users": [{ "name": "mock", "user": {} }],
+        "contexts": [{ "name": "mock", "context": { "cluster": "mock", "user": "mock" } }],
+    });
+    fs::write(&file, kubeconfig.to_string()).unwrap();
+    let mut list = harness::command(PROGRAM);
+    list.args(["cache", "list", "--context", "mock", "-n", "compat-space"])
+        .env("HOME", directory.path())
+        .env("KUBECONFIG", file);
+    harness::run(&mut list).await;
+    [
+        ("HOSTNAME", event.contains("compat-pod")),
+        ("KUBECONFIG", api.requests().await.contains("compat-space")),
+    ]
+}
+
+async fn s3() -> [Probe; 4] {
+    // One half of a key pair is an error, which shows that the half was read.
+    let secret = [("AWS_SECRET_ACCESS_KEY", "compat-secret")];
+    let is_secret_read = in_child("store-is-valid s3://bucket/folder", &secret).await == "false";
+    let mut s3 = MockServer::start().await;
+    let _cache = Cache::spawn(PROGRAM, |up| {
+        up.args(["--store", "s3://compat-bucket/folder", "--log", "off"])
+            .env("AWS_ENDPOINT", &s3.url)
+            .env("AWS_REGION", "compat-region")
+            .env("AWS_ACCESS_KEY_ID", "compat-key")
+            .envs(secret)
+    });
+    let request = s3.requests().await;
+    [
+        ("AWS_ACCESS_KEY_ID", request.contains("=compat-key/")),
+        ("AWS_ENDPOINT", request.contains("/compat-bucket")),
+        ("AWS_REGION", request.contains("/compat-region/")),
+        ("AWS_SECRET_ACCESS_KEY", is_secret_read),
+    ]
+}
+
+async fn google_and_azure() -> [Probe; 3] {
+    let is_valid = async |url: &str, variables: &[(&str, &str)]| {
+        in_child(&format!("store-is-valid {url}"), variables).await == "true"
+    };
+    let (google, azure) = ("gs://bucket/folder", "az://container/folder");
+    let google_key = ("GOOGLE_SERVICE_ACCOUNT_KEY", "not JSON");
+    let account = ("AZURE_STORAGE_ACCOUNT_NAME", "account");
+    let azure_key = ("AZURE_STORAGE_ACCOUNT_KEY", "not base64");
+    let is_google_key_read = is_valid(google, &[]).await && !is_valid(google, &[google_key]).await;
+    [
+        (google_key.0, is_google_key_read),
+        (account.0, is_valid(azure, &[account]).await),
+        (azure_key.0, !is_valid(azure, &[account, azure_key]).await),
+    ]
+}
