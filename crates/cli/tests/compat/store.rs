@@ -65,7 +65,10 @@ async fn contents(cache: &Cache) -> Items {
         let keys: Vec<Vec<u8>> = redis.keys("*").await.unwrap();
         for key in keys {
             let mut line = subject(database, &key);
-            let Some(bytes): Option<Vec<u8>> = redis.get(&key).await.unwrap() else {
+            let reply = redis.get(&key).await;
+            let reply: Option<Vec<u8>> =
+                reply.unwrap_or_else(|error| panic!("GET {line}: {error}"));
+            let Some(bytes) = reply else {
                 items.insert(line + " lost");
                 continue;
             };
