@@ -31,12 +31,12 @@ pub struct Client {
 
 impl Client {
     /// Connects to the proxies at these addresses: `host:port` or, as in `REDIS_URL`,
-    /// `redis://[user:password@]host:port`; `rediss://` for TLS.
+    /// `redis://[user:password@]host:port[/database]`; `rediss://` for TLS.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`] if there is no address or one makes no sense, and what
-    /// went wrong with the first if none can be reached.
+    /// [`ErrorKind::InvalidInput`] if there is no address, or one is invalid or leads to a plain
+    /// Redis, and what went wrong with the first if none can be reached.
     pub async fn connect<A: AsRef<str>>(
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, Error> {

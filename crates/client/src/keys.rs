@@ -13,11 +13,15 @@ use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use infinicache_remote::ProxySet;
+use infinicache_remote::{Proxy, ProxySet};
 
-use crate::{client::Client, error::Error};
+use crate::{
+    client::{Client, no_value},
+    error::Error,
+    metadata::Metadata,
+};
 
-/// KeyStream that one request deletes: others have their turn between two.
+/// Keys per round trip, so that other clients get a turn in between.
 const BATCH: usize = 1_000;
 
 impl Client {
@@ -39,22 +43,70 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<u64, Error> {
-        let mut of_proxies = BTreeMap::new();
-        for key in keys {
-            let proxy = self.proxy(key.as_ref());
-            let (_, keys) = of_proxies
-                .entry(proxy.address())
-                .or_insert_with(|| (proxy, Vec::new()));
-            keys.push(Bytes::copy_from_slice(key.as_ref()));
-        }
         let mut deleted = 0;
-        for (proxy, keys) in of_proxies.into_values() {
+        for (proxy, keys) in self.by_proxy(keys) {
             for batch in keys.chunks(BATCH) {
-                let answer = proxy.control().delete(batch.iter().cloned()).await;
+                let keys: Vec<Bytes> = batch.iter().map(|(_, key)| key.clone()).collect();
+                let answer = proxy.control().delete(keys).await;
                 deleted += answer.map_err(Error::of_change)?;
             }
         }
         Ok(deleted)
+    }
+
+    /// Returns what [`stat`](Self::stat) would for each of `keys`, in the same order, with one
+    /// round trip per proxy for every thousand keys.
+    ///
+    /// It does not count as an access for eviction, and does not restore parked values.
+    ///
+    /// ```
+    /// # infinicache_local::run(async |address| {
+    /// # let client = infinicache_client::Client::connect([address]).await?;
+    /// client.put("a", "123").await?;
+    /// let found = client.stat_many(["a", "b"]).await?;
+    /// assert!(found[0].as_ref().is_ok_and(|metadata| metadata.size == 3));
+    /// assert!(found[1].as_ref().is_err_and(|error| error.is_miss()));
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The outer error means that a proxy did not answer. An inner one concerns that key alone:
+    /// it has no value, say, or the user may not read it.
+    pub async fn stat_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Result<Metadata, Error>>, Error> {
+        let mut results = Vec::new();
+        for (proxy, keys) in self.by_proxy(keys) {
+            for batch in keys.chunks(BATCH) {
+                let (positions, keys): (Vec<usize>, Vec<Bytes>) = batch.iter().cloned().unzip();
+                let replies = proxy.peek_many(keys).await.map_err(Error::of)?;
+                for (position, reply) in positions.into_iter().zip(replies) {
+                    let found = reply.map_err(Error::of);
+                    let found = found.and_then(|found| found.ok_or_else(no_value));
+                    results.push((position, found.map(|found| Metadata::of(&found))));
+                }
+            }
+        }
+        results.sort_by_key(|(position, _)| *position);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
+    }
+
+    /// Groups `keys` by the proxy that owns them, each with its position in `keys`.
+    fn by_proxy<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Vec<(&Proxy, Vec<(usize, Bytes)>)> {
+        let mut groups = BTreeMap::new();
+        for (position, key) in keys.into_iter().enumerate() {
+            let proxy = self.proxy(key.as_ref());
+            let (_, keys) = groups
+                .entry(proxy.address())
+                .or_insert_with(|| (proxy, Vec::new()));
+            keys.push((position, Bytes::copy_from_slice(key.as_ref())));
+        }
+        groups.into_values().collect()
     }
 
     /// The keys that begin with `prefix`, in no order.

@@ -1,6 +1,6 @@
 //! ```text
 //! host[:port]
-//! redis://[[user][:password]@]host[:port][/[0]]
+//! redis://[[user][:password]@]host[:port][/[database]]
 //! ```
 //!
 //! The second is what applications find in `REDIS_URL`; `rediss://` is the same under TLS, and
@@ -26,6 +26,7 @@ pub struct Address {
     host_port: String,
     login: Option<Login>,
     is_tls: bool,
+    database: u32,
     /// What its certificate names, if that is not the host.
     name: Option<Box<str>>,
 }
@@ -51,8 +52,8 @@ pub enum ParseAddressError {
     /// It is no port.
     #[error("the port is not a number from 1 to 65535")]
     Port,
-    /// Redis has several databases, a cache has one.
-    #[error("there is no database {0:?}, only 0")]
+    /// The path is not a database number.
+    #[error("invalid database {0:?}: expected a number such as 0 or 3")]
     Database(String),
     /// What follows a question mark.
     #[error("parameters are not supported: {0:?}")]
@@ -95,7 +96,33 @@ impl Address {
     pub fn to_url(&self) -> String {
         let scheme = if self.is_tls { "rediss" } else { "redis" };
         let login = self.login.as_ref().map_or(String::new(), Login::encode);
-        format!("{scheme}://{login}{}", self.host_port)
+        format!("{scheme}://{login}{}{}", self.host_port, self.path())
+    }
+
+    /// Returns the database that connections select; 0 unless the URL names another.
+    pub fn database(&self) -> u32 {
+        self.database
+    }
+
+    /// Returns the path of the URL: `/3` for database 3, and nothing for database 0.
+    pub fn path(&self) -> String {
+        match self.database {
+            0 => String::new(),
+            database => format!("/{database}"),
+        }
+    }
+
+    /// Returns the same address with another database.
+    #[must_use]
+    pub fn with_database(self, database: u32) -> Self {
+        Self { database, ..self }
+    }
+
+    /// Returns the same address with `login`, unless it already has one.
+    #[must_use]
+    pub fn or_login(mut self, login: Login) -> Self {
+        self.login.get_or_insert(login);
+        self
     }
 
     /// The login, if the URL has one.
@@ -127,10 +154,12 @@ impl FromStr for Address {
             Some((rest, _)) => rest,
             None => rest,
         };
-        let rest = match rest.split_once('/') {
-            Some((rest, "" | "0")) => rest,
-            Some((_, database)) => return Err(ParseAddressError::Database(database.into())),
-            None => rest,
+        let (rest, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let database = match path {
+            "" => 0,
+            _ => path
+                .parse()
+                .map_err(|_| ParseAddressError::Database(path.into()))?,
         };
         let host_port = host_port(rest, port)?;
         let login = login.filter(|login| !login.password.is_empty());
@@ -138,6 +167,7 @@ impl FromStr for Address {
             host_port,
             login,
             is_tls: text.starts_with("rediss://"),
+            database,
             name: None,
         })
     }
@@ -218,6 +248,7 @@ impl From<SocketAddr> for Address {
             host_port,
             login: None,
             is_tls: false,
+            database: 0,
             name: None,
         }
     }
@@ -282,11 +313,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_url_of_an_address_reads_as_the_same(user in ".*", password in ".+", tls: bool) {
+        fn the_url_of_an_address_reads_as_the_same(user in ".*", password in ".+", tls: bool, database: u32) {
             let address = Address {
                 host_port: "[::1]:6378".into(),
                 login: Some(Login { user, password }),
                 is_tls: tls,
+                database,
                 name: None,
             };
             prop_assert_eq!(&parsed(&address.to_url()), &address);
@@ -315,6 +347,17 @@ mod tests {
             let parsed = parsed(text);
             assert_eq!(parsed.as_str(), address, "{text:?}");
             assert_eq!(parsed.login(), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn the_path_is_the_database() {
+        for (text, database) in [
+            ("cache:1", 0),
+            ("redis://cache/", 0),
+            ("redis://cache/3", 3),
+        ] {
+            assert_eq!(parsed(text).database(), database, "{text}");
         }
     }
 
@@ -356,7 +399,8 @@ mod tests {
             ("host:0", ParseAddressError::Port),
             ("host:65536", ParseAddressError::Port),
             ("http://host", ParseAddressError::Scheme),
-            ("redis://host/1", ParseAddressError::Database("1".into())),
+            ("redis://host/a", ParseAddressError::Database("a".into())),
+            ("redis://host/-1", ParseAddressError::Database("-1".into())),
             (
                 "redis://host?db=1",
                 ParseAddressError::Parameters("db=1".into()),

@@ -11,6 +11,7 @@ use crate::{
         Control,
         Repeat::{self, Harmless, Never},
     },
+    error_reply::refusal,
 };
 
 impl Control {
@@ -33,6 +34,21 @@ impl Control {
             (BytesFrame::Null, _) => Ok(None),
             (opened, owner) => Ok(Some((document(opened)?, owner))),
         }
+    }
+
+    /// Pipelines read-only commands that are each answered with a document, nil or an error.
+    pub(crate) async fn ask_each<T: DeserializeOwned>(
+        &self,
+        commands: &[ControlCommand],
+    ) -> Result<Vec<Result<Option<T>, Error>>, Error> {
+        let requests: Vec<_> = commands.iter().map(ControlCommand::encode).collect();
+        let read = |reply| match reply {
+            BytesFrame::Null => Ok(None),
+            BytesFrame::Error(text) => Err(refusal(&text)),
+            reply => document(reply).map(Some),
+        };
+        let replies = self.pipeline(&requests).await?;
+        Ok(replies.into_iter().map(read).collect())
     }
 
     /// Sends a command that is answered with a number.

@@ -9,7 +9,7 @@
 use std::{io, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::try_join};
 use infinicache_resp::{reply, request};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use redis_protocol::resp2::types::BytesFrame;
@@ -65,16 +65,32 @@ impl Connection {
         request::encode(&mut encoded, request);
         let (reader, writer) = &mut *self.socket.lock().await;
         writer.write_all(&encoded).await?;
-        loop {
-            let taken = reply::take(&mut self.buffer, MOST_ANSWER);
-            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-            if let Some(answer) = taken.map_err(invalid)? {
-                return Ok(answer);
-            }
-            if reader.read_buf(&mut self.buffer).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+        receive(reader, &mut self.buffer).await
+    }
+
+    /// Sends several requests at once and returns their replies in order.
+    ///
+    /// Errors and cancellation are as for [`Self::exchange`].
+    pub(crate) async fn pipeline(
+        &mut self,
+        requests: &[Vec<Bytes>],
+    ) -> io::Result<Vec<BytesFrame>> {
+        let mut encoded = BytesMut::new();
+        for request in requests {
+            request::encode(&mut encoded, request);
         }
+        let (reader, writer) = &mut *self.socket.lock().await;
+        let buffer = &mut self.buffer;
+        let receive_all = async {
+            let mut replies = Vec::with_capacity(requests.len());
+            for _ in requests {
+                replies.push(receive(reader, buffer).await?);
+            }
+            Ok(replies)
+        };
+        // Reading while writing: a proxy stops reading requests when its replies back up.
+        let ((), replies) = try_join(writer.write_all(&encoded), receive_all).await?;
+        Ok(replies)
     }
 
     /// Whether the peer has neither closed the connection nor said anything out of turn.
@@ -95,5 +111,19 @@ impl Connection {
     pub(crate) fn into_inner(self) -> (Halves, BytesMut) {
         let socket = Arc::into_inner(self.socket).expect("nothing was opened over it");
         (socket.into_inner(), self.buffer)
+    }
+}
+
+/// Reads the next reply. `buffer` keeps whatever arrived after it.
+async fn receive(reader: &mut MaybeTlsReader, buffer: &mut BytesMut) -> io::Result<BytesFrame> {
+    loop {
+        let taken = reply::take(buffer, MOST_ANSWER);
+        let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        if let Some(answer) = taken.map_err(invalid)? {
+            return Ok(answer);
+        }
+        if reader.read_buf(buffer).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
     }
 }

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// How long dialling may take, looking the name up included.
-const DIAL_DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const DIAL_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long a proxy is left alone at most that could not be reached, if nothing else is asked for.
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(3);
@@ -50,6 +50,10 @@ pub(crate) struct Connector {
     tls: Option<(TlsClient, String)>,
     /// What the processes of the pool share, if this one knows it: it needs no login then.
     secret: Option<Secret>,
+    /// The database that every connection selects.
+    database: u32,
+    /// Timeout for each command that sets up a connection, such as `AUTH`.
+    setup_timeout: Duration,
     backoff: Backoff,
     pause: Mutex<Pause>,
 }
@@ -66,6 +70,8 @@ impl Connector {
             login,
             tls,
             secret: None,
+            database: 0,
+            setup_timeout: DIAL_DEADLINE,
             backoff: BACKOFF,
             pause: Mutex::default(),
         }
@@ -80,6 +86,16 @@ impl Connector {
         }
     }
 
+    /// Makes every connection select `database`, and waits up to `setup_timeout` for the reply to
+    /// each command that sets up a connection.
+    pub(crate) fn with_setup(self, database: u32, setup_timeout: Duration) -> Self {
+        Self {
+            database,
+            setup_timeout,
+            ..self
+        }
+    }
+
     /// The connector of another proxy of the same pool.
     pub(crate) fn beside(&self, address: SocketAddr) -> Self {
         Self {
@@ -87,6 +103,8 @@ impl Connector {
             login: self.login.clone(),
             tls: self.tls.clone(),
             secret: self.secret.clone(),
+            database: self.database,
+            setup_timeout: self.setup_timeout,
             backoff: self.backoff,
             pause: Mutex::default(),
         }
@@ -135,6 +153,10 @@ impl Connector {
             request.push(password.clone().into());
             self.ask(&mut connection, &request).await?;
         }
+        if self.database != 0 {
+            let select = ["SELECT".into(), self.database.to_string().into()];
+            self.ask(&mut connection, &select).await?;
+        }
         Ok(connection)
     }
 
@@ -144,11 +166,11 @@ impl Connector {
         connection: &mut Connection,
         request: &[Bytes],
     ) -> Result<BytesFrame, Error> {
-        match time::timeout(DIAL_DEADLINE, connection.exchange(request)).await {
+        match time::timeout(self.setup_timeout, connection.exchange(request)).await {
             Ok(Ok(BytesFrame::Error(text))) => Err(refusal(&text)),
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(self.broken(error)),
-            Err(_) => Err(self.broken(late("no answer"))),
+            Err(_) => Err(self.broken(late("no answer", self.setup_timeout))),
         }
     }
 
@@ -166,7 +188,7 @@ impl Connector {
                 return Ok(halves);
             }
             Ok(Err(error)) => error,
-            Err(_) => late("no connection"),
+            Err(_) => late("no connection", DIAL_DEADLINE),
         };
         let random = random::u32().unwrap_or(0);
         self.pause().extend(clock::now(), self.backoff, random);
@@ -198,8 +220,8 @@ impl Connector {
 }
 
 /// What did not come before the deadline.
-fn late(what: &str) -> io::Error {
-    let text = format!("{what} within {DIAL_DEADLINE:?}");
+fn late(what: &str, timeout: Duration) -> io::Error {
+    let text = format!("{what} within {timeout:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 

@@ -27,6 +27,32 @@ pub(crate) enum Repeat {
     Never,
 }
 
+/// One round trip: a single request, or a pipeline of them.
+trait Exchange {
+    type Reply;
+
+    fn over(
+        &self,
+        connection: &mut Connection,
+    ) -> impl Future<Output = io::Result<Self::Reply>> + Send;
+}
+
+impl Exchange for [Bytes] {
+    type Reply = BytesFrame;
+
+    async fn over(&self, connection: &mut Connection) -> io::Result<BytesFrame> {
+        connection.exchange(self).await
+    }
+}
+
+impl Exchange for [Vec<Bytes>] {
+    type Reply = Vec<BytesFrame>;
+
+    async fn over(&self, connection: &mut Connection) -> io::Result<Vec<BytesFrame>> {
+        connection.pipeline(self).await
+    }
+}
+
 /// Connections to one proxy, as many as there are requests at once, up to a bound.
 #[derive(Debug)]
 pub struct Control {
@@ -81,18 +107,36 @@ impl Control {
         repeat: Repeat,
         request: Vec<Bytes>,
     ) -> Result<(BytesFrame, Owner), Error> {
-        let answered = time::timeout(self.deadline, self.exchange(repeat, &request)).await;
-        match answered.unwrap_or(Err(Error::TimedOut("the proxy did not answer".into())))? {
+        match self.in_time(self.exchange(repeat, &request[..])).await? {
             (BytesFrame::Error(text), _) => Err(refusal(&text)),
             answer => Ok(answer),
         }
     }
 
-    async fn exchange(
+    /// Sends requests that are safe to repeat in one round trip, and returns their replies in
+    /// order, error replies included.
+    ///
+    /// # Errors
+    ///
+    /// If the replies do not all arrive before the deadline.
+    pub(crate) async fn pipeline(&self, requests: &[Vec<Bytes>]) -> Result<Vec<BytesFrame>, Error> {
+        let exchange = self.exchange(Repeat::Harmless, requests);
+        Ok(self.in_time(exchange).await?.0)
+    }
+
+    async fn in_time<T>(
+        &self,
+        exchange: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let answered = time::timeout(self.deadline, exchange).await;
+        answered.unwrap_or(Err(Error::TimedOut("the proxy did not answer".into())))
+    }
+
+    async fn exchange<R: Exchange + ?Sized>(
         &self,
         repeat: Repeat,
-        request: &[Bytes],
-    ) -> Result<(BytesFrame, Owner), Error> {
+        request: &R,
+    ) -> Result<(R::Reply, Owner), Error> {
         let _slot = self.slots.acquire().await.expect("never closed");
         let mut used = self.take_idle();
         loop {
@@ -101,7 +145,7 @@ impl Control {
                 Some(connection) => connection,
                 None => self.connector.enter().await?,
             };
-            match connection.exchange(request).await {
+            match request.over(&mut connection).await {
                 Ok(answer) => {
                     let owner = connection.owner();
                     self.idle().push(connection);

@@ -5,6 +5,26 @@ use std::net::SocketAddr;
 use infinicache_engine::Error;
 use infinicache_wire::front;
 
+/// The reason given when a server does not know the `IC.*` commands.
+const PLAIN_REDIS: &str = "the server is a plain Redis, not infinicache";
+
+/// Returns the error for a server that speaks the Redis protocol but is not infinicache.
+pub(crate) fn plain_redis() -> Error {
+    Error::Refused(PLAIN_REDIS.into())
+}
+
+/// Returns whether `error` is the one of [`plain_redis`].
+pub(crate) fn is_plain_redis(error: &Error) -> bool {
+    matches!(error, Error::Refused(reason) if reason == PLAIN_REDIS)
+}
+
+/// Returns whether an `ERR` reply rejects one of the `IC.*` commands as unknown.
+fn rejects_our_command(reply: &str) -> bool {
+    // Redis quotes the name with backticks before version 7.
+    let name = reply.strip_prefix("unknown command ");
+    name.is_some_and(|name| name.trim_start_matches(['\'', '`']).starts_with("IC."))
+}
+
 /// What an error answer means: its first word says.
 pub(crate) fn refusal(text: &str) -> Error {
     let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
@@ -23,6 +43,7 @@ pub(crate) fn refusal(text: &str) -> Error {
         },
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
+        "ERR" if rejects_our_command(rest) => plain_redis(),
         "ERR" => Error::Refused(rest.into()),
         _ => Error::Refused(text.into()),
     }
@@ -54,6 +75,27 @@ pub fn refusal_text(error: &Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_without_our_commands_is_a_plain_redis() {
+        for (reply, expected) in [
+            (
+                "ERR unknown command 'IC.NODES', with args beginning with: ",
+                true,
+            ),
+            (
+                "ERR unknown command `IC.FRONT`, with args beginning with: ",
+                true,
+            ),
+            (
+                "ERR unknown command 'HSET', with args beginning with: 'IC.' ",
+                false,
+            ),
+            ("NOAUTH Authentication required.", false),
+        ] {
+            assert_eq!(is_plain_redis(&refusal(reply)), expected, "{reply}");
+        }
+    }
 
     #[test]
     fn the_first_word_of_an_error_answer_says_what_to_do() {

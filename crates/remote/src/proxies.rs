@@ -10,6 +10,7 @@ use infinicache_wire::control::PoolStatus;
 
 use crate::{
     address::Address,
+    error_reply::is_plain_redis,
     hash_ring::HashRing,
     proxy::{Proxy, ProxyOptions},
 };
@@ -33,7 +34,7 @@ impl ProxySet {
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if there is no address, and what went wrong with the first if none can
+    /// [`Error::Refused`] if there is no address or one is a plain Redis, and what went wrong with the first if none can
     /// be reached.
     pub async fn connect(
         mut addresses: Vec<Address>,
@@ -50,10 +51,21 @@ impl ProxySet {
         } else {
             None
         };
-        let proxy = |address| Proxy::new(address, &options, tls.as_ref(), budget.clone());
+        // A hibernating cache may have to start its proxies before it answers `AUTH` or `SELECT`.
+        let proxy = |at| {
+            Proxy::with_setup_timeout(at, &options, tls.as_ref(), budget.clone(), options.deadline)
+        };
         let proxies: Vec<Proxy> = addresses.into_iter().map(proxy).collect();
 
         let views = join_all(proxies.iter().map(Proxy::fetch_status)).await;
+        // Even one is fatal: `SCAN` and `DEL` would succeed there, on somebody else's keys.
+        for (proxy, view) in proxies.iter().zip(&views) {
+            if view.as_ref().is_err_and(is_plain_redis) {
+                let address = proxy.address();
+                let reason = format!("{address} is a plain Redis server, not infinicache");
+                return Err(Error::Refused(reason));
+            }
+        }
         if views.iter().all(Result::is_err) {
             let none = Error::Refused("the address of a proxy is needed".into());
             return Err(views.into_iter().find_map(Result::err).unwrap_or(none));

@@ -29,9 +29,10 @@ use tracing::debug;
 use crate::{
     address::{Address, Login},
     connection::Owner,
-    connector::{Connector, LONGEST_PAUSE},
+    connector::{Connector, DIAL_DEADLINE, LONGEST_PAUSE},
     control::Control,
     direct::{Direct, Routed},
+    error_reply::plain_redis,
     pool_status::{StatusCache, propose},
     relay::{Relay, Relayed},
 };
@@ -104,13 +105,24 @@ impl Proxy {
         tls: Option<&TlsClient>,
         budget: Budget,
     ) -> Self {
+        Self::with_setup_timeout(at, options, tls, budget, DIAL_DEADLINE)
+    }
+
+    /// Like [`Self::new`], but waits up to `setup_timeout` for the replies to `AUTH` and `SELECT`.
+    pub(crate) fn with_setup_timeout(
+        at: Address,
+        options: &ProxyOptions,
+        tls: Option<&TlsClient>,
+        budget: Budget,
+        setup_timeout: Duration,
+    ) -> Self {
         let address = at.to_string();
         let login = at.login().or(options.login.as_ref());
         let tls = tls.filter(|_| at.is_tls());
         let tls = tls.map(|tls| (tls.clone(), at.name().to_owned()));
         let connector = Connector::new(address.clone(), login.cloned(), tls);
         let connector = connector.with(options.secret.clone(), options.longest_pause);
-        let connector = Arc::new(connector);
+        let connector = Arc::new(connector.with_setup(at.database(), setup_timeout));
         Self(Arc::new(ProxyInner {
             address,
             control: Control::new(connector.clone(), options.connections, options.deadline),
@@ -194,6 +206,42 @@ impl Proxy {
     /// Where a value is that is not read: to the cache it does not count as used.
     pub async fn peek(&self, key: &[u8]) -> Result<Option<LocatedValue>, Error> {
         self.locate_by(key, false, true).await
+    }
+
+    /// Like [`Self::peek`] for each of `keys`, in one round trip.
+    ///
+    /// # Errors
+    ///
+    /// The outer error means that the proxy did not answer. An inner one concerns that key alone.
+    pub async fn peek_many(
+        &self,
+        keys: impl IntoIterator<Item = Bytes>,
+    ) -> Result<Vec<Result<Option<LocatedValue>, Error>>, Error> {
+        let peek = |key| ControlCommand::Locate {
+            key,
+            direct: false,
+            peek: true,
+        };
+        let commands: Vec<_> = keys.into_iter().map(peek).collect();
+        let replies = self.0.control.ask_each(&commands).await?;
+        let found = |located| LocatedValue::new(self.clone(), located, None);
+        let replies = replies.into_iter();
+        Ok(replies.map(|it| it?.map(found).transpose()).collect())
+    }
+
+    /// Checks that the server is not a plain Redis, without waking a hibernating cache.
+    ///
+    /// # Errors
+    ///
+    /// Only if it certainly is one. A server that is down or refuses `INFO` passes.
+    pub async fn ensure_not_redis(&self) -> Result<(), Error> {
+        let info = self.control().info("server").await.unwrap_or_default();
+        let has = |field| info.lines().any(|line| line.starts_with(field));
+        // A hibernating cache reports neither of these fields.
+        if has("process_id:") && !has("infinicache_version:") {
+            return Err(plain_redis());
+        }
+        Ok(())
     }
 
     async fn locate_by(
