@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_backoff::Backoff;
-use infinicache_client::Client;
+use infinicache_client::{Client, ErrorKind};
 use tokio::time;
 
 use crate::{
@@ -49,7 +49,11 @@ impl SharedTarget {
             Target::Infinicache(addresses) => {
                 let connecting = native::connect(addresses, users, timeout);
                 let connected = time::timeout(timeout, connecting).await;
-                Some(connected.map_err(|_| Failure::TimedOut)??)
+                let connected = connected.map_err(|_| Failure::TimedOut)?;
+                Some(connected.map_err(|error| match error.kind() {
+                    ErrorKind::InvalidInput => Failure::Setup(error.to_string()),
+                    _ => error.into(),
+                })?)
             }
         };
         Ok(Self {

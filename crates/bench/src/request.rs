@@ -79,6 +79,9 @@ pub enum Failure {
     /// The server said no, with this word.
     #[error("refused: {0}")]
     Refused(String),
+    /// The server rejected the connection setup, for this reason.
+    #[error("{0}")]
+    Setup(String),
     /// The server does not speak the protocol.
     #[error("protocol violation")]
     Protocol,

@@ -4,8 +4,8 @@ use std::{fmt, net::SocketAddr, str::FromStr};
 
 use infinicache_remote::{Address, ParseAddressError};
 
-/// Who is measured, written `redis://[[user]:password@]host[:port][/0]` or
-/// `infinicache://[[user]:password@]host[:port],...`.
+/// The server to measure, written `host:port`, `redis://[[user]:password@]host[:port][/database]`
+/// or `infinicache://[[user]:password@]host[:port][/database],...`.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
     /// Any server that speaks RESP.
@@ -17,11 +17,11 @@ pub enum Target {
 /// Why a text is no target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseTargetError {
-    /// It begins with neither.
-    #[error("redis://HOST:PORT or infinicache://HOST:PORT is expected")]
+    /// It is neither `host:port` nor a URL of a known scheme.
+    #[error("expected HOST:PORT, redis://HOST:PORT or infinicache://HOST:PORT")]
     Scheme,
     /// It asks for TLS.
-    #[error("rediss:// is not measured: requests are not encrypted")]
+    #[error("TLS (rediss://) is not supported here: use the unencrypted port")]
     Tls,
     /// What follows is no address.
     #[error(transparent)]
@@ -29,6 +29,36 @@ pub enum ParseTargetError {
 }
 
 impl Target {
+    /// Parses the value of `--server`: one target, or a comma-separated list of addresses.
+    ///
+    /// A list selects the infinicache protocol, because only that client shards keys.
+    ///
+    /// # Errors
+    ///
+    /// If an item is not a valid target.
+    pub fn from_servers(text: &str) -> Result<Self, ParseTargetError> {
+        if !text.contains(',') {
+            return text.parse();
+        }
+        let mut addresses = Vec::new();
+        for item in text.split(',') {
+            match item.trim().parse()? {
+                Self::Redis(address) => addresses.push(address),
+                Self::Infinicache(more) => addresses.extend(more),
+            }
+        }
+        Ok(Self::Infinicache(addresses))
+    }
+
+    /// Applies `change` to each address.
+    #[must_use]
+    pub fn map(self, change: impl Fn(Address) -> Address) -> Self {
+        match self {
+            Self::Redis(address) => Self::Redis(change(address)),
+            Self::Infinicache(all) => Self::Infinicache(all.into_iter().map(change).collect()),
+        }
+    }
+
     /// The protocol: `redis` or `infinicache`.
     pub fn scheme(&self) -> &'static str {
         match self {
@@ -37,11 +67,15 @@ impl Target {
         }
     }
 
-    /// Another server of the same protocol, which wants no login.
+    /// Returns a target at `address` with the same protocol and database, and no login.
     pub fn at(&self, address: SocketAddr) -> Self {
+        let address = Address::from(address);
         match self {
-            Self::Redis(_) => Self::Redis(address.into()),
-            Self::Infinicache(_) => Self::Infinicache(vec![address.into()]),
+            Self::Redis(old) => Self::Redis(address.with_database(old.database())),
+            Self::Infinicache(old) => {
+                let database = old.first().map_or(0, Address::database);
+                Self::Infinicache(vec![address.with_database(database)])
+            }
         }
     }
 }
@@ -58,6 +92,11 @@ impl FromStr for Target {
             }
             Some(("redis", _)) => Ok(Self::Redis(text.parse()?)),
             Some(("rediss", _)) => Err(ParseTargetError::Tls),
+            None if text.contains(',') => Self::from_servers(text),
+            // Without the port, a misplaced word would be taken for a host name.
+            None if text.rsplit(']').next().is_some_and(|it| it.contains(':')) => {
+                Ok(Self::Redis(text.parse()?))
+            }
             _ => Err(ParseTargetError::Scheme),
         }
     }
@@ -67,9 +106,10 @@ impl fmt::Display for Target {
     /// Without passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Redis(address) => write!(f, "redis://{address}"),
+            Self::Redis(address) => write!(f, "redis://{address}{}", address.path()),
             Self::Infinicache(addresses) => {
-                let addresses: Vec<_> = addresses.iter().map(Address::as_str).collect();
+                let shown = |address: &Address| format!("{address}{}", address.path());
+                let addresses: Vec<_> = addresses.iter().map(shown).collect();
                 write!(f, "infinicache://{}", addresses.join(","))
             }
         }
@@ -91,6 +131,8 @@ mod tests {
         for (text, shown, login) in [
             ("redis://127.0.0.1:6379", "redis://127.0.0.1:6379", None),
             ("redis://[::1]:6379/", "redis://[::1]:6379", None),
+            ("127.0.0.1:6379", "redis://127.0.0.1:6379", None),
+            ("redis://a:1/3", "redis://a:1/3", None),
             ("redis://a", "redis://a:6379", None),
             ("redis://a:1/0", "redis://a:1", None),
             (
@@ -124,11 +166,13 @@ mod tests {
     fn what_is_no_target_is_refused() {
         for text in [
             "",
-            "127.0.0.1:6379",
+            "cache",
+            "[::1]",
+            "a:1,",
             "http://a:1",
             "redis://",
             "redis://:1",
-            "redis://a:1/1",
+            "redis://a:1/x",
             "redis://a:70000",
             "rediss://a:1",
             "infinicache://a:1,",
@@ -136,6 +180,19 @@ mod tests {
         ] {
             assert!(text.parse::<Target>().is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn several_servers_select_the_infinicache_protocol() {
+        for (text, shown) in [
+            ("a:1", "redis://a:1"),
+            ("infinicache://a:1", "infinicache://a:1"),
+            ("a:1,redis://b:2/3", "infinicache://a:1,b:2/3"),
+        ] {
+            assert_eq!(Target::from_servers(text).unwrap().to_string(), shown);
+        }
+        let tls = Target::from_servers("a:1,rediss://b:2");
+        assert_eq!(tls, Err(ParseTargetError::Tls));
     }
 
     #[test]

@@ -71,15 +71,24 @@ fn speed(total: &RoundDocument) -> String {
 fn times(answered: &AnsweredDocument) -> String {
     let latency = &answered.latency;
     let (p50, p90, p99) = (
-        figure(latency.p50),
-        figure(latency.p90),
-        figure(latency.p99),
+        duration(latency.p50),
+        duration(latency.p90),
+        duration(latency.p99),
     );
-    let (p999, max) = (figure(latency.p999), figure(latency.max));
+    let (p999, max) = (duration(latency.p999), duration(latency.max));
     format!(
-        "{:>9}  p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  max {max} µs",
+        "{:>9}  p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  max {max}",
         answered.count
     )
+}
+
+/// Formats microseconds in the unit that suits them: `950 µs`, `18.4 ms`, `2.50 s`.
+fn duration(micros: f64) -> String {
+    match micros {
+        1e6.. => format!("{} s", figure(micros / 1e6)),
+        1e3.. => format!("{} ms", figure(micros / 1e3)),
+        _ => format!("{} µs", figure(micros)),
+    }
 }
 
 fn write_memory(text: &mut String, memory: &Memory, bytes: u64) -> std::fmt::Result {
@@ -88,7 +97,8 @@ fn write_memory(text: &mut String, memory: &Memory, bytes: u64) -> std::fmt::Res
         let each = used as f64 / bytes.max(1) as f64;
         format!("{}B used, {each:.2} a byte of value", figure(used as f64))
     });
-    let resident = resident.map(|it| format!("{}B resident where asked", figure(it as f64)));
+    let resident =
+        resident.map(|it| format!("{}B resident in the server process", figure(it as f64)));
     let told: Vec<String> = [used, resident].into_iter().flatten().collect();
     if told.is_empty() {
         Ok(())
@@ -150,6 +160,12 @@ mod tests {
             text.contains("get p50 µs      2.00x  (2.00-2.00)  10.0 : 20.0"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn latencies_use_a_suitable_unit() {
+        let shown = [950.0, 18_400.0, 2.5e6].map(duration);
+        assert_eq!(shown, ["950 µs", "18.4 ms", "2.50 s"]);
     }
 
     #[test]

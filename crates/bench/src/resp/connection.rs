@@ -34,7 +34,7 @@ pub struct RespConnection {
 }
 
 impl RespConnection {
-    /// Connects, and gives the login if the address has one.
+    /// Connects, then authenticates and selects the database if the address has them.
     ///
     /// # Errors
     ///
@@ -50,19 +50,41 @@ impl RespConnection {
         if let Some(Login { user, password }) = address.login() {
             let (user, password) = (user.as_bytes(), password.as_bytes());
             match user {
-                b"" => request::encode(&mut connection.out, &[b"AUTH", password]),
-                _ => request::encode(&mut connection.out, &[b"AUTH", user, password]),
-            }
-            connection.stream.write_all(&connection.out).await?;
-            connection.out.clear();
-            let (mut reader, _) = connection.stream.split();
-            match connection.replies.head(&mut reader).await? {
-                Head::Simple(_) => {}
-                Head::Error(text) => return Err(refused(text)),
-                _ => return Err(Failure::Protocol),
+                b"" => connection.set_up(&[b"AUTH", password], refused).await?,
+                _ => {
+                    connection
+                        .set_up(&[b"AUTH", user, password], refused)
+                        .await?
+                }
             }
         }
+        if address.database() != 0 {
+            let database = address.database().to_string();
+            let failed = |reply: &[u8]| {
+                let reply = reply.escape_ascii();
+                Failure::Setup(format!("cannot select database {database}: {reply}"))
+            };
+            let select = [b"SELECT", database.as_bytes()];
+            connection.set_up(&select, failed).await?;
+        }
         Ok(connection)
+    }
+
+    /// Sends a command that is answered with `OK`. `failed` converts an error reply.
+    async fn set_up(
+        &mut self,
+        command: &[&[u8]],
+        failed: impl FnOnce(&[u8]) -> Failure,
+    ) -> Result<(), Failure> {
+        request::encode(&mut self.out, command);
+        self.stream.write_all(&self.out).await?;
+        self.out.clear();
+        let (mut reader, _) = self.stream.split();
+        match self.replies.head(&mut reader).await? {
+            Head::Simple(_) => Ok(()),
+            Head::Error(text) => Err(failed(text)),
+            _ => Err(Failure::Protocol),
+        }
     }
 
     /// Sends requests one after another, and tells of each answer in the same order.
