@@ -9,6 +9,7 @@
 //!
 //! With `--hibernate-after`, the proxies end while the cache is idle.
 
+mod access;
 mod class;
 mod greeting;
 mod hibernation;
@@ -17,6 +18,7 @@ mod proxy;
 mod replicas;
 mod test_options;
 
+pub use access::AccessFiles;
 pub use class::ClassPlan;
 pub use plan::{Plan, random_secret};
 pub use test_options::TestOptions;
@@ -145,6 +147,8 @@ async fn serve(
             proxies.iter_mut().for_each(ProxyProcess::forget);
         }
         hibernation.sleep().await?;
+        // The file may have been emptied meanwhile, and new proxies would start without users.
+        plan.access.check()?;
         try_join_all(proxies.iter_mut().map(|it| it.start(READY))).await?;
     }
 }

@@ -1,6 +1,9 @@
 //! What `up` prints when the cache is ready.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path,
+};
 
 use anyhow::Result;
 
@@ -43,6 +46,7 @@ fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
         .classes
         .iter()
         .fold(String::new(), |text, it| format!("{text}{it}, "));
+    let (redis_login, login) = login_flags(plan);
     let server = if redis == DEFAULT_SERVER {
         String::new()
     } else {
@@ -51,10 +55,10 @@ fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
     format!(
         "infinicache is ready at {redis}: {nodes} nodes of {memory}, {classes}code {data}+{parity}\n\
          \n\
-         \x20   redis-cli -h {host} -p {port} SET greeting hello\n\
-         \x20   redis-cli -h {host} -p {port} GET greeting\n\
-         \x20   infinicache put backup ./backup.tar{server}\n\
-         \x20   infinicache get backup -o ./copy.tar{server}\n\
+         \x20   redis-cli -h {host} -p {port}{redis_login} SET greeting hello\n\
+         \x20   redis-cli -h {host} -p {port}{redis_login} GET greeting\n\
+         \x20   infinicache put backup ./backup.tar{server}{login}\n\
+         \x20   infinicache get backup -o ./copy.tar{server}{login}\n\
          \n\
          {others}\
          status    http://{admin}/\n\
@@ -63,4 +67,21 @@ fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
          \n\
          Ctrl-C stops everything.\n"
     )
+}
+
+/// Returns the flags with which `redis-cli` and `infinicache` authenticate to this cache.
+fn login_flags(plan: &Plan) -> (&'static str, String) {
+    if let Some(file) = &plan.access.password_file {
+        let file = path::absolute(file).unwrap_or_else(|_| file.clone());
+        let file = file.to_string_lossy();
+        let quoted = shlex::try_quote(&file).unwrap_or("FILE".into());
+        (" --askpass", format!(" --password-file {quoted}"))
+    } else if plan.access.acl_file.is_some() {
+        (
+            " --user NAME --askpass",
+            " --user NAME --password-file FILE".into(),
+        )
+    } else {
+        ("", String::new())
+    }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
 use infinicache_proxy::config::TierOptions;
 
-use super::{class::ClassPlan, replicas::Replica, test_options::TestOptions};
+use super::{access::AccessFiles, class::ClassPlan, replicas::Replica, test_options::TestOptions};
 use crate::{
     activator::{self, lifecycle::ProcessTimings},
     launcher::Launcher,
@@ -51,6 +51,8 @@ pub struct Plan {
     pub max_object_bytes: Option<ByteSize>,
     /// Buffers of the proxy.
     pub buffer_bytes: ByteSize,
+    /// How clients authenticate.
+    pub access: AccessFiles,
     /// What is behind the pool.
     pub tiers: TierOptions,
     /// The secret of the pool.
@@ -142,7 +144,7 @@ impl Plan {
         if let Some(advertise) = &self.test_options.advertise {
             launcher = launcher.env("INFINICACHE_ADVERTISE", advertise);
         }
-        Ok(launcher)
+        Ok(self.access.configure(launcher))
     }
 
     fn names(&self) -> impl Iterator<Item = String> {
@@ -208,6 +210,7 @@ mod tests {
             hibernate_after: None,
             max_object_bytes: None,
             buffer_bytes: ByteSize(1 << 30),
+            access: AccessFiles::default(),
             tiers: TierOptions::from_arg_matches(&flags).unwrap(),
             secret: random_secret().unwrap(),
             log: "info".into(),

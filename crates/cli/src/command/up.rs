@@ -11,7 +11,7 @@ use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
 use crate::{
-    cluster::{self, ClassPlan, Plan, TestOptions},
+    cluster::{self, AccessFiles, ClassPlan, Plan, TestOptions},
     exit, launcher, leash,
 };
 
@@ -21,8 +21,15 @@ const MIN_MEMORY: ByteSize = ByteSize(1 << 20);
 /// Most nodes of one machine; each is a process.
 const MAX_NODES: usize = 512;
 
+const EXAMPLES: &str = "\
+Examples:
+  infinicache up
+  infinicache up --nodes 6 --data 4 --parity 2 --memory 1GiB
+  infinicache up --password-file ./password";
+
 // Not `Debug`: it holds the secret.
 #[derive(Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Up {
     /// How many nodes
     #[arg(long, env = "INFINICACHE_NODE_COUNT", default_value_t = 14)]
@@ -128,6 +135,9 @@ pub struct Up {
     secret: Option<String>,
 
     #[command(flatten)]
+    access: AccessFiles,
+
+    #[command(flatten)]
     tiers: TierOptions,
 
     #[command(flatten)]
@@ -208,6 +218,7 @@ impl Up {
             self.port
         );
         self.check_classes()?;
+        self.access.check()?;
         let secret = match self.secret {
             Some(secret) => secret,
             None => cluster::random_secret()?,
@@ -226,6 +237,7 @@ impl Up {
             hibernate_after: self.hibernate_after,
             max_object_bytes: self.max_object_bytes,
             buffer_bytes: self.buffer_bytes,
+            access: self.access,
             tiers: self.tiers,
             secret,
             log,
