@@ -3,12 +3,14 @@
 mod bench;
 #[cfg(feature = "kubernetes")]
 mod cache;
+mod completions;
 mod del;
 #[cfg(feature = "kubernetes")]
 mod doctor;
 mod front;
 mod get;
 mod job;
+mod ls;
 mod manifests;
 #[cfg(not(feature = "kubernetes"))]
 mod no_kubernetes;
@@ -19,15 +21,17 @@ mod proxy;
 mod put;
 mod replay;
 mod stat;
+mod target;
 mod up;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use infinicache_daemon::{telemetry, traces::TraceOptions};
 
 #[cfg(not(feature = "kubernetes"))]
 use self::{no_kubernetes as cache, no_kubernetes as doctor};
+use crate::help;
 
 /// What goes wrong. The proxy reports what a node finds wrong, in terms of objects. The command that
 /// calls the API of a cluster reports what goes wrong there.
@@ -35,9 +39,9 @@ const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off";
 
 /// An in-memory cache for large objects, erasure-coded over nodes that sleep when they hold nothing.
 #[derive(Parser)]
-#[command(version, max_term_width = 100)]
+#[command(version, max_term_width = 100, mut_subcommands = help::with_unwrapped_examples)]
 pub struct Cli {
-    /// What to log to standard error: a level, or levels by module
+    /// Log filter for standard error: a level, or levels by module
     #[arg(
         long,
         global = true,
@@ -62,20 +66,29 @@ pub enum Command {
     /// hold nothing. Ctrl-C stops everything.
     Up(up::Up),
 
-    /// Make a file the value of a key
+    /// Upload a file or a directory
     ///
-    /// The value is coded here and sent to the nodes while it is read. Until it
-    /// is whole, others read the value before; Ctrl-C leaves that one in place,
-    /// and so does a file that changes as it is read.
+    /// Readers see the previous value of a key until its upload is complete.
+    /// Ctrl-C leaves the previous value in place, and so does a file that changes
+    /// while it is read.
+    ///
+    /// Each file of a directory is stored as KEY/PATH. Symbolic links are followed;
+    /// special files and empty directories are not stored.
     Put(put::Put),
 
-    /// Write the value of a key to a file or standard output
+    /// Download a value to a file or standard output, or a prefix to a directory
     Get(get::Get),
 
-    /// Delete values
+    /// List keys and their sizes
+    ///
+    /// Keys are sorted. Listing does not count as an access for eviction, and does
+    /// not load values from the backing store.
+    Ls(ls::Ls),
+
+    /// Delete keys, by name or by prefix
     Del(del::Del),
 
-    /// Show what is known of a value, and which nodes hold its chunks
+    /// Show the size and expiry of a value, and which nodes hold its chunks
     Stat(stat::Stat),
 
     /// Show the nodes, and how full they are
@@ -84,35 +97,41 @@ pub enum Command {
     /// Show the policies that a cache follows
     Policy(policy::ShowPolicies),
 
-    /// Start or end a job: keys with a quota and an end
+    /// Start or end a job: a key prefix with a quota and an expiry time
     Job(job::JobCommand),
 
-    /// Measure how fast a cache is, alone or against another
+    /// Measure the throughput and latency of a cache, or compare two servers
     ///
-    /// Keys of its own are set, asked for, and deleted; stopped early, it leaves
-    /// them behind. Requests that fail are counted, and make the command fail.
+    /// It writes, reads and finally deletes its own keys; if interrupted, it leaves
+    /// them behind. Every combination of size, mix, keys, connections and pipeline
+    /// is measured. The command fails if any request does.
     Bench(Box<bench::Bench>),
 
-    /// Ask a cache for what a trace says, as one that stands before something slower
+    /// Replay a request trace against a cache
     ///
-    /// A GET that misses is followed by a SET of what was missed. Tells how many
-    /// were hits, how long they took, and what the nodes cost meanwhile.
+    /// A GET that misses is followed by a SET, as in a cache in front of slower
+    /// storage. Reports the hit rate, the latency and the cost of the nodes.
     Replay(Box<replay::Replay>),
 
     /// Write the Knative Services of a pool's nodes, as YAML
     Manifests(manifests::Manifests),
 
-    /// Make, see, scale and delete the caches of a Kubernetes cluster, whose operator looks after them
+    /// Create, inspect, scale and delete caches that the Kubernetes operator manages
+    #[cfg_attr(not(feature = "kubernetes"), command(hide = true))]
     Cache(cache::Cache),
 
-    /// Find out what is wrong with a cache on a Kubernetes cluster
+    /// Diagnose a cache on a Kubernetes cluster
+    #[cfg_attr(not(feature = "kubernetes"), command(hide = true))]
     Doctor(doctor::Doctor),
 
-    /// Serve Redis clients on this machine, for a cache that is elsewhere
+    /// Run a sidecar that serves local Redis clients from a remote cache
     ///
-    /// Applications connect to it with any Redis client. It sends long values to the nodes itself,
-    /// and fetches them from there; the proxy is only asked where they are.
+    /// Applications connect to it with any Redis client. It transfers large values directly to and
+    /// from the nodes, and asks the proxy only where they are.
     Front(front::Front),
+
+    /// Print a shell completion script
+    Completions(completions::Completions),
 
     /// Run a node; `up` starts its nodes with this
     #[command(hide = true)]
@@ -139,6 +158,7 @@ impl Cli {
             Command::Up(up) => up.run(self.log),
             Command::Put(put) => put.run(),
             Command::Get(get) => get.run(),
+            Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
             Command::Stat(stat) => stat.run(),
             Command::Pool(pool) => pool.run(),
@@ -150,6 +170,7 @@ impl Cli {
             Command::Cache(cache) => cache.run(),
             Command::Doctor(doctor) => doctor.run(),
             Command::Front(front) => front.run(),
+            Command::Completions(completions) => completions.run(&Self::command()),
             Command::Node(node) => node.run(),
             Command::Proxy(proxy) => proxy.run(),
         }
@@ -158,8 +179,6 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -1,8 +1,12 @@
 //! How a command reaches the cache, and how it takes its leave.
 
-use std::{ffi::OsString, fmt, io, path::PathBuf, time::Duration};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
@@ -22,7 +26,10 @@ use crate::exit::Ending;
 /// are always under way.
 const BUDGET: usize = 64 << 20;
 
-/// The same for all clients of a front.
+/// Buffer memory for each of several parallel transfers, if that adds up to more.
+const BUDGET_PER_TRANSFER: usize = 8 << 20;
+
+/// Buffer memory for all clients of a front.
 const FRONT_BUDGET: usize = 256 << 20;
 
 /// How long a front leaves a proxy alone at most that could not be reached: its clients wait.
@@ -38,9 +45,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Servers {
-    /// The cache's proxy, or all of them: each owns part of the keys
+    /// Address of the cache; with a comma-separated list, keys are sharded over several caches
     ///
-    /// HOST:PORT, or a URL as in REDIS_URL: redis://[USER:PASSWORD@]HOST[:PORT][/0], or rediss:// for TLS.
+    /// HOST:PORT, or a URL as in REDIS_URL: redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS.
     #[arg(
         long = "server",
         env = "INFINICACHE_SERVERS",
@@ -52,7 +59,11 @@ pub struct Servers {
     )]
     addresses: Vec<Address>,
 
-    /// How long the transfer may stand still before it is given up
+    /// Database to use, as with Redis SELECT (0 to 15); overrides the one in the URL
+    #[arg(long, value_name = "N")]
+    db: Option<u32>,
+
+    /// Give up after this long without progress
     #[arg(
         long,
         env = "INFINICACHE_TIMEOUT",
@@ -66,14 +77,19 @@ pub struct Servers {
     #[arg(long, env = "INFINICACHE_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
 
-    /// File with the authorities that sign the cache's certificate; those that the system trusts, if not given
+    /// User to authenticate as with --password-file
+    #[arg(long, requires = "password_file", value_name = "NAME")]
+    user: Option<String>,
+
+    /// File with the CA certificates for TLS, instead of those that the system trusts
     #[arg(long, env = "INFINICACHE_CA_FILE", value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
 
 impl fmt::Display for Servers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<_> = self.addresses.iter().map(Address::as_str).collect();
+        let shown = |address: Address| format!("{address}{}", address.path());
+        let addresses: Vec<_> = self.addresses().map(shown).collect();
         f.write_str(&addresses.join(", "))
     }
 }
@@ -87,7 +103,21 @@ impl Servers {
     ///
     /// Those of connecting and of `operation`, and [`Ending::Signal`].
     pub fn run(&self, operation: impl AsyncFnOnce(&Client) -> Result<()>) -> Result<()> {
-        run(self.connect(), operation, Client::flush)
+        self.run_parallel(1, operation)
+    }
+
+    /// Like [`Self::run`], with buffer memory for this many concurrent `transfers`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::run`].
+    pub fn run_parallel(
+        &self,
+        transfers: usize,
+        operation: impl AsyncFnOnce(&Client) -> Result<()>,
+    ) -> Result<()> {
+        let budget = BUDGET.max(transfers * BUDGET_PER_TRANSFER);
+        run(self.connect(budget), operation, Client::flush)
     }
 
     /// The same for what operators want to know, and applications do not.
@@ -99,49 +129,57 @@ impl Servers {
         run(self.proxies(), operation, ProxySet::told)
     }
 
-    async fn connect(&self) -> Result<Client> {
+    async fn connect(&self, budget: usize) -> Result<Client> {
         let mut options = ClientOptions::default()
             .deadline(self.timeout)
-            .budget(BUDGET);
-        if let Some(password) = self.password()? {
-            options = options.password(password);
-        }
+            .budget(budget);
         if let Some(file) = &self.ca_file {
             options = options.authorities(file);
         }
-        let addresses = self.addresses.iter().map(Address::to_url);
-        Ok(options.connect(addresses).await?)
+        let login = self.login()?;
+        let urls = self.addresses().map(|address| match &login {
+            Some(login) => address.or_login(login.clone()).to_url(),
+            None => address.to_url(),
+        });
+        Ok(options.connect(urls).await?)
     }
 
     async fn proxies(&self) -> Result<ProxySet> {
-        let (addresses, authorities) = (self.addresses.clone(), self.ca_file.clone());
+        let (addresses, authorities) = (self.addresses().collect(), self.ca_file.clone());
         let options = self.proxy_options()?;
         Ok(ProxySet::connect(addresses, options, authorities, BUDGET).await?)
     }
 
     fn proxy_options(&self) -> Result<ProxyOptions> {
         Ok(ProxyOptions {
-            login: self.password()?.map(Login::of_default_user),
+            login: self.login()?,
             deadline: self.timeout,
             ..ProxyOptions::default()
         })
     }
 
-    /// One proxy, for a front: where it is, and how any of its pool is reached.
+    /// Returns what a front needs: the address of one proxy, a handle to it that does not use
+    /// `secret`, and a function that connects to any proxy of the same cache.
     ///
     /// # Errors
     ///
-    /// If there are several, or the files cannot be read.
+    /// If there are several addresses, a database is selected, or the files cannot be read.
     pub fn pool(
         &self,
         secret: Option<Secret>,
-    ) -> Result<(Address, impl Fn(Address) -> Proxy + use<>)> {
+    ) -> Result<(Address, Proxy, impl Fn(Address) -> Proxy + use<>)> {
         let [address] = &self.addresses[..] else {
             bail!(
                 "a front serves the clients of one cache, not of {}",
                 self.addresses.len()
             );
         };
+        ensure!(
+            self.addresses().all(|address| address.database() == 0),
+            Ending::Invalid(
+                "a front serves all databases: its clients choose one with SELECT".into()
+            )
+        );
         let tls = if address.is_tls() {
             Some(TlsClient::new(self.ca_file.as_deref())?)
         } else {
@@ -149,23 +187,45 @@ impl Servers {
         };
         let options = ProxyOptions {
             longest_pause: FRONT_PAUSE,
-            secret,
             ..self.proxy_options()?
         };
         let budget = Budget::new(FRONT_BUDGET);
+        let probe = Proxy::new(address.clone(), &options, tls.as_ref(), budget.clone());
+        let options = ProxyOptions { secret, ..options };
         let reach = move |at| Proxy::new(at, &options, tls.as_ref(), budget.clone());
-        Ok((address.clone(), reach))
+        Ok((address.clone().with_database(0), probe, reach))
     }
 
-    fn password(&self) -> Result<Option<String>> {
-        let Some(file) = &self.password_file else {
-            return Ok(None);
-        };
-        let what = || format!("cannot read the password file {}", file.display());
-        let password = read_secret_file(file).with_context(what)?;
-        let password = String::from_utf8(password).with_context(what)?;
-        Ok(Some(password.trim_ascii_end().to_owned()))
+    fn login(&self) -> Result<Option<Login>> {
+        let password = self
+            .password_file
+            .as_deref()
+            .map(read_password)
+            .transpose()?;
+        let user = self.user.clone().unwrap_or_default();
+        Ok(password.map(|password| Login { user, password }))
     }
+
+    /// Returns the addresses with `--db` applied.
+    fn addresses(&self) -> impl Iterator<Item = Address> {
+        let select = |address: &Address| {
+            let database = self.db.unwrap_or(address.database());
+            address.clone().with_database(database)
+        };
+        self.addresses.iter().map(select)
+    }
+}
+
+/// Reads a password from `file`, without trailing white space.
+///
+/// # Errors
+///
+/// If the file cannot be read or is not UTF-8.
+pub fn read_password(file: &Path) -> Result<String> {
+    let what = || format!("cannot read the password file {}", file.display());
+    let password = read_secret_file(file).with_context(what)?;
+    let password = String::from_utf8(password).with_context(what)?;
+    Ok(password.trim_ascii_end().to_owned())
 }
 
 /// Connects, runs `operation` to its end or until a signal, and takes leave: the client tells
@@ -230,36 +290,6 @@ pub fn time_span(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A key: the bytes of an argument, whatever they are.
-#[derive(Clone, Debug)]
-pub struct Key(OsString);
-
-impl From<OsString> for Key {
-    fn from(argument: OsString) -> Self {
-        Self(argument)
-    }
-}
-
-impl AsRef<[u8]> for Key {
-    fn as_ref(&self) -> &[u8] {
-        self.0.as_encoded_bytes()
-    }
-}
-
-impl Key {
-    /// The key as text; what is no text in it is replaced.
-    pub fn to_text(&self) -> String {
-        self.0.to_string_lossy().into_owned()
-    }
-}
-
-impl fmt::Display for Key {
-    /// In quotes, with what cannot be printed escaped.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -292,7 +322,7 @@ mod tests {
             "cache:port",
             "cache:65536",
             "[::1]",
-            "redis://cache:6378/1",
+            "redis://cache:6378/one",
         ] {
             assert!(address(text).is_err(), "{text:?}");
         }
@@ -306,14 +336,17 @@ mod tests {
     }
 
     #[test]
+    fn the_db_flag_overrides_the_url() {
+        let shown = |line: &str| Line::parse_from(line.split(' ')).servers.to_string();
+        assert_eq!(shown("x --server redis://a:1/3,b:2"), "a:1/3, b:2");
+        assert_eq!(shown("x --server redis://a:1/3,b:2 --db 5"), "a:1/5, b:2/5");
+        assert_eq!(shown("x --server redis://a:1/3 --db 0"), "a:1");
+    }
+
+    #[test]
     fn no_time_is_not_enough() {
         assert_eq!(time_span("10m"), Ok(Duration::from_mins(10)));
         assert!(time_span("0s").is_err());
         assert!(time_span("soon").is_err());
-    }
-
-    #[test]
-    fn a_key_prints_as_one_line() {
-        assert_eq!(Key::from(OsString::from("a\nb")).to_string(), r#""a\nb""#);
     }
 }

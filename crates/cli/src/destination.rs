@@ -89,11 +89,7 @@ fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
         None if path.file_name().is_some() => path.to_owned(),
         None => return Err(io::ErrorKind::IsADirectory.into()),
     };
-    let name = format!(
-        ".infinicache-{:016x}.part",
-        getrandom::u64().map_err(io::Error::other)?
-    );
-    let temporary = target.with_file_name(name);
+    let temporary = target.with_file_name(temporary_name()?);
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -103,6 +99,12 @@ fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
         let _ = file.set_permissions(present.permissions());
     }
     Ok((file, Some((temporary, target))))
+}
+
+/// Returns a random name for a file that is still being downloaded.
+pub(crate) fn temporary_name() -> io::Result<String> {
+    let random = getrandom::u64().map_err(io::Error::other)?;
+    Ok(format!(".infinicache-{random:016x}.part"))
 }
 
 impl fmt::Display for Destination {

@@ -8,6 +8,10 @@ use std::{
 
 use infinicache_client::{Error as ClientError, ErrorKind};
 use infinicache_engine::Error as ProxyError;
+use tokio::task;
+
+/// The exit status for a request that the cache refused.
+pub const REFUSED: u8 = 5;
 
 /// The statuses, for `--help`.
 const STATUSES: &str = "\
@@ -17,7 +21,7 @@ Exit status:
   2    wrong usage
   3    no such key, or a condition that did not hold
   4    the value is lost: too few of its chunks are left
-  5    refused: no room, or too large
+  5    refused: no room, too large, not authorized, or not infinicache
   6    timed out or unreachable; trying again may help
   130  interrupted";
 
@@ -26,12 +30,15 @@ pub fn help(examples: &str) -> String {
     format!("Examples:\n{examples}\n\n{STATUSES}")
 }
 
-/// How a command ends that did not do what was asked, though nothing failed.
+/// An outcome other than success that has its own exit status.
 #[derive(Debug, thiserror::Error)]
 pub enum Ending {
     /// There was nothing to do it to.
     #[error("no such key")]
     NoSuchKey,
+    /// There is no such key, and the arguments suggest that a directory was meant.
+    #[error("no such key; to download a directory, add --recursive")]
+    NotRecursive,
     /// The key has a value, and should have none.
     #[error("the key has a value already")]
     Present,
@@ -47,16 +54,28 @@ pub enum Ending {
     /// The arguments are wrong, as was said already.
     #[error("wrong usage")]
     Usage,
+    /// The arguments are invalid in a way that the parser cannot check.
+    #[error("{0}")]
+    Invalid(String),
+    /// Some files of a directory were not transferred.
+    #[error("{summary}")]
+    Incomplete {
+        /// How many, for the user.
+        summary: String,
+        /// The exit status.
+        status: u8,
+    },
 }
 
 impl Ending {
     fn status(&self) -> u8 {
         match self {
-            Self::NoSuchKey | Self::Present | Self::Absent => 3,
+            Self::NoSuchKey | Self::NotRecursive | Self::Present | Self::Absent => 3,
             // As a shell tells of those whom a signal ended: 13 is SIGPIPE.
             Self::OutputClosed => 128 + 13,
             Self::Signal(number) => 128 + number,
-            Self::Usage => 2,
+            Self::Usage | Self::Invalid(_) => 2,
+            Self::Incomplete { status, .. } => *status,
         }
     }
 
@@ -108,6 +127,15 @@ pub fn print(text: &str) -> anyhow::Result<()> {
     written.map_err(|error| unwritten("standard output", error))
 }
 
+/// Like [`print()`], but on another thread, so that Ctrl-C still works while a pager is not reading.
+///
+/// # Errors
+///
+/// As for [`unwritten`].
+pub async fn print_async(text: String) -> anyhow::Result<()> {
+    task::spawn_blocking(move || print(&text)).await?
+}
+
 /// Why a command ends that cannot write to `place`: quietly, if its reader has left.
 pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Error {
     match error.kind() {
@@ -117,7 +145,7 @@ pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Err
 }
 
 /// The exit status for an error, by whatever of its causes is known.
-fn status(error: &anyhow::Error) -> u8 {
+pub fn status(error: &anyhow::Error) -> u8 {
     let of_cause = |cause: &(dyn Error + 'static)| {
         let ending = cause.downcast_ref().map(Ending::status);
         let of_client = || cause.downcast_ref().map(status_of_client);
@@ -131,7 +159,7 @@ fn status_of_client(error: &ClientError) -> u8 {
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::PreconditionFailed => 3,
         ErrorKind::Lost => 4,
-        ErrorKind::NoRoom | ErrorKind::InvalidInput | ErrorKind::Unauthorized => 5,
+        ErrorKind::NoRoom | ErrorKind::InvalidInput | ErrorKind::Unauthorized => REFUSED,
         _ if error.is_retryable() => 6,
         // A file that gives nothing may do so later.
         ErrorKind::Io if is_late(error) => 6,
@@ -144,7 +172,7 @@ fn status_of_proxy(error: &ProxyError) -> u8 {
     match error {
         ProxyError::Miss => 3,
         ProxyError::Lost { .. } => 4,
-        ProxyError::OutOfMemory(_) | ProxyError::Refused(_) => 5,
+        ProxyError::OutOfMemory(_) | ProxyError::Refused(_) => REFUSED,
         ProxyError::TimedOut(_)
         | ProxyError::Unreachable(_)
         | ProxyError::Connection { .. }

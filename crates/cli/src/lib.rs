@@ -16,10 +16,12 @@
 //! - [`http`]: one request over one connection;
 //! - [`temporary`]: a cache for a benchmark;
 //! - [`connect`]: how the other commands reach a cache, and take their leave;
+//! - [`key`] and [`listing`]: keys as arguments and output, and the keys under a prefix;
+//! - [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
 //! - [`pipe`] and [`destination`]: the files that values come from and go to;
 //! - `doctor`: what can be wrong with a cache on a cluster, with the feature `kubernetes`;
 //! - `kubeconfig`: how the API of a cluster is reached, with it too;
-//! - [`progress`], [`table`] and [`human`]: what the user sees;
+//! - [`help`], [`progress`], [`table`] and [`human`]: what the user sees;
 //! - [`exit`]: how a command ends, and with which status.
 #![forbid(unsafe_code)]
 
@@ -28,16 +30,21 @@ pub mod cluster;
 pub mod command;
 pub mod connect;
 pub mod destination;
+pub mod directory;
 #[cfg(feature = "kubernetes")]
 pub mod doctor;
 pub mod exit;
+pub mod help;
 pub mod http;
 pub mod human;
+pub mod key;
 #[cfg(feature = "kubernetes")]
 pub mod kubeconfig;
 pub mod launcher;
 pub mod leash;
+pub mod listing;
 pub mod pipe;
 pub mod progress;
 pub mod table;
 pub mod temporary;
+pub mod transfer;

@@ -1,6 +1,7 @@
 //! How far a transfer is: a bar on the terminal, if it takes longer than a moment.
 
 use std::{
+    fmt::Display,
     io::{self, IsTerminal},
     pin::Pin,
     task::{Context, Poll, ready},
@@ -70,6 +71,22 @@ impl Progress {
         self.bar.inc(bytes as u64);
     }
 
+    /// Shows how many files of a directory are done.
+    pub fn set_files(&self, done: usize, total: usize) {
+        let (label, total) = (&self.label, human::count(total, "file"));
+        self.bar.set_message(format!("{label} ({done}/{total})"));
+    }
+
+    /// Reduces the total by `bytes` that will not be transferred.
+    pub fn exclude(&self, bytes: u64) {
+        self.bar.dec_length(bytes);
+    }
+
+    /// Writes a line to standard error without garbling the bar.
+    pub fn say(&self, line: impl Display) {
+        self.bar.suspend(|| exit::say(line));
+    }
+
     /// Counts what is read from `reader`.
     pub fn of<R>(&self, reader: R) -> Counted<'_, R> {
         Counted {
@@ -84,7 +101,7 @@ impl Progress {
         self.bar.finish_and_clear();
         if seen.is_some() {
             exit::say(summary(
-                &self.label,
+                &self.bar.message(),
                 self.bar.position(),
                 self.begun.elapsed(),
             ));

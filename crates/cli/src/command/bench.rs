@@ -15,122 +15,127 @@ use infinicache_bench::{
 };
 use infinicache_daemon::{ByteSize, parse_duration};
 
+use super::target::TargetArgs;
 use crate::{connect::time_span, exit, temporary::TemporaryCache};
 
 const EXAMPLES: &str = "  \
   infinicache bench --size 10MiB --mix get
+  infinicache bench --server 127.0.0.1:6378 --db 15
   infinicache bench --size 1KiB --size 1MiB --connections 1,50 --versus redis://127.0.0.1:6379
   infinicache bench infinicache://127.0.0.1:6378 --size 100MiB --mix get --mix set --html report.html
   infinicache bench --nodes 3,14,50 --size 1MiB --size 10MiB --mix get --html scaling.html
   infinicache bench --size 1KiB --rate 20000 --connections 50 --keys 100000 --popularity zipf";
 
-/// Workloads are made of all sizes with all mixes, keys, connections and pipelines.
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Bench {
-    /// Whom to measure: redis://HOST:PORT, or infinicache://HOST:PORT for our own protocol
-    #[arg(default_value = "redis://127.0.0.1:6378", value_name = "TARGET")]
-    target: Target,
+    #[command(flatten)]
+    target: TargetArgs,
 
-    /// Measure this one in turn with it, and print how they compare
+    /// Second server to measure in alternation with the target, for comparison
     #[arg(long, value_name = "TARGET")]
     versus: Option<Target>,
 
-    /// How large values are: a size, or sizes with weights (1KiB=90,10MiB=10); may be repeated
+    /// Value size, or sizes with weights (1KiB=90,10MiB=10); may be repeated
     #[arg(long, value_name = "SIZES", default_value = "10MiB")]
     size: Vec<Weights<ByteSize>>,
 
-    /// What is asked: get, set, or both with weights; may be repeated
+    /// Operations: get, set, or both with weights; may be repeated
     #[arg(long, value_name = "MIX", default_value = "get=80,set=20")]
     mix: Vec<Weights<Operation>>,
 
-    /// Connections, or users of the client; may be a list
+    /// Number of connections, or of concurrent tasks with the native protocol; may be a list
     #[arg(long, short, value_delimiter = ',', default_value = "1")]
     connections: Vec<u64>,
 
-    /// Requests sent on a connection before their answers are awaited; may be a list
+    /// Pipeline depth: requests in flight on each connection; may be a list
     #[arg(long, short = 'P', value_delimiter = ',', default_value = "1")]
     pipeline: Vec<u64>,
 
-    /// How many keys; as many as 256 MiB hold, if not told, and at most 10000; may be a list
+    /// Number of keys; by default as many as fit in 256 MiB, up to 10000; may be a list
     #[arg(long, value_delimiter = ',')]
     keys: Vec<u64>,
 
-    /// Start a cache of so many nodes on this machine and ask that, not TARGET, by TARGET's protocol; may be a list
+    /// Start a local cache with this many nodes and measure it instead, with the protocol of TARGET; may be a list
     #[arg(long, value_delimiter = ',')]
     nodes: Vec<u64>,
 
-    /// How often each key is asked for: uniform, zipf or zipf:EXPONENT
+    /// Key distribution: uniform, zipf or zipf:EXPONENT
     #[arg(long, default_value = "uniform")]
     popularity: Popularity,
 
-    /// Requests a second, sent whether others were answered or not; otherwise as many as are answered
+    /// Send this many requests per second, without waiting for replies; by default as fast as replies arrive
     ///
-    /// How long each takes is counted from when it was due.
+    /// Latency is measured from the time a request was scheduled.
     #[arg(long)]
     rate: Option<f64>,
 
-    /// How long a round lasts
+    /// Duration of a round
     #[arg(long, short, default_value = "5s", value_name = "TIME", value_parser = time_span)]
     duration: Duration,
 
-    /// After how many requests a round ends before that
+    /// End a round early after this many requests
     #[arg(long, short = 'n')]
     requests: Option<u64>,
 
-    /// How often each workload is measured; 5 times if two are compared, otherwise once
+    /// Rounds per workload; by default 5 with --versus, otherwise 1
     #[arg(long)]
     rounds: Option<u64>,
 
-    /// For how long each workload is asked before it is measured
+    /// Warm-up time before each workload is measured
     #[arg(long, default_value = "1s", value_name = "TIME", value_parser = parse_duration)]
     warm_up: Duration,
 
-    /// The part of the values got of which every byte is checked, from 0 to 1
+    /// Fraction of the values read that are verified byte for byte, from 0 to 1
     #[arg(long, default_value_t = 0.05, value_name = "PART")]
     verify: f64,
 
-    /// How long a request, or a pipeline of them, may take
+    /// Timeout for a request or a pipeline
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = time_span)]
     timeout: Duration,
 
-    /// Threads that ask; one for RESP and one a core for our own protocol, if not told
+    /// Client threads; by default 1 for the Redis protocol and 1 per core for the native one
     #[arg(long)]
     threads: Option<usize>,
 
-    /// What all that looks random follows from
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// What the names of keys begin with
+    /// Key prefix
     #[arg(long, default_value = "bench:")]
     prefix: String,
 
-    /// Leave the values where they are; otherwise they are deleted
+    /// Do not delete the keys at the end
     #[arg(long)]
     keep: bool,
 
-    /// Write all that was measured to this file, as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 
-    /// Write a report with plots to this file, as a page that needs nothing else
+    /// Write a self-contained HTML report with plots to this file
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 
-    /// Show no progress
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
 }
 
 impl Bench {
     pub fn run(self) -> Result<()> {
+        let selected = if self.nodes.is_empty() {
+            self.target.resolve()?
+        } else {
+            self.target.resolve_without_environment()?
+        };
         let mut measured = Vec::new();
         for nodes in each(&self.nodes) {
             let cache = nodes.map(TemporaryCache::start).transpose()?;
             let target = match &cache {
-                Some(cache) => self.target.at(cache.address()),
-                None => self.target.clone(),
+                Some(cache) => selected.at(cache.address()),
+                None => selected.clone(),
             };
             let plan = self.plan(target, nodes);
             let told = |step| {
@@ -141,7 +146,7 @@ impl Bench {
             let failed = || format!("cannot measure {}", plan.targets[0]);
             measured.extend(plan.run(told).with_context(failed)?);
         }
-        let document = Document::new(self.names(), &measured);
+        let document = Document::new(self.names(&selected), &measured);
         if let Some(file) = &self.json {
             write(
                 file,
@@ -158,11 +163,11 @@ impl Bench {
     }
 
     /// What the targets are called.
-    fn names(&self) -> Vec<String> {
+    fn names(&self, target: &Target) -> Vec<String> {
         let own = if self.nodes.is_empty() {
-            self.target.to_string()
+            target.to_string()
         } else {
-            format!("{}:// to a cache on this machine", self.target.scheme())
+            format!("{}:// to a cache on this machine", target.scheme())
         };
         let other = self.versus.as_ref().map(ToString::to_string);
         [Some(own), other].into_iter().flatten().collect()
@@ -239,7 +244,8 @@ mod tests {
     fn plan(args: &[&str]) -> Plan {
         let line = ["bench"].iter().chain(args);
         let bench = Line::try_parse_from(line).unwrap().bench;
-        bench.plan(bench.target.clone(), bench.nodes.first().copied())
+        let target = bench.target.resolve_without_environment().unwrap();
+        bench.plan(target, bench.nodes.first().copied())
     }
 
     #[test]
@@ -266,6 +272,19 @@ mod tests {
     #[test]
     fn without_a_target_the_bench_asks_this_machine() {
         assert_eq!(plan(&[]).targets[0].to_string(), "redis://127.0.0.1:6378");
+    }
+
+    #[test]
+    fn the_target_can_be_given_in_several_ways() {
+        for (line, target) in [
+            ("a:1", "redis://a:1"),
+            ("--server a:1 --db 2", "redis://a:1/2"),
+            ("--server a:1,b:2", "infinicache://a:1,b:2"),
+            ("redis://a:1/3 --db 0", "redis://a:1"),
+        ] {
+            let plan = plan(&line.split(' ').collect::<Vec<_>>());
+            assert_eq!(plan.targets[0].to_string(), target, "{line}");
+        }
     }
 
     #[test]

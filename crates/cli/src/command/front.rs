@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Args;
 use infinicache_daemon::{SecretSource, memory, signals};
 use infinicache_front::{FrontOptions, LeadingProxy};
@@ -14,6 +14,8 @@ use tracing::info;
 use crate::connect::{Servers, time_span};
 
 #[derive(Args)]
+// The clients of a front select their own database.
+#[command(mut_arg("db", |db| db.hide(true)))]
 pub struct Front {
     /// Where Redis clients connect
     #[arg(
@@ -48,7 +50,7 @@ impl Front {
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
-            let (first, reach) = self.servers.pool(secret.clone())?;
+            let (first, probe, reach) = self.servers.pool(secret.clone())?;
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
@@ -59,14 +61,19 @@ impl Front {
                 ..FrontOptions::default()
             };
             let entrances = vec![Arc::new(listener).into()];
-            infinicache_front::serve(
+            let serve = infinicache_front::serve(
                 entrances,
                 LeadingProxy::search(first, reach),
                 options,
                 Box::pin(stop),
-            )
-            .await;
-            Ok(())
+            );
+            // Concurrently, because a front must also start while its cache is down.
+            tokio::select! {
+                () = serve => Ok(()),
+                Err(error) = async move { probe.ensure_not_redis().await } => {
+                    Err(error).with_context(|| format!("cannot use {}", self.servers))
+                }
+            }
         })
     }
 }

@@ -1,42 +1,59 @@
-//! `infinicache get`: a value becomes a file.
+//! `infinicache get`: downloads a value to a file, or a prefix to a directory.
 
-use std::{ops::Range, path::PathBuf};
+use std::{
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use infinicache_client::{Client, Download};
+use infinicache_client::{Client, ErrorKind};
 use infinicache_daemon::ByteSize;
 
 use crate::{
-    connect::{Key, Servers},
+    connect::Servers,
     destination::Destination,
-    exit,
-    pipe::Outlet,
+    directory::{batch::Concurrency, download},
+    exit::{self, Ending},
+    key::Key,
     progress::Progress,
+    transfer,
 };
 
 const EXAMPLES: &str = "  \
   infinicache get backup -o ./backup.tar
+  infinicache get --recursive models/bert ./bert
   infinicache get photos | tar x
   infinicache get model --range 0..4KiB | xxd";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Get {
-    /// The key
+    /// The key, or the key prefix with --recursive
     key: Key,
 
-    /// The file; `-`, or none, is standard output
+    /// Same as --output
+    #[arg(conflicts_with = "output")]
+    file: Option<PathBuf>,
+
+    /// The file, or the directory with --recursive; `-`, or none, is standard output
     ///
-    /// A file is written beside its place and moved there when it is whole.
+    /// A file is written under a temporary name and renamed when it is complete.
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
 
-    /// Only these bytes of the value, as far as it has them: 0..4KiB, 1MiB.., ..100
+    /// Download only this byte range, clamped to the size of the value: 0..4KiB, 1MiB.., ..100
     #[arg(long, value_name = "START..END", value_parser = range, default_value = "..", hide_default_value = true)]
     range: Range<u64>,
 
-    /// Show no progress
+    /// Download each key KEY/PATH to the file PATH in the output directory
+    #[arg(long, short, conflicts_with = "range")]
+    recursive: bool,
+
+    #[command(flatten)]
+    concurrency: Concurrency,
+
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
 
@@ -46,13 +63,26 @@ pub struct Get {
 
 impl Get {
     pub fn run(self) -> Result<()> {
+        let output = self.output.as_deref().or(self.file.as_deref());
+        if self.recursive {
+            return self.get_directory(output);
+        }
         let get = async |client: &Client| {
-            let download = client.open_range(&self.key, self.range.clone()).await?;
+            let download = match client.open_range(&self.key, self.range.clone()).await {
+                Err(error)
+                    if error.kind() == ErrorKind::NotFound
+                        && (self.key.as_ref().ends_with(b"/")
+                            || output.is_some_and(Path::is_dir)) =>
+                {
+                    return Err(Ending::NotRecursive.into());
+                }
+                download => download?,
+            };
             let label = format!("get {}", self.key);
             let range = download.range();
             let progress = Progress::new(label, Some(range.end - range.start), self.quiet);
-            let destination = Destination::open(self.output.as_deref())?;
-            write(download, &destination, &progress).await?;
+            let destination = Destination::open(output)?;
+            transfer::receive(download, destination.file()?, &destination, &progress).await?;
             destination.complete()?;
             progress.finish();
             Ok(())
@@ -60,25 +90,19 @@ impl Get {
         let what = || format!("cannot get {} from {}", self.key, self.servers);
         self.servers.run(get).with_context(what)
     }
-}
 
-async fn write(
-    mut download: Download,
-    destination: &Destination,
-    progress: &Progress,
-) -> Result<()> {
-    let mut outlet = Outlet::new(destination.file()?)?;
-    while let Some(piece) = download.try_next().await? {
-        let length = piece.len();
-        if !outlet.write(piece).await {
-            break;
-        }
-        progress.advance(length);
+    fn get_directory(&self, output: Option<&Path>) -> Result<()> {
+        let missing = || Ending::Invalid("--recursive needs an output directory".into());
+        let output = output.filter(|path| *path != "-").ok_or_else(missing)?;
+        let prefix = self.key.to_directory_prefix();
+        let get = async |client: &Client| {
+            download::run(client, &prefix, output, self.concurrency, self.quiet).await
+        };
+        let what = || format!("cannot get {prefix} from {}", self.servers);
+        self.servers
+            .run_parallel(self.concurrency.jobs, get)
+            .with_context(what)
     }
-    outlet
-        .finish()
-        .await
-        .map_err(|error| exit::unwritten(destination, error))
 }
 
 /// Reads `start..end`, either of which may be missing.

@@ -1,51 +1,56 @@
-//! `infinicache put`: a file becomes the value of a key.
+//! `infinicache put`: uploads a file, standard input or a directory.
 
 use std::{
     fs::File,
     io,
     os::fd::AsFd,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use infinicache_client::{Client, ErrorKind, PutOptions};
+use infinicache_client::Client;
 
 use crate::{
-    connect::{Key, Servers, time_span},
+    connect::Servers,
+    directory::{batch::Concurrency, source::SourceTree, upload::Upload},
     exit::{self, Ending},
-    pipe::{Intake, Whole},
+    key::Key,
+    pipe::Whole,
     progress::Progress,
+    transfer::{self, UploadOptions},
 };
 
 const EXAMPLES: &str = "  \
   infinicache put backup ./backup.tar
   infinicache put model ./model.bin --ttl 10m
+  infinicache put models/bert ./bert --jobs 16
   tar c photos | infinicache put photos - --nx";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Put {
-    /// The key
+    /// The key, or the key prefix for a directory
     key: Key,
 
-    /// The file; `-` is standard input
+    /// The file or directory; `-` is standard input
     file: PathBuf,
 
-    /// How long the value lives: 90s, 10m, 2h; for ever if not told
-    #[arg(long, value_name = "TIME", value_parser = time_span)]
-    ttl: Option<Duration>,
+    #[command(flatten)]
+    options: UploadOptions,
 
-    /// Only if the key has no value
-    #[arg(long, conflicts_with = "xx")]
-    nx: bool,
+    /// Require FILE to be a directory; directories are uploaded recursively even without this
+    #[arg(long, short)]
+    recursive: bool,
 
-    /// Only if the key has a value
+    /// Skip symbolic links inside a directory instead of uploading their targets
     #[arg(long)]
-    xx: bool,
+    no_follow_symlinks: bool,
 
-    /// Show no progress
+    #[command(flatten)]
+    concurrency: Concurrency,
+
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
 
@@ -55,44 +60,50 @@ pub struct Put {
 
 impl Put {
     pub fn run(self) -> Result<()> {
+        if self.file.as_os_str() != "-" && self.file.is_dir() {
+            return self.put_directory();
+        }
+        ensure!(
+            !self.recursive,
+            "--recursive: {} is not a directory",
+            self.file.display()
+        );
         let input = || format!("cannot read {}", self.file.display());
         let (file, whole) = open(&self.file).with_context(input)?;
         let size = whole.map(|whole| whole.length);
         let put = async |client: &Client| {
             let progress = Progress::new(format!("put {}", self.key), size, self.quiet);
-            let reader = progress.of(Intake::new(file, whole)?);
-            let options = self.options(size);
-            match client.put_reader(&self.key, reader, options).await {
-                Ok(_) => progress.finish(),
-                Err(error) if error.kind() == ErrorKind::PreconditionFailed => {
-                    let is_there = if self.nx {
-                        Ending::Present
-                    } else {
-                        Ending::Absent
-                    };
-                    return Err(is_there.into());
-                }
-                Err(error) => return Err(error.into()),
+            if !transfer::send(client, &self.key, file, whole, self.options, &progress).await? {
+                let unmet = if self.options.nx {
+                    Ending::Present
+                } else {
+                    Ending::Absent
+                };
+                return Err(unmet.into());
             }
+            progress.finish();
             Ok(())
         };
         let what = || format!("cannot put {} to {}", self.key, self.servers);
         self.servers.run(put).with_context(what)
     }
 
-    fn options(&self, size: Option<u64>) -> PutOptions {
-        let mut options = PutOptions::default();
-        if let Some(size) = size {
-            options = options.size(size);
-        }
-        if let Some(ttl) = self.ttl {
-            options = options.ttl(ttl);
-        }
-        match (self.nx, self.xx) {
-            (true, _) => options.if_absent(),
-            (_, true) => options.if_present(),
-            _ => options,
-        }
+    fn put_directory(&self) -> Result<()> {
+        let prefix = self.key.to_directory_prefix();
+        let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
+        tree.skipped.iter().for_each(exit::say);
+        let upload = Upload {
+            tree: &tree,
+            prefix: &prefix,
+            options: self.options,
+            concurrency: self.concurrency,
+            quiet: self.quiet,
+        };
+        let put = async |client: &Client| upload.run(client).await;
+        let what = || format!("cannot put {prefix} to {}", self.servers);
+        self.servers
+            .run_parallel(self.concurrency.jobs, put)
+            .with_context(what)
     }
 }
 

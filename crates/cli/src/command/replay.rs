@@ -22,12 +22,12 @@ use infinicache_bench::{
 use infinicache_daemon::ByteSize;
 use tokio::runtime::Builder;
 
-use super::bench::write;
+use super::{bench::write, target::TargetArgs};
 use crate::{connect::time_span, exit, http, human};
 
 const EXAMPLES: &str = "  \
   infinicache replay crates/cli/data/ibm-docker-registry-dal09.csv --speed 20 --largest 64MiB
-  infinicache replay trace.csv redis://127.0.0.1:6379 --speed max --connections 8
+  infinicache replay trace.csv --server 127.0.0.1:6379 --speed max --connections 8
   infinicache replay trace.csv infinicache://127.0.0.1:6378 --metrics 127.0.0.1:6380 --json out.json";
 
 /// How long the proxy may take to tell its metrics.
@@ -36,22 +36,21 @@ const METRICS: Duration = Duration::from_secs(10);
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Replay {
-    /// The trace: lines of timestamp_ms,op,key,bytes below a line that says so
+    /// The trace: a CSV file with the header timestamp_ms,op,key,bytes
     trace: PathBuf,
 
-    /// Whom to ask: redis://HOST:PORT, or infinicache://HOST:PORT for our own protocol
-    #[arg(default_value = "redis://127.0.0.1:6378", value_name = "TARGET")]
-    target: Target,
+    #[command(flatten)]
+    target: TargetArgs,
 
-    /// How many times as fast as it was recorded: a number, or max
+    /// Speed relative to the recording: a factor, or max
     #[arg(long, default_value = "1", value_parser = speed)]
     speed: Speed,
 
-    /// Requests that can be under way at once
+    /// Maximum number of concurrent requests
     #[arg(long, short, default_value_t = 16)]
     connections: u64,
 
-    /// Replay no more than the first so many requests
+    /// Replay at most this many requests
     #[arg(long, default_value_t = 1_000_000, value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     limit: u32,
 
@@ -59,35 +58,35 @@ pub struct Replay {
     #[arg(long, default_value = "256MiB", value_name = "SIZE", value_parser = largest)]
     largest: ByteSize,
 
-    /// Where the proxy tells its metrics, for what the nodes cost
+    /// Metrics address of the proxy, to report the cost of the nodes
     #[arg(long, value_name = "HOST:PORT")]
     metrics: Option<String>,
 
-    /// The part of the values got of which every byte is checked, from 0 to 1
+    /// Fraction of the values read that are verified byte for byte, from 0 to 1
     #[arg(long, default_value_t = 0.05, value_name = "PART")]
     verify: f64,
 
-    /// How long a request may take
+    /// Timeout for a request
     #[arg(long, default_value = "30s", value_name = "TIME", value_parser = time_span)]
     timeout: Duration,
 
-    /// Threads that ask; one for RESP and one a core for our own protocol, if not told
+    /// Client threads; by default 1 for the Redis protocol and 1 per core for the native one
     #[arg(long)]
     threads: Option<usize>,
 
-    /// What all that looks random follows from
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// What the names of keys begin with
+    /// Key prefix
     #[arg(long, default_value = "replay:")]
     prefix: String,
 
-    /// Leave the values where they are; otherwise they are deleted
+    /// Do not delete the keys at the end
     #[arg(long)]
     keep: bool,
 
-    /// Write all that came of it to this file, as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -98,6 +97,7 @@ struct Speed(Option<f64>);
 
 impl Replay {
     pub fn run(self) -> Result<()> {
+        let target = self.target.resolve()?;
         let limits = TraceLimits {
             requests: self.limit as usize,
             largest: self.largest.0,
@@ -108,16 +108,16 @@ impl Replay {
 
         let before = self.node_time()?;
         let played = self
-            .plan()
+            .plan(target.clone())
             .run(trace.clone())
-            .with_context(|| format!("cannot replay to {}", self.target))?;
+            .with_context(|| format!("cannot replay to {target}"))?;
         let passed = match (before, self.node_time()?) {
             (Some(before), Some(after)) => after.since(before),
             _ => None,
         };
         let (held, most) = (played.byte_seconds, played.most_held);
         let cost = Cost::new(passed, held, most, played.took.as_secs_f64());
-        let outcome = ReplayOutcome::new(self.target.to_string(), &trace, &played, cost);
+        let outcome = ReplayOutcome::new(target.to_string(), &trace, &played, cost);
         if let Some(file) = &self.json {
             write(
                 file,
@@ -130,9 +130,9 @@ impl Replay {
         Ok(())
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self, target: Target) -> Plan {
         Plan {
-            target: self.target.clone(),
+            target,
             speed: self.speed.0,
             connections: self.connections,
             timeout: self.timeout,

@@ -9,8 +9,9 @@ use infinicache_wire::{InstanceId, NodeClass, control::PoolStatus};
 use serde_json::json;
 
 use crate::{
-    connect::{Key, Servers},
+    connect::Servers,
     exit, human,
+    key::Key,
     table::{
         Side::{Left, Right},
         table,

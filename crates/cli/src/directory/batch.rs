@@ -1,0 +1,159 @@
+//! Runs file transfers concurrently, and reports each one that fails.
+
+use anyhow::{Error, Result};
+use clap::{Args, builder::TypedValueParser};
+use futures_util::{StreamExt, stream};
+use infinicache_client::{Error as ClientError, ErrorKind};
+
+use crate::{
+    exit::{self, Ending},
+    human,
+    progress::Progress,
+};
+
+/// After this many consecutive failures of the cache itself, the remaining files are not tried:
+/// each could take the whole timeout.
+const MAX_CONSECUTIVE_FAILURES: usize = 8;
+
+/// The `--jobs` flag.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Concurrency {
+    /// Number of files of a directory to transfer in parallel
+    #[arg(
+        long,
+        short,
+        default_value = "8",
+        value_name = "N",
+        value_parser = clap::value_parser!(u8).range(1..=64).map(usize::from)
+    )]
+    pub jobs: usize,
+}
+
+/// The state of a directory transfer.
+pub struct Batch<'a> {
+    progress: &'a Progress,
+    total: usize,
+    succeeded: usize,
+    failed: usize,
+    /// The exit status that all failures share, or 1 if they differ.
+    status: Option<u8>,
+}
+
+impl<'a> Batch<'a> {
+    /// Starts counting `total` files.
+    pub fn new(total: usize, progress: &'a Progress) -> Self {
+        progress.set_files(0, total);
+        Self {
+            progress,
+            total,
+            succeeded: 0,
+            failed: 0,
+            status: None,
+        }
+    }
+
+    /// Reports that one file failed.
+    pub fn fail(&mut self, error: &Error) {
+        self.progress.say(format_args!("{error:#}"));
+        self.failed += 1;
+        let status = exit::status(error);
+        let is_shared = self.status.is_none_or(|earlier| earlier == status);
+        self.status = Some(if is_shared { status } else { 1 });
+    }
+
+    /// Runs `transfers`, at most `concurrency` at a time.
+    ///
+    /// # Errors
+    ///
+    /// [`Ending::Incomplete`] if any file failed.
+    ///
+    /// # Cancellation
+    ///
+    /// The transfers are not spawned, so dropping this future drops them immediately. That is what
+    /// removes their temporary files before the process exits on Ctrl-C.
+    pub async fn run(
+        mut self,
+        concurrency: Concurrency,
+        transfers: impl Iterator<Item = impl Future<Output = Result<()>>>,
+    ) -> Result<()> {
+        let mut results = stream::iter(transfers).buffer_unordered(concurrency.jobs);
+        let mut consecutive = 0;
+        while consecutive < MAX_CONSECUTIVE_FAILURES
+            && let Some(result) = results.next().await
+        {
+            match result {
+                Ok(()) => (self.succeeded, consecutive) = (self.succeeded + 1, 0),
+                Err(error) => {
+                    consecutive += usize::from(is_failure_of_cache(&error));
+                    self.fail(&error);
+                }
+            }
+            self.progress.set_files(self.succeeded, self.total);
+        }
+        let Some(status) = self.status else {
+            return Ok(());
+        };
+        let mut summary = format!(
+            "{} of {} failed",
+            self.failed,
+            human::count(self.total, "file")
+        );
+        let abandoned = self.total - self.succeeded - self.failed;
+        if abandoned > 0 {
+            summary = format!("{summary}; gave up on the remaining {abandoned}");
+        }
+        Err(Ending::Incomplete { summary, status }.into())
+    }
+}
+
+/// Returns whether `error` is likely to affect the other files too.
+fn is_failure_of_cache(error: &Error) -> bool {
+    let error = error.downcast_ref::<ClientError>();
+    error.is_some_and(|it| it.is_retryable() || it.kind() == ErrorKind::Unauthorized)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use anyhow::anyhow;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    async fn run(count: usize, transfer: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
+        let progress = Progress::new(String::new(), None, true);
+        let transfers = (0..count).map(|number| transfer(number));
+        let concurrency = Concurrency { jobs: 3 };
+        Batch::new(count, &progress)
+            .run(concurrency, transfers)
+            .await
+    }
+
+    #[tokio::test]
+    async fn concurrency_reaches_the_limit_and_stays_within_it() {
+        let (running, peak) = (Cell::new(0), Cell::new(0));
+        let transfer = async |_| {
+            running.set(running.get() + 1);
+            peak.set(peak.get().max(running.get()));
+            yield_now().await;
+            running.set(running.get() - 1);
+            Ok(())
+        };
+        run(20, transfer).await.unwrap();
+        assert_eq!(peak.get(), 3);
+    }
+
+    #[tokio::test]
+    async fn the_status_is_that_of_the_failures_if_they_agree() {
+        let transfer = async |number| match number {
+            0 | 1 => Err(Ending::NoSuchKey.into()),
+            2 => Ok(()),
+            _ => Err(anyhow!("disk full")),
+        };
+        let error = run(3, transfer).await.unwrap_err();
+        assert_eq!(error.to_string(), "2 of 3 files failed");
+        assert_eq!(exit::status(&error), 3);
+        assert_eq!(exit::status(&run(4, transfer).await.unwrap_err()), 1);
+    }
+}

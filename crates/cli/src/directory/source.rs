@@ -1,0 +1,102 @@
+//! Finds the files in a directory tree.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Error, Result};
+use rustix::fs::{Mode, OFlags};
+use walkdir::WalkDir;
+
+use crate::key::escape;
+
+/// A regular file in the tree.
+#[derive(Debug)]
+pub struct SourceFile {
+    /// Its path relative to the root of the tree.
+    pub relative: PathBuf,
+    /// Its size in bytes when it was found.
+    pub size: u64,
+}
+
+/// The contents of a directory tree.
+#[derive(Debug, Default)]
+pub struct SourceTree {
+    /// The directory at the top.
+    pub root: PathBuf,
+    /// The regular files, sorted by name within each directory.
+    pub files: Vec<SourceFile>,
+    /// One message for each entry that has no content to upload, such as a socket.
+    pub skipped: Vec<String>,
+    /// One error for each entry that could not be read, such as a dangling link.
+    pub errors: Vec<Error>,
+}
+
+impl SourceTree {
+    /// Walks the tree under `root`. Symbolic links count as their targets if `follow_links` is set,
+    /// and are skipped otherwise.
+    pub fn walk(root: &Path, follow_links: bool) -> Self {
+        let mut tree = Self {
+            root: root.into(),
+            ..Self::default()
+        };
+        let walk = WalkDir::new(root).min_depth(1).follow_links(follow_links);
+        for entry in walk.sort_by_file_name() {
+            match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+                Ok((metadata, entry)) if metadata.is_file() => {
+                    let relative = entry.path().strip_prefix(root);
+                    tree.files.push(SourceFile {
+                        relative: relative.expect("a walk stays under its root").into(),
+                        size: metadata.len(),
+                    });
+                }
+                Ok((metadata, _)) if metadata.is_dir() => {}
+                Ok((metadata, entry)) if metadata.is_symlink() => {
+                    tree.skip(entry.path(), "symbolic link");
+                }
+                Ok((_, entry)) => tree.skip(entry.path(), "not a regular file"),
+                Err(error) => {
+                    let path = error.path().unwrap_or(root).to_owned();
+                    match error.into_io_error() {
+                        Some(error) => tree
+                            .errors
+                            .push(Error::new(error).context(unreadable(&path))),
+                        // The only other error is a loop, whose files are uploaded anyway.
+                        None => tree.skip(&path, "symbolic link to a parent directory"),
+                    }
+                }
+            }
+        }
+        tree
+    }
+
+    fn skip(&mut self, path: &Path, reason: &str) {
+        let path = escape(path.as_os_str().as_bytes());
+        self.skipped.push(format!("skipping {path}: {reason}"));
+    }
+}
+
+/// Opens a file that the walk found.
+///
+/// # Errors
+///
+/// If it cannot be opened or is no longer a regular file.
+pub fn open(path: &Path) -> Result<File> {
+    let open = || {
+        // Without NONBLOCK, opening would hang if a FIFO had replaced the file since the walk.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        if !file.metadata()?.is_file() {
+            return Err(io::Error::other("not a regular file"));
+        }
+        Ok(file)
+    };
+    open().with_context(|| unreadable(path))
+}
+
+fn unreadable(path: &Path) -> String {
+    format!("cannot read {}", escape(path.as_os_str().as_bytes()))
+}

@@ -1,0 +1,201 @@
+//! A directory to download into.
+//!
+//! Anyone who can write to the cache chooses the keys, so they are untrusted paths. Every
+//! component is validated and then opened relative to its parent without following symbolic links.
+//! That keeps writes inside the directory even if a link appears during the download.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::OwnedFd,
+    path::Path,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::{
+    fs::{AtFlags, FileType, Mode, OFlags, fchmod, mkdirat, openat, renameat, statat, unlinkat},
+    io::Errno,
+};
+
+use crate::{destination::temporary_name, key::escape};
+
+/// A relative path that cannot lead out of a directory, other than through a symbolic link.
+#[derive(Clone, Copy, Debug)]
+pub struct SafePath<'a>(&'a [u8]);
+
+impl<'a> SafePath<'a> {
+    /// Validates the part of a key that follows the prefix.
+    ///
+    /// # Errors
+    ///
+    /// If it is absolute, contains a NUL byte, or has an empty, `.` or `..` component. Normalizing
+    /// these instead would map different keys to the same file.
+    pub fn new(path: &'a [u8]) -> Result<Self> {
+        let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
+        ensure!(
+            path.split(|byte| *byte == b'/').all(is_name),
+            "{} is not a safe relative path",
+            escape(path)
+        );
+        Ok(Self(path))
+    }
+}
+
+/// An open directory.
+#[derive(Debug)]
+pub struct TargetDirectory(OwnedFd);
+
+impl TargetDirectory {
+    /// Opens the directory at `path`, creating it and its parents if necessary. `path` comes from
+    /// the user and may be a symbolic link.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be created or is not a directory.
+    pub fn open(path: &Path) -> Result<Self> {
+        let opened = fs::create_dir_all(path).and_then(|()| File::open(path));
+        let failed = || format!("cannot create the directory {}", path.display());
+        Ok(Self(opened.with_context(failed)?.into()))
+    }
+
+    /// Starts writing the file at `path`, creating its parent directories.
+    ///
+    /// # Errors
+    ///
+    /// If a parent is a file or a symbolic link, or `path` is a directory or a special file.
+    pub fn create(&self, path: SafePath<'_>) -> Result<PartialFile> {
+        let mut names = path.0.split(|byte| *byte == b'/');
+        let name = names.next_back().expect("split yields at least one item");
+        let mut parent = self.0.try_clone()?;
+        for name in names {
+            parent = enter(&parent, name)?;
+        }
+        let failed = || format!("cannot write to {}", escape(path.0));
+        PartialFile::create(parent, name).with_context(failed)
+    }
+}
+
+/// Opens the subdirectory `name` of `parent`, creating it if necessary.
+fn enter(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = match mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
+        Ok(()) | Err(Errno::EXIST) => openat(parent, name, flags, Mode::empty()),
+        Err(error) => Err(error),
+    };
+    let shown = escape(name);
+    match opened {
+        Ok(directory) => Ok(directory),
+        Err(Errno::NOTDIR | Errno::LOOP) => {
+            bail!("{shown} is a file or a symbolic link, not a directory")
+        }
+        Err(error) => Err(error).context(format!("cannot create the directory {shown}")),
+    }
+}
+
+/// A file under a temporary name. Dropping it before [`PartialFile::complete`] removes it.
+#[derive(Debug)]
+pub struct PartialFile {
+    file: File,
+    parent: OwnedFd,
+    name: Vec<u8>,
+    temporary: Option<String>,
+}
+
+impl PartialFile {
+    fn create(parent: OwnedFd, name: &[u8]) -> Result<Self> {
+        let permissions = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(old) => match FileType::from_raw_mode(old.st_mode) {
+                FileType::RegularFile => Some(Mode::from_raw_mode(old.st_mode & 0o777)),
+                // The rename replaces the link itself and leaves its target alone.
+                FileType::Symlink => None,
+                FileType::Directory => bail!("it is a directory"),
+                _ => bail!("it is not a regular file"),
+            },
+            Err(Errno::NOENT) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let temporary = temporary_name()?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mode = permissions.unwrap_or(Mode::from_raw_mode(0o666));
+        let file = File::from(openat(&parent, &temporary, flags, mode)?);
+        if let Some(permissions) = permissions {
+            // Undoes the umask. Not every file system has permissions.
+            let _ = fchmod(&file, permissions);
+        }
+        Ok(Self {
+            file,
+            parent,
+            name: name.into(),
+            temporary: Some(temporary),
+        })
+    }
+
+    /// Returns a handle for writing the contents.
+    ///
+    /// # Errors
+    ///
+    /// If the process is out of file descriptors.
+    pub fn file(&self) -> io::Result<File> {
+        self.file.try_clone()
+    }
+
+    /// Renames the file into place, atomically replacing an existing one.
+    ///
+    /// # Errors
+    ///
+    /// If the rename fails. The temporary file is removed then.
+    pub fn complete(mut self) -> Result<()> {
+        if let Some(temporary) = &self.temporary {
+            renameat(&self.parent, temporary, &self.parent, &self.name[..])
+                .with_context(|| format!("cannot write to {}", escape(&self.name)))?;
+            self.temporary = None;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        if let Some(temporary) = &self.temporary {
+            // The transfer has already failed, and that error is the one to report.
+            let _ = unlinkat(&self.parent, temporary, AtFlags::empty());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write, os::unix::fs::PermissionsExt};
+
+    use super::*;
+
+    #[test]
+    fn paths_that_could_escape_or_collide_are_rejected() {
+        for path in ["", "/a", "a/", "a//b", ".", "./a", "..", "a/../b", "a\0b"] {
+            assert!(SafePath::new(path.as_bytes()).is_err(), "{path:?}");
+        }
+        for path in ["a", "a/b", "...", ".a/..b", r"..\a"] {
+            assert!(SafePath::new(path.as_bytes()).is_ok(), "{path:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_replaced_only_when_complete_and_keeps_its_permissions() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("file");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
+        let target = TargetDirectory::open(root.path()).unwrap();
+        let write = || {
+            let partial = target.create(SafePath::new(b"file").unwrap()).unwrap();
+            partial.file().unwrap().write_all(b"new").unwrap();
+            partial
+        };
+        drop(write());
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        write().complete().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+    }
+}

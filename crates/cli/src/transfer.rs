@@ -1,0 +1,98 @@
+//! Uploads or downloads one value.
+
+use std::{fmt::Display, fs::File, time::Duration};
+
+use anyhow::{Context, Result};
+use clap::Args;
+use infinicache_client::{Client, Download, ErrorKind, PutOptions};
+
+use crate::{
+    connect::time_span,
+    exit,
+    key::Key,
+    pipe::{Intake, Outlet, Whole},
+    progress::Progress,
+};
+
+/// The expiry and the condition of an upload.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct UploadOptions {
+    /// Time to live, such as 90s, 10m or 2h; no expiry by default
+    #[arg(long, value_name = "TIME", value_parser = time_span)]
+    pub ttl: Option<Duration>,
+
+    /// Store only if the key does not exist; in a directory, skip the files that do
+    #[arg(long, conflicts_with = "xx")]
+    pub nx: bool,
+
+    /// Store only if the key exists; in a directory, skip the files that do not
+    #[arg(long)]
+    pub xx: bool,
+}
+
+impl UploadOptions {
+    fn for_client(self, size: Option<u64>) -> PutOptions {
+        let mut options = PutOptions::default();
+        if let Some(size) = size {
+            options = options.size(size);
+        }
+        if let Some(ttl) = self.ttl {
+            options = options.ttl(ttl);
+        }
+        match (self.nx, self.xx) {
+            (true, _) => options.if_absent(),
+            (_, true) => options.if_present(),
+            _ => options,
+        }
+    }
+}
+
+/// Uploads `file` as `key`. Returns `false` if the condition in `options` did not hold.
+///
+/// # Errors
+///
+/// If the file cannot be read or no longer matches `whole`, or the cache does not store it.
+pub async fn send(
+    client: &Client,
+    key: &Key,
+    file: File,
+    whole: Option<Whole>,
+    options: UploadOptions,
+    progress: &Progress,
+) -> Result<bool> {
+    let reader = progress.of(Intake::new(file, whole)?);
+    let options = options.for_client(whole.map(|whole| whole.length));
+    match client.put_reader(key, reader, options).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::PreconditionFailed => Ok(false),
+        Err(error) if error.kind() == ErrorKind::Unauthorized => {
+            Err(error).context("uploading needs a user with ~* +@read +@write and no tenant prefix")
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Copies `download` to `file`, which error messages call `name`.
+///
+/// # Errors
+///
+/// If the download or a write fails.
+pub async fn receive(
+    mut download: Download,
+    file: File,
+    name: impl Display,
+    progress: &Progress,
+) -> Result<()> {
+    let mut outlet = Outlet::new(file)?;
+    while let Some(piece) = download.try_next().await? {
+        let length = piece.len();
+        if !outlet.write(piece).await {
+            break;
+        }
+        progress.advance(length);
+    }
+    outlet
+        .finish()
+        .await
+        .map_err(|error| exit::unwritten(name, error))
+}
