@@ -1,17 +1,26 @@
 //! Objects in and out, as a user of the shell has it: the program against a cache of its own.
 #![cfg(target_os = "linux")]
 
+mod access;
+mod databases;
+mod directories;
+mod help;
+mod listing;
+mod plain_redis;
 #[expect(dead_code, reason = "other tests use the rest of it")]
+#[path = "../processes/mod.rs"]
 mod processes;
 
 use std::{
     fs,
+    ops::Deref,
     path::PathBuf,
     process::{Output, Stdio},
     time::{Duration, Instant},
 };
 
 use processes::{DEADLINE, kill, ports};
+use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::{
@@ -27,15 +36,27 @@ fn value(length: u32) -> Vec<u8> {
         .collect()
 }
 
+/// Returns an empty directory for the test called `name`.
+fn scratch(name: &str) -> PathBuf {
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let _ = fs::remove_dir_all(&directory);
+    fs::create_dir_all(&directory).unwrap();
+    directory
+}
+
 /// A cache that is ready, and a directory for files.
 struct Cache {
     _up: Child,
-    server: String,
-    directory: PathBuf,
+    shell: Shell,
 }
 
 impl Cache {
     async fn new(name: &str) -> Self {
+        Self::start(scratch(name), &[]).await
+    }
+
+    /// Runs `infinicache up` in `directory` with additional `flags`.
+    async fn start(directory: PathBuf, flags: &[&str]) -> Self {
         let [redis, admin] = ports();
         let mut up = Command::new(env!("CARGO_BIN_EXE_infinicache"))
             .args(["up", "--nodes", "4", "--data", "2", "--parity", "1"])
@@ -46,6 +67,8 @@ impl Cache {
                 "--admin-port",
                 &admin.to_string(),
             ])
+            .args(flags)
+            .current_dir(&directory)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -54,14 +77,59 @@ impl Cache {
         let mut lines = BufReader::new(up.stdout.take().unwrap()).lines();
         let greeting = time::timeout(DEADLINE, lines.next_line()).await.unwrap();
         assert!(greeting.unwrap().expect("ready").contains("ready"));
-        let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let _ = fs::remove_dir_all(&directory);
-        fs::create_dir_all(&directory).unwrap();
         Self {
             _up: up,
-            server: format!("127.0.0.1:{redis}"),
-            directory,
+            shell: Shell {
+                server: format!("127.0.0.1:{redis}"),
+                directory,
+            },
         }
+    }
+}
+
+impl Deref for Cache {
+    type Target = Shell;
+
+    fn deref(&self) -> &Shell {
+        &self.shell
+    }
+}
+
+/// Runs the program in a directory, against a server.
+struct Shell {
+    server: String,
+    directory: PathBuf,
+}
+
+impl Shell {
+    /// Opens a Redis connection, for setting up and checking keys independently of the program.
+    async fn redis(&self, database: u8) -> MultiplexedConnection {
+        let client = redis::Client::open(format!("redis://{}/{database}", self.server)).unwrap();
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(DEADLINE))
+            .set_response_timeout(Some(DEADLINE));
+        let connecting = client.get_multiplexed_async_connection_with_config(&config);
+        connecting.await.unwrap()
+    }
+
+    /// Stores `pairs` of keys and values in database 0.
+    async fn set(&self, pairs: &[(impl AsRef<[u8]>, &str)]) {
+        let mut pipeline = redis::pipe();
+        for (key, value) in pairs {
+            pipeline.set(key.as_ref(), *value);
+        }
+        pipeline.exec_async(&mut self.redis(0).await).await.unwrap();
+    }
+
+    /// Like [`Self::done`], for output that is text.
+    async fn text(&self, line: &str) -> String {
+        String::from_utf8(self.done(line).await).unwrap()
+    }
+
+    /// Returns the keys that an `ls` command line prints.
+    async fn keys(&self, line: &str) -> Vec<String> {
+        let text = self.text(line).await;
+        text.lines().map(|line| line[14..].to_owned()).collect()
     }
 
     fn command(&self, line: &str) -> Command {
@@ -107,7 +175,9 @@ impl Cache {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        fs::write(self.directory.join(name), bytes).unwrap();
+        let path = self.directory.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
     }
 
     fn read(&self, name: &str) -> Vec<u8> {
@@ -354,6 +424,10 @@ async fn output_that_cannot_be_written_is_an_error_and_a_reader_that_leaves_is_n
         "get key",
         "stat key",
         "stat key --json",
+        "ls",
+        "ls --json",
+        "del --all --dry-run",
+        "completions bash",
         "pool",
         "pool --json",
         &format!("bench {target} --size 1KiB -n 10 --warm-up 0s"),
@@ -391,7 +465,7 @@ async fn a_cache_is_found_by_the_url_that_redis_clients_are_given() {
         );
     }
     for (url, says) in [
-        ("redis://SERVER/1", "no database"),
+        ("redis://SERVER/one", "invalid database"),
         ("redis://SERVER?protocol=3", "parameters"),
     ] {
         let url = url.replace("SERVER", &cache.server);

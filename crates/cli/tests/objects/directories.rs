@@ -1,0 +1,183 @@
+//! `put` and `get` of directories.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs,
+    os::unix::{ffi::OsStrExt, fs::symlink},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use rustix::{
+    fs::{CWD, FileType, Mode, mknodat},
+    process::Signal,
+};
+use tokio::time;
+use walkdir::WalkDir;
+
+use crate::{Cache, DEADLINE, kill, status_of, value};
+
+/// Returns the contents of the regular files under `root`, by relative path.
+fn contents(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let entries = WalkDir::new(root).into_iter().map(Result::unwrap);
+    let files = entries.filter(|entry| entry.file_type().is_file());
+    let read = |path: PathBuf| {
+        (
+            path.strip_prefix(root).unwrap().into(),
+            fs::read(&path).unwrap(),
+        )
+    };
+    files.map(|file| read(file.into_path())).collect()
+}
+
+fn names(root: &Path) -> Vec<String> {
+    let paths = contents(root).into_keys();
+    paths.map(|path| path.display().to_string()).collect()
+}
+
+#[tokio::test]
+async fn a_directory_survives_the_round_trip() {
+    let cache = Cache::new("directory").await;
+    let tree = cache.directory.join("tree");
+    cache.write("tree/empty", b"");
+    cache.write("tree/.hidden", b"hidden");
+    cache.write("tree/a/b/large", &value(1_500_000));
+    fs::write(tree.join(OsStr::from_bytes(b"odd \xff\n*")), "odd").unwrap();
+    cache
+        .set(&[("model2/other", "x"), ("model/marker/", "")])
+        .await;
+
+    cache.done("put model tree --ttl 1h --jobs 2").await;
+    assert!(cache.json("stat model/a/b/large --json").await["expires_at"].is_u64());
+    cache.done("get -r model new/copy").await;
+    assert!(contents(&cache.directory.join("new/copy")) == contents(&tree));
+
+    cache.write("tree/empty", b"changed");
+    cache.write("tree/added", b"added");
+    cache.done("put -r model/ tree --nx --quiet").await;
+    assert_eq!(cache.done("get model/empty").await, b"");
+    cache.done("get model/added single").await;
+    assert_eq!(cache.read("single"), b"added");
+
+    let said = cache.fails("get model -o new", 3).await;
+    assert!(said.contains("--recursive"), "{said}");
+    cache.fails("get -r nothing -o unused", 3).await;
+    assert!(!cache.directory.join("unused").exists());
+    cache.fails("get -r model", 2).await;
+    cache.fails("put -r model single", 1).await;
+}
+
+#[tokio::test]
+async fn put_follows_links_and_reports_what_it_cannot_store() {
+    let cache = Cache::new("directory-links").await;
+    cache.write("blobs/1234", b"weights");
+    cache.write("snapshot/plain", b"plain");
+    let snapshot = cache.directory.join("snapshot");
+    symlink("../blobs/1234", snapshot.join("model.bin")).unwrap();
+    symlink("../blobs", snapshot.join("linked")).unwrap();
+    symlink(".", snapshot.join("loop")).unwrap();
+    mknodat(CWD, snapshot.join("fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+
+    let said = cache.fails("put a snapshot", 0).await;
+    assert_eq!(said.matches("skipping").count(), 2, "{said}");
+    assert_eq!(
+        cache.keys("ls").await,
+        ["a/linked/1234", "a/model.bin", "a/plain"]
+    );
+    assert_eq!(cache.done("get a/model.bin").await, b"weights");
+
+    symlink("nowhere", snapshot.join("dangling")).unwrap();
+    let said = cache.fails("put b snapshot", 1).await;
+    assert!(said.contains("cannot read snapshot/dangling"), "{said}");
+    assert!(said.contains("1 of 4 files failed"), "{said}");
+    assert_eq!(cache.keys("ls b/").await.len(), 3);
+
+    cache.fails("put c snapshot --no-follow-symlinks", 0).await;
+    assert_eq!(cache.keys("ls c/").await, ["c/plain"]);
+}
+
+#[tokio::test]
+async fn get_never_writes_outside_the_target() {
+    let cache = Cache::new("directory-escape").await;
+    cache.write("outside/victim", b"untouched");
+    cache.write("target/file", b"untouched");
+    cache.write("target/directory/kept", b"untouched");
+    let (outside, target) = (
+        cache.directory.join("outside"),
+        cache.directory.join("target"),
+    );
+    symlink(&outside, target.join("link")).unwrap();
+    symlink(outside.join("victim"), target.join("replaced")).unwrap();
+    let absolute = format!("p/{}/absolute", outside.display());
+    let refused = [
+        "p/../outside/victim",
+        &absolute,
+        "p/link/victim",
+        "p/file/below",
+        "p/directory",
+        "p/both",
+    ];
+    let written = ["p/both/below", "p/good", "p/replaced"];
+    let pairs: Vec<_> = refused
+        .iter()
+        .chain(&written)
+        .map(|key| (key, "new"))
+        .collect();
+    cache.set(&pairs).await;
+
+    let said = cache.fails("get -r p target", 1).await;
+    for key in refused {
+        assert!(
+            said.contains(&format!("cannot get {key:?}:")),
+            "{key}: {said}"
+        );
+    }
+    assert!(said.contains("6 of 9 files failed"), "{said}");
+    assert_eq!(names(&outside), ["victim"]);
+    let expected = ["both/below", "directory/kept", "file", "good", "replaced"];
+    assert_eq!(names(&target), expected);
+    assert_eq!(cache.read("outside/victim"), b"untouched");
+    assert_eq!(cache.read("target/file"), b"untouched");
+    assert_eq!(cache.read("target/replaced"), b"new");
+}
+
+#[tokio::test]
+async fn ctrl_c_leaves_no_partial_files() {
+    let cache = Cache::new("directory-ctrl-c").await;
+    let value = vec![7; 4_000_000];
+    for number in 0..6 {
+        cache.write(&format!("tree/{number}"), &value);
+    }
+    cache.done("put t tree").await;
+
+    let copy = cache.directory.join("copy");
+    let get = cache.command("get -r t copy --jobs 2").spawn().unwrap();
+    let give_up = Instant::now() + DEADLINE;
+    while !fs::read_dir(&copy).is_ok_and(|mut entries| entries.next().is_some()) {
+        assert!(Instant::now() < give_up, "the download did not start");
+        time::sleep(Duration::from_millis(1)).await;
+    }
+    kill(get.id().unwrap().into(), Signal::INT);
+    // The download may win the race.
+    assert!(matches!(status_of(get).await, Some(130 | 0)));
+    for (path, bytes) in contents(&copy) {
+        assert!(
+            cache.directory.join("tree").join(&path).exists(),
+            "{path:?}"
+        );
+        assert!(bytes == value, "{path:?}");
+    }
+}
+
+#[tokio::test]
+async fn put_fails_if_the_directory_evicts_its_own_files() {
+    let directory = crate::scratch("directory-evicted");
+    fs::write(directory.join("policies"), "t/* quota=10KiB\n").unwrap();
+    let cache = Cache::start(directory, &["--policy-file", "policies"]).await;
+    for number in 0..6 {
+        cache.write(&format!("tree/{number}"), &[0; 4096]);
+    }
+    let said = cache.fails("put t tree --jobs 1", 5).await;
+    assert!(said.contains("of 6 files were evicted"), "{said}");
+}

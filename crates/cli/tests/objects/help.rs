@@ -1,0 +1,68 @@
+//! The examples in `--help`, and shell completions.
+
+use std::process::Command;
+
+use clap::{CommandFactory, Parser};
+use infinicache::command::Cli;
+
+/// Runs the program as in a narrow terminal, and returns its output.
+fn output(arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
+    let output = command
+        .args(arguments)
+        .env("COLUMNS", "40")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn examples(help: &str) -> Vec<&str> {
+    let lines = help.lines().skip_while(|line| *line != "Examples:").skip(1);
+    lines.take_while(|line| !line.is_empty()).collect()
+}
+
+/// Returns the invocation of `infinicache` in a shell line, without pipes and redirections.
+fn invocation(line: &str) -> Vec<String> {
+    assert!(shlex::split(line).is_some(), "unbalanced quotes: {line}");
+    let start = line.find("infinicache ").expect(line);
+    let command = line[start..].split(['|', '>', ')']).next().unwrap();
+    shlex::split(command).expect(line)
+}
+
+#[test]
+fn every_example_is_printed_on_one_line_and_parses() {
+    let mut checked = 0;
+    for command in Cli::command().get_subcommands() {
+        let name = command.get_name();
+        let Some(written) = command.get_after_help().map(ToString::to_string) else {
+            continue;
+        };
+        let written = examples(&written);
+        assert!(!written.is_empty(), "{name}");
+        for flag in ["-h", "--help"] {
+            assert_eq!(examples(&output(&[name, flag])), written, "{name} {flag}");
+        }
+        for line in written {
+            let words = invocation(line);
+            assert_eq!(words[1], name, "{line}");
+            if let Err(error) = Cli::try_parse_from(words) {
+                panic!("{line}\n{error}");
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 30, "only {checked} examples were found");
+}
+
+#[test]
+fn completions_offer_the_visible_commands_and_their_flags() {
+    for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
+        let script = output(&["completions", shell]);
+        for word in ["infinicache", "replay", "acl-file", "recursive"] {
+            assert!(script.contains(word), "{shell}: {word}");
+        }
+        // A flag of the hidden `proxy` command only.
+        assert!(!script.contains("tls-port"), "{shell}");
+    }
+}

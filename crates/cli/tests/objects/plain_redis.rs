@@ -1,0 +1,117 @@
+//! Commands that are pointed at a Redis server instead of infinicache.
+
+use std::{
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    process::Command,
+    time,
+};
+
+use crate::{Cache, DEADLINE, Shell, ports, scratch};
+
+const BENCH: &str = "bench --size 1KiB --keys 2 -n 4 --warm-up 0s --quiet";
+
+async fn every_command_says_it_is_redis(shell: &Shell) {
+    shell.write("tree/file", b"value");
+    let native = format!("{BENCH} infinicache://{}", shell.server);
+    for (line, status) in [
+        ("put key tree/file", 5),
+        ("put key tree", 5),
+        ("get key", 5),
+        ("get -r key copy", 5),
+        ("ls", 5),
+        ("del key", 5),
+        ("del --all", 5),
+        ("stat key", 5),
+        ("pool", 5),
+        ("policy", 5),
+        ("front --listen 127.0.0.1:0", 5),
+        (&native, 1),
+    ] {
+        let said = shell.fails(line, status).await;
+        for part in ["plain Redis", "not infinicache", &shell.server] {
+            assert!(said.contains(part), "{line}: {said}");
+        }
+    }
+}
+
+/// Answers `INFO` and the `IC.*` commands as Redis 7 does, and ignores all other lines.
+async fn imitate_redis(stream: TcpStream) {
+    const INFO: &str = "# Server\r\nredis_version:7.2.4\r\nprocess_id:1\r\n";
+    let (reader, mut writer) = stream.into_split();
+    let mut lines = BufReader::new(reader).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        let reply = if line == "INFO" {
+            format!("${}\r\n{INFO}\r\n", INFO.len())
+        } else if line.starts_with("IC.") {
+            format!("-ERR unknown command '{line}', with args beginning with: \r\n")
+        } else {
+            continue;
+        };
+        let _ = writer.write_all(reply.as_bytes()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_answers_like_redis_is_reported() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let shell = Shell {
+        server: listener.local_addr().unwrap().to_string(),
+        directory: scratch("imitated-redis"),
+    };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(imitate_redis(stream));
+        }
+    });
+    every_command_says_it_is_redis(&shell).await;
+
+    let cache = Cache::new("beside-redis").await;
+    let both = format!("del --all --server {},{}", cache.server, shell.server);
+    let said = cache.fails(&both, 5).await;
+    assert!(
+        said.contains(&format!("{} is a plain Redis", shell.server)),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn a_real_redis_is_reported_and_can_be_measured() {
+    let [port] = ports();
+    let shell = Shell {
+        server: format!("127.0.0.1:{port}"),
+        directory: scratch("real-redis"),
+    };
+    let _redis = Command::new("redis-server")
+        .args([
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            &port.to_string(),
+            "--save",
+            "",
+        ])
+        .current_dir(&shell.directory)
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("redis-server must be installed");
+    let give_up = Instant::now() + DEADLINE;
+    while TcpStream::connect(&shell.server).await.is_err() {
+        assert!(Instant::now() < give_up, "redis-server did not start");
+        time::sleep(Duration::from_millis(10)).await;
+    }
+    every_command_says_it_is_redis(&shell).await;
+
+    shell.write("trace.csv", b"timestamp_ms,op,key,bytes\n0,GET,a,100\n");
+    shell.done(&format!("{BENCH} --db 3")).await;
+    shell
+        .done(&format!("replay trace.csv {}", shell.server))
+        .await;
+}
