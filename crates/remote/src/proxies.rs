@@ -58,7 +58,7 @@ impl ProxySet {
         let proxies: Vec<Proxy> = addresses.into_iter().map(proxy).collect();
 
         let views = join_all(proxies.iter().map(Proxy::fetch_status)).await;
-        // Even one is fatal: `SCAN` and `DEL` would succeed there, on somebody else's keys.
+        // Even one is fatal: `SCAN` and `DEL` would succeed there, on another application's keys.
         for (proxy, view) in proxies.iter().zip(&views) {
             if view.as_ref().is_err_and(is_plain_redis) {
                 let address = proxy.address();

@@ -13,7 +13,7 @@ use infinicache_client::Client;
 
 use crate::{
     connect::Servers,
-    directory::{batch::Concurrency, source::SourceTree, upload::Upload},
+    directory::{batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
     exit::{self, Ending},
     key::Key,
     pipe::Whole,
@@ -92,7 +92,7 @@ impl Put {
         let prefix = self.key.to_directory_prefix();
         let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
         tree.skipped.iter().for_each(exit::say);
-        let upload = Upload {
+        let upload = DirectoryUpload {
             tree: &tree,
             prefix: &prefix,
             options: self.options,

@@ -21,7 +21,7 @@ use crate::{
 
 /// The upload of a directory.
 #[derive(Debug)]
-pub struct Upload<'a> {
+pub struct DirectoryUpload<'a> {
     /// The files.
     pub tree: &'a SourceTree,
     /// What precedes the relative path of a file in its key.
@@ -34,7 +34,7 @@ pub struct Upload<'a> {
     pub quiet: bool,
 }
 
-impl Upload<'_> {
+impl DirectoryUpload<'_> {
     /// Uploads all files, and reports each one that fails.
     ///
     /// # Errors
