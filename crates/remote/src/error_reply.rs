@@ -18,11 +18,12 @@ pub(crate) fn is_plain_redis(error: &Error) -> bool {
     matches!(error, Error::Refused(reason) if reason == PLAIN_REDIS)
 }
 
-/// Returns whether an `ERR` reply rejects one of the `IC.*` commands as unknown.
+/// Returns whether an `ERR` reply rejects `IC.NODES` as unknown. Every release of infinicache has
+/// that command, while an older one may lack other `IC.*` commands.
 fn rejects_our_command(reply: &str) -> bool {
     // Redis quotes the name with backticks before version 7.
     let name = reply.strip_prefix("unknown command ");
-    name.is_some_and(|name| name.trim_start_matches(['\'', '`']).starts_with("IC."))
+    name.is_some_and(|name| name.trim_start_matches(['\'', '`']).starts_with("IC.NODES"))
 }
 
 /// What an error answer means: its first word says.
@@ -84,13 +85,14 @@ mod tests {
                 true,
             ),
             (
-                "ERR unknown command `IC.FRONT`, with args beginning with: ",
+                "ERR unknown command `IC.NODES`, with args beginning with: ",
                 true,
             ),
             (
                 "ERR unknown command 'HSET', with args beginning with: 'IC.' ",
                 false,
             ),
+            ("ERR unknown command 'IC.POLICIES'", false),
             ("NOAUTH Authentication required.", false),
         ] {
             assert_eq!(is_plain_redis(&refusal(reply)), expected, "{reply}");

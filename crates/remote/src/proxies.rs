@@ -34,8 +34,8 @@ impl ProxySet {
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if there is no address or one is a plain Redis, and what went wrong with the first if none can
-    /// be reached.
+    /// [`Error::Refused`] if there is no address or one is a plain Redis, and what went wrong with
+    /// the first if none can be reached.
     pub async fn connect(
         mut addresses: Vec<Address>,
         options: ProxyOptions,
