@@ -36,10 +36,17 @@ image_architecture() {
     esac
 }
 
-# Sets `scratch` to a new directory. At exit, background jobs are stopped and it is removed.
+# Sets `scratch` to a new directory, and cleans up at exit.
 make_scratch() {
     scratch=$(mktemp -d)
-    trap 'stop_jobs; rm -rf "$scratch"' EXIT
+    trap clean_up EXIT
+}
+
+# Stops background jobs and removes $scratch. After a failure, prints $scratch/log first.
+clean_up() {
+    [ $? = 0 ] || [ ! -f "$scratch/log" ] || cat "$scratch/log" >&2
+    stop_jobs
+    rm -rf "$scratch"
 }
 
 stop_jobs() {

@@ -12,7 +12,7 @@ use crate::{
 
 /// What `infinicache manifests` writes.
 fn written(arguments: &[&str]) -> String {
-    let mut command = Command::new(crate::outside::infinicache());
+    let mut command = Command::new(outside::infinicache());
     let output = outside::run(command.arg("manifests").args(arguments));
     assert!(output.status.success(), "{}", outside::said(&output));
     String::from_utf8(output.stdout).unwrap()
@@ -68,7 +68,7 @@ fn spreading_over_hosts_is_the_one_thing_that_needs_a_flag() {
 
 #[test]
 fn what_cannot_be_had_is_refused_and_nothing_is_written() {
-    let mut command = Command::new(crate::outside::infinicache());
+    let mut command = Command::new(outside::infinicache());
     let output = outside::run(command.args(["manifests", "--survive-outage", "2h"]));
     assert!(!output.status.success());
     assert!(output.stdout.is_empty());

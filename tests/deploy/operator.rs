@@ -11,7 +11,7 @@ use infinicache_wire::NodeClass;
 use serde_json::{Value, json};
 
 use crate::{
-    knative, outside,
+    knative,
     refusals::{VERSIONS, validated},
 };
 

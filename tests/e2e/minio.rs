@@ -8,7 +8,6 @@ use tokio::process::{Child, Command};
 
 use crate::{
     cluster::{Options, PATIENCE, until},
-    outside,
     processes::{kill, ports},
     scratch::Scratch,
 };

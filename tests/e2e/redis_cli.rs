@@ -16,7 +16,6 @@ use tokio::{
 
 use crate::{
     cluster::{Cluster, PATIENCE},
-    outside,
     values::Value,
 };
 

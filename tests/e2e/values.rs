@@ -15,6 +15,15 @@ const WORD: usize = 8;
 /// The least size of a value that can be told from its bytes.
 pub(crate) const HEAD: u64 = 16;
 
+/// Returns the first position at which two slices of one length differ.
+fn first_difference(one: &[u8], other: &[u8]) -> Option<usize> {
+    // Tests are not optimized, and only `==` is fast then.
+    if one == other {
+        return None;
+    }
+    one.iter().zip(other).position(|(one, other)| one != other)
+}
+
 /// Which value it is; all bytes follow from this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Value {
@@ -52,20 +61,19 @@ impl Value {
         let end = end.min(self.size);
         let start = start.min(end);
         let mut bytes = Vec::with_capacity((end - start) as usize + WORD);
-        let words = start / WORD as u64..end.div_ceil(WORD as u64);
-        words.for_each(|place| bytes.extend_from_slice(&self.word(place).to_le_bytes()));
+        let who = u64::from(self.number) << 32 | u64::from(self.writer);
+        let seed = mix(who ^ mix(self.size));
+        for place in start / WORD as u64..end.div_ceil(WORD as u64) {
+            let word = match place {
+                0 => who,
+                1 => self.size,
+                _ => mix(seed.wrapping_add(place)),
+            };
+            bytes.extend_from_slice(&word.to_le_bytes());
+        }
         bytes.drain(..(start as usize % WORD).min(bytes.len()));
         bytes.truncate((end - start) as usize);
         bytes
-    }
-
-    fn word(&self, place: u64) -> u64 {
-        let who = u64::from(self.number) << 32 | u64::from(self.writer);
-        match place {
-            0 => who,
-            1 => self.size,
-            _ => mix(mix(who ^ mix(self.size)).wrapping_add(place)),
-        }
     }
 
     /// Whether `bytes` are those of the value, from `start` on.
@@ -76,7 +84,7 @@ impl Value {
     pub(crate) fn assert_part(&self, start: u64, bytes: &[u8]) {
         let expected = self.part(start, start + bytes.len() as u64);
         assert_eq!(expected.len(), bytes.len(), "{self:?} is too long");
-        if let Some(at) = (0..bytes.len()).find(|&at| bytes[at] != expected[at]) {
+        if let Some(at) = first_difference(bytes, &expected) {
             panic!("byte {} is not of {self:?}", start + at as u64);
         }
     }
@@ -97,7 +105,7 @@ impl Value {
             return Err(format!("{} bytes of {value:?}", bytes.len()));
         }
         let expected = value.bytes();
-        match (0..bytes.len()).find(|&at| bytes[at] != expected[at]) {
+        match first_difference(bytes, &expected) {
             None => Ok(value),
             Some(at) => Err(format!("byte {at} is not of {value:?}")),
         }
