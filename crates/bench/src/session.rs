@@ -38,7 +38,7 @@ pub enum SessionError {
     Start(#[from] io::Error),
     /// The target.
     #[error("{0}: {1}")]
-    Connect(Target, #[source] Failure),
+    Connect(Box<Target>, #[source] Failure),
     /// A user ended that should not have.
     #[error("a user of the target failed")]
     User(#[from] tokio::task::JoinError),
@@ -89,7 +89,8 @@ impl TargetSession {
             }
             Ok(links)
         });
-        let links = links.map_err(|failure| SessionError::Connect(target.clone(), failure))?;
+        let links =
+            links.map_err(|failure| SessionError::Connect(Box::new(target.clone()), failure))?;
         Ok(Self {
             runtime,
             links,

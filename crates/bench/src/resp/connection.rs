@@ -49,14 +49,11 @@ impl RespConnection {
         };
         if let Some(Login { user, password }) = address.login() {
             let (user, password) = (user.as_bytes(), password.as_bytes());
-            match user {
-                b"" => connection.set_up(&[b"AUTH", password], refused).await?,
-                _ => {
-                    connection
-                        .set_up(&[b"AUTH", user, password], refused)
-                        .await?
-                }
-            }
+            let auth: &[&[u8]] = match user {
+                b"" => &[b"AUTH", password],
+                _ => &[b"AUTH", user, password],
+            };
+            connection.set_up(auth, refused).await?;
         }
         if address.database() != 0 {
             let database = address.database().to_string();
