@@ -36,8 +36,8 @@ pub enum SessionError {
     /// No threads or no sockets.
     #[error("cannot start")]
     Start(#[from] io::Error),
-    /// The target.
-    #[error("{0}: {1}")]
+    /// A connection to the target failed.
+    #[error("cannot connect to {0}")]
     Connect(Box<Target>, #[source] Failure),
     /// A user ended that should not have.
     #[error("a user of the target failed")]

@@ -6,6 +6,7 @@ use std::{
     process::ExitCode,
 };
 
+use infinicache_bench::request::Failure as BenchFailure;
 use infinicache_client::{Error as ClientError, ErrorKind};
 use infinicache_engine::Error as ProxyError;
 use tokio::task;
@@ -150,7 +151,11 @@ pub fn status(error: &anyhow::Error) -> u8 {
         let ending = cause.downcast_ref().map(Ending::status);
         let of_client = || cause.downcast_ref().map(status_of_client);
         let of_proxy = || cause.downcast_ref().map(status_of_proxy);
-        ending.or_else(of_client).or_else(of_proxy)
+        let of_bench = || cause.downcast_ref().map(status_of_bench);
+        ending
+            .or_else(of_client)
+            .or_else(of_proxy)
+            .or_else(of_bench)
     };
     error.chain().find_map(of_cause).unwrap_or(1)
 }
@@ -178,6 +183,14 @@ fn status_of_proxy(error: &ProxyError) -> u8 {
         | ProxyError::Connection { .. }
         | ProxyError::NoWrite => 6,
         ProxyError::Io(_) | ProxyError::Protocol(_) => 1,
+    }
+}
+
+fn status_of_bench(failure: &BenchFailure) -> u8 {
+    match failure {
+        BenchFailure::Refused(_) | BenchFailure::Setup(_) => REFUSED,
+        BenchFailure::TimedOut | BenchFailure::Connection(_) => 6,
+        _ => 1,
     }
 }
 

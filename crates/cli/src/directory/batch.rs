@@ -1,9 +1,13 @@
 //! Runs file transfers concurrently, and reports each one that fails.
 
+use std::time::Duration;
+
 use anyhow::{Error, Result};
 use clap::{Args, builder::TypedValueParser};
 use futures_util::{StreamExt, stream};
+use infinicache_backoff::Backoff;
 use infinicache_client::{Error as ClientError, ErrorKind};
+use tokio::time::{self, Instant};
 
 use crate::{
     exit::{self, Ending},
@@ -14,6 +18,11 @@ use crate::{
 /// After this many consecutive failures of the cache itself, the remaining files are not tried:
 /// each could take the whole timeout.
 const MAX_CONSECUTIVE_FAILURES: usize = 8;
+
+/// How long a file is retried after its first failure: longer than a failover or a proxy's restart.
+const RETRY_FOR: Duration = Duration::from_secs(15);
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// The `--jobs` flag.
 #[derive(Args, Clone, Copy, Debug)]
@@ -103,6 +112,28 @@ impl<'a> Batch<'a> {
             summary = format!("{summary}; gave up on the remaining {abandoned}");
         }
         Err(Ending::Incomplete { summary, status }.into())
+    }
+}
+
+/// Runs `attempt`, and repeats it for a while if the cache is unreachable or times out.
+///
+/// # Errors
+///
+/// The error of the last attempt.
+pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let (mut give_up, mut failures) = (None, 0);
+    loop {
+        let error = match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        let give_up = *give_up.get_or_insert_with(|| Instant::now() + RETRY_FOR);
+        let is_retryable = error.downcast_ref().is_some_and(ClientError::is_retryable);
+        if !is_retryable || Instant::now() >= give_up {
+            return Err(error);
+        }
+        time::sleep(BACKOFF.wait(failures)).await;
+        failures += 1;
     }
 }
 

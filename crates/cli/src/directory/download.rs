@@ -7,7 +7,7 @@ use bytes::Bytes;
 use infinicache_client::Client;
 
 use super::{
-    batch::{Batch, Concurrency},
+    batch::{Batch, Concurrency, with_retries},
     target::{SafePath, TargetDirectory},
 };
 use crate::{
@@ -50,7 +50,9 @@ pub async fn run(
     };
     let downloads = keys.iter().map(async |key| {
         let what = || format!("cannot get {}", Key::from_bytes(&key[..]));
-        save(key).await.with_context(what)
+        with_retries(async || save(key).await)
+            .await
+            .with_context(what)
     });
     Batch::new(keys.len(), &progress)
         .run(concurrency, downloads)

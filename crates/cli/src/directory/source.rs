@@ -13,6 +13,8 @@ use walkdir::WalkDir;
 
 use crate::key::escape;
 
+const LINK_TO_PARENT: &str = "symbolic link to a parent directory";
+
 /// A regular file in the tree.
 #[derive(Debug)]
 pub struct SourceFile {
@@ -44,7 +46,8 @@ impl SourceTree {
             ..Self::default()
         };
         let walk = WalkDir::new(root).min_depth(1).follow_links(follow_links);
-        for entry in walk.sort_by_file_name() {
+        let mut walk = walk.sort_by_file_name().into_iter();
+        while let Some(entry) = walk.next() {
             match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
                 Ok((metadata, entry)) if metadata.is_file() => {
                     let relative = entry.path().strip_prefix(root);
@@ -53,7 +56,13 @@ impl SourceTree {
                         size: metadata.len(),
                     });
                 }
-                Ok((metadata, _)) if metadata.is_dir() => {}
+                Ok((metadata, entry)) if metadata.is_dir() => {
+                    // The walk finds loops only below the root.
+                    if entry.path_is_symlink() && contains(entry.path(), root) {
+                        tree.skip(entry.path(), LINK_TO_PARENT);
+                        walk.skip_current_dir();
+                    }
+                }
                 Ok((metadata, entry)) if metadata.is_symlink() => {
                     tree.skip(entry.path(), "symbolic link");
                 }
@@ -65,7 +74,7 @@ impl SourceTree {
                             .errors
                             .push(Error::new(error).context(unreadable(&path))),
                         // The only other error is a loop, whose files are uploaded anyway.
-                        None => tree.skip(&path, "symbolic link to a parent directory"),
+                        None => tree.skip(&path, LINK_TO_PARENT),
                     }
                 }
             }
@@ -77,6 +86,12 @@ impl SourceTree {
         let path = escape(path.as_os_str().as_bytes());
         self.skipped.push(format!("skipping {path}: {reason}"));
     }
+}
+
+/// Returns whether `inner` is inside `directory`, after resolving the links of both.
+fn contains(directory: &Path, inner: &Path) -> bool {
+    let (directory, inner) = (directory.canonicalize(), inner.canonicalize());
+    matches!((directory, inner), (Ok(directory), Ok(inner)) if inner.starts_with(&directory))
 }
 
 /// Opens a file that the walk found.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use infinicache_client::{Client, ErrorKind};
 
 use super::{
-    batch::{Batch, Concurrency},
+    batch::{Batch, Concurrency, with_retries},
     source::{self, SourceFile, SourceTree},
 };
 use crate::{
@@ -42,13 +42,16 @@ impl DirectoryUpload<'_> {
     /// [`Ending::Incomplete`] if a file failed, or was evicted before the last one was stored.
     pub async fn run(&self, client: &Client) -> Result<()> {
         let SourceTree { files, errors, .. } = self.tree;
+        if files.is_empty() && errors.is_empty() {
+            exit::say("the directory has no files to upload");
+        }
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
         let (started, skipped) = (Instant::now(), Cell::new(0));
         let mut batch = Batch::new(files.len() + errors.len(), &progress);
         errors.iter().for_each(|error| batch.fail(error));
         let uploads = files.iter().map(async |file| {
-            let stored = self.store(client, file, &progress).await;
+            let stored = with_retries(async || self.store(client, file, &progress).await).await;
             let stored = stored.with_context(|| format!("cannot put {}", self.key(file)))?;
             skipped.set(skipped.get() + usize::from(!stored));
             Ok(())
@@ -63,8 +66,7 @@ impl DirectoryUpload<'_> {
         }
         // In a directory larger than the cache, later files evict earlier ones and no put fails.
         let never_stored = if xx { skipped } else { 0 };
-        let missing = self
-            .count_missing(client)
+        let missing = with_retries(async || self.count_missing(client).await)
             .await?
             .saturating_sub(never_stored);
         if missing > 0 && ttl.is_none_or(|ttl| started.elapsed() < ttl) {

@@ -59,6 +59,6 @@ async fn bench_and_replay_take_the_server_like_other_commands() {
     cache
         .fails(&format!("{BENCH} {server} --server {server}"), 2)
         .await;
-    let said = cache.fails(&format!("{BENCH} --db 16"), 1).await;
+    let said = cache.fails(&format!("{BENCH} --db 16"), 5).await;
     assert!(said.contains("DB index is out of range"), "{said}");
 }

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use redis::{AsyncTypedCommands, InfoDict};
 use rustix::{
     fs::{CWD, FileType, Mode, mknodat},
     process::Signal,
@@ -77,10 +78,11 @@ async fn put_follows_links_and_reports_what_it_cannot_store() {
     symlink("../blobs/1234", snapshot.join("model.bin")).unwrap();
     symlink("../blobs", snapshot.join("linked")).unwrap();
     symlink(".", snapshot.join("loop")).unwrap();
+    symlink("..", snapshot.join("parent")).unwrap();
     mknodat(CWD, snapshot.join("fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
 
     let said = cache.fails("put a snapshot", 0).await;
-    assert_eq!(said.matches("skipping").count(), 2, "{said}");
+    assert_eq!(said.matches("skipping").count(), 3, "{said}");
     assert_eq!(
         cache.keys("ls").await,
         ["a/linked/1234", "a/model.bin", "a/plain"]
@@ -168,6 +170,31 @@ async fn ctrl_c_leaves_no_partial_files() {
         );
         assert!(bytes == value, "{path:?}");
     }
+}
+
+#[tokio::test]
+async fn put_continues_after_the_proxy_is_killed() {
+    let cache = Cache::new("directory-restart").await;
+    for number in 0..400 {
+        cache.write(&format!("tree/{number}"), b"small");
+    }
+    let mut redis = cache.redis(0).await;
+    let info: InfoDict = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
+
+    let put = cache.command("put t tree").spawn().unwrap();
+    let give_up = Instant::now() + DEADLINE;
+    while !redis.exists("t/0").await.unwrap() {
+        assert!(Instant::now() < give_up, "the upload did not start");
+        time::sleep(Duration::from_millis(1)).await;
+    }
+    kill(info.get("process_id").unwrap(), Signal::KILL);
+    assert_eq!(status_of(put).await, Some(0));
+    // The upload may have ended before the kill, and then the proxy is still starting.
+    while !cache.run("ls").await.status.success() {
+        assert!(Instant::now() < give_up, "the proxy did not restart");
+        time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(cache.keys("ls").await.len(), 400);
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ async fn every_command_says_it_is_redis(shell: &Shell) {
         ("pool", 5),
         ("policy", 5),
         ("front --listen 127.0.0.1:0", 5),
-        (&native, 1),
+        (&native, 5),
     ] {
         let said = shell.fails(line, status).await;
         for part in ["plain Redis", "not infinicache", &shell.server] {
@@ -114,4 +114,15 @@ async fn a_real_redis_is_reported_and_can_be_measured() {
     shell
         .done(&format!("replay trace.csv {}", shell.server))
         .await;
+}
+
+#[tokio::test]
+async fn bench_reports_a_closed_port_once_and_as_unreachable() {
+    let [port] = ports();
+    let shell = Shell {
+        server: format!("127.0.0.1:{port}"),
+        directory: scratch("bench-closed-port"),
+    };
+    let said = shell.fails("bench --quiet --size 1KiB", 6).await;
+    assert_eq!(said.matches("connection refused").count(), 1, "{said}");
 }
