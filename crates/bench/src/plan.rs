@@ -265,6 +265,6 @@ mod tests {
     #[test]
     fn the_error_names_a_target_that_is_not_there() {
         let error = plan().run(|_| {}).unwrap_err().to_string();
-        assert!(error.starts_with("redis://127.0.0.1:1: "), "{error}");
+        assert_eq!(error, "cannot connect to redis://127.0.0.1:1");
     }
 }
