@@ -11,7 +11,7 @@ export PATH=$tools/venv/bin:$tools/conda/bin:$PATH
 
 VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 # Features of the `infinicache` that is released.
-FEATURES=infinicache/kubernetes,infinicache/otlp
+FEATURES=kubernetes,otlp
 export VERSION FEATURES
 
 step() { printf '\n== %s (%ss)\n' "$*" "$SECONDS"; }
