@@ -105,7 +105,9 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
 
     let detour = tokio::spawn(detour(TcpListener::bind(way).await.unwrap(), activator));
     until("it has all its parity", async || {
-        (total("infinicache_proxy_objects_degraded").await == 0.0).then_some(())
+        // The new version is current before it is counted.
+        let is_counted = total("infinicache_proxy_reencoded_objects_total").await > 0.0;
+        (is_counted && total("infinicache_proxy_objects_degraded").await == 0.0).then_some(())
     })
     .await;
     assert_eq!(
