@@ -9,6 +9,7 @@ use std::{
         Mutex,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
+    thread,
     time::{Duration, Instant},
 };
 
@@ -22,10 +23,20 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// that is restarted finds its own still free.
 const PORTS: (u32, u32) = (10_240, 32_000);
 
-/// Sends a signal, unless the process is gone.
+/// Sends a signal, unless the process is gone. For `STOP`, waits until every thread has stopped.
+///
+/// The kernel wakes one thread, which then stops the others. On a busy machine they can answer several
+/// more requests before that.
 pub(crate) fn kill(pid: u64, signal: Signal) {
-    let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-    let _ = kill_process(pid, signal);
+    let _ = kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), signal);
+    if signal != Signal::STOP {
+        return;
+    }
+    let give_up = Instant::now() + DEADLINE;
+    while thread_states(pid).any(|state| !"TZX".contains(state)) {
+        assert!(Instant::now() < give_up, "process {pid} is still running");
+        thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Waits until a process runs no more.
@@ -42,16 +53,17 @@ pub(crate) async fn until_gone(pid: u64) {
 /// A killed process shows as dead when its first thread is; the others may
 /// still hold its sockets then.
 pub(crate) fn is_running(pid: u64) -> bool {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
-        return false;
-    };
-    threads
-        .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok())
-        .any(|stat| {
-            // The state follows the name, which is in parentheses and may contain some.
-            let state = stat.rsplit_once(") ").map(|(_, rest)| &rest[..1]);
-            !matches!(state, Some("Z" | "X"))
-        })
+    thread_states(pid).any(|state| !"ZX".contains(state))
+}
+
+/// Returns the state of each thread of a process, as a letter of `ps`.
+fn thread_states(pid: u64) -> impl Iterator<Item = char> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"));
+    threads.into_iter().flatten().filter_map(|thread| {
+        let stat = fs::read_to_string(thread.ok()?.path().join("stat")).ok()?;
+        // The state follows the name, which is in parentheses and may contain some.
+        stat.rsplit_once(") ")?.1.chars().next()
+    })
 }
 
 /// How many ports a cache may have: those of its other proxies are 10 and 20 above. They are free while
