@@ -16,6 +16,7 @@ mod hibernation;
 mod plan;
 mod proxy;
 mod replicas;
+mod shutdown;
 mod test_options;
 
 pub use access::AccessFiles;
@@ -29,7 +30,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::{net::TcpListener, sync::oneshot};
 use tracing::{info, warn};
 
@@ -42,9 +43,6 @@ use replicas::Replicas;
 
 /// How long the proxy may take to be ready: it wakes nodes, on a machine that may be busy.
 const READY: Duration = Duration::from_secs(30);
-
-/// How long the proxy may take to finish its requests.
-const PROXY_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs a cache until a signal asks to stop.
 ///
@@ -93,8 +91,7 @@ pub async fn run(plan: Plan) -> Result<()> {
     };
 
     let stop = async {
-        // At once: none need take over from another.
-        join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
+        shutdown::stop_proxies(&mut proxies).await;
         drop(stop_front);
         activator.await?.context("the activator failed")
     };
@@ -141,7 +138,7 @@ async fn serve(
         }
         info!("the cache is idle: its proxies end until the next command");
         hibernation.falls_asleep();
-        join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
+        shutdown::stop_proxies(proxies).await;
         // Unless something was stored in the last moment: then the next ones have to ask for it.
         if hibernation.are_nodes_asleep().await {
             proxies.iter_mut().for_each(ProxyProcess::forget);
