@@ -137,3 +137,13 @@ impl Raw {
         time::timeout(PATIENCE, sending).await.unwrap().unwrap();
     }
 }
+
+/// Runs a command, and panics if it fails.
+pub(crate) async fn query<T: redis::FromRedisValue>(
+    redis: &mut redis::aio::MultiplexedConnection,
+    name: &str,
+    args: impl redis::ToRedisArgs,
+) -> T {
+    let reply = redis::cmd(name).arg(args).query_async(redis).await;
+    reply.unwrap_or_else(|error| panic!("{name}: {error}"))
+}

@@ -35,6 +35,12 @@ impl Source for Bytes {
     }
 }
 
+/// Returns `most` zeros, or 256 KiB of them if that is less, without allocating.
+pub fn zeros(most: u64) -> Bytes {
+    static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+    Bytes::from_static(&ZEROS[..most.min(ZEROS.len() as u64) as usize])
+}
+
 /// A stream: each piece is read straight into a buffer of its own.
 #[derive(Debug)]
 pub struct Stream<R>(pub R);

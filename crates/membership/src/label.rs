@@ -11,6 +11,10 @@
 //!
 //! `changes` counts how often the expiry of the object had been changed when the
 //! chunk was completed: of several the last one counts, wherever it is kept.
+//!
+//! Formats 2 and 3 are for the other [kinds](Kind) of object. They begin with `0, format, data, parity`
+//! and continue as above. A version that knows only format 1 refuses to start when the first byte is
+//! higher than 1, but frees the chunk when it is 0. So after a rollback these objects are misses.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::{Code, Geometry};
@@ -18,6 +22,23 @@ use infinicache_wire::{Version, inventory::Expiry};
 
 /// The layout above.
 const FORMAT: u8 = 1;
+
+/// The formats of [`Kind::Internal`] and [`Kind::Head`].
+const INTERNAL: u8 = 2;
+const HEAD_OF_PARTS: u8 = 3;
+
+/// What an object is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// The whole value of its key.
+    #[default]
+    Value,
+    /// An object of the proxy's own, which no client can name.
+    Internal,
+    /// An empty object that stands for a value made of internal parts. The label has the id of the last
+    /// part in place of the size.
+    Head(u64),
+}
 
 /// Bytes before the key.
 const HEAD: usize = 40;
@@ -27,12 +48,29 @@ pub fn length(key: &[u8]) -> usize {
     HEAD + key.len()
 }
 
-/// Writes a label.
+/// Writes the label of a [`Kind::Value`].
 pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry) -> Bytes {
+    encode_kind(Kind::Value, key, geometry, version, expiry)
+}
+
+/// Writes the label of any kind of object.
+pub fn encode_kind(
+    kind: Kind,
+    key: &[u8],
+    geometry: &Geometry,
+    version: Version,
+    expiry: Expiry,
+) -> Bytes {
     let mut label = BytesMut::with_capacity(length(key));
     let code = geometry.code();
-    label.put_slice(&[FORMAT, code.data() as u8, code.parity() as u8, 0]);
-    label.put_u64_le(geometry.size());
+    let (data, parity) = (code.data() as u8, code.parity() as u8);
+    let (first, size) = match kind {
+        Kind::Value => ([FORMAT, data, parity, 0], geometry.size()),
+        Kind::Internal => ([0, INTERNAL, data, parity], geometry.size()),
+        Kind::Head(last_part) => ([0, HEAD_OF_PARTS, data, parity], last_part),
+    };
+    label.put_slice(&first);
+    label.put_u64_le(size);
     label.put_u64_le(version.epoch);
     label.put_u64_le(version.counter);
     label.put_u64_le(expiry.at_ms);
@@ -44,6 +82,8 @@ pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry)
 /// What a label says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Label {
+    /// What the object is.
+    pub kind: Kind,
     /// Whose value the chunk is of.
     pub key: Bytes,
     /// How the value is cut into chunks.
@@ -73,18 +113,23 @@ pub enum LabelError {
 pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     match label.first() {
         Some(&format) if format > FORMAT => return Err(LabelError::Newer(format)),
-        Some(&FORMAT) if label.len() >= HEAD => label.advance(1),
-        _ => return Err(LabelError::Malformed),
+        _ if label.len() < HEAD => return Err(LabelError::Malformed),
+        _ => {}
     }
-    let (data, parity) = (label.get_u8(), label.get_u8());
+    let (first, size) = (label.get_u32().to_be_bytes(), label.get_u64_le());
+    let (kind, data, parity, size) = match first {
+        [FORMAT, data, parity, _] => (Kind::Value, data, parity, size),
+        [0, INTERNAL, data, parity] => (Kind::Internal, data, parity, size),
+        [0, HEAD_OF_PARTS, data, parity] => (Kind::Head(size), data, parity, 0),
+        _ => return Err(LabelError::Malformed),
+    };
     let code = Code::new(usize::from(data), usize::from(parity));
     let code = code.map_err(|_| LabelError::Malformed)?;
-    label.advance(1);
-    let size = label.get_u64_le();
     if size > infinicache_erasure::MAX_SIZE {
         return Err(LabelError::Malformed);
     }
     Ok(Label {
+        kind,
         geometry: Geometry::new(size, code),
         version: Version {
             epoch: label.get_u64_le(),
@@ -106,7 +151,8 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
 #[cfg(fuzzing)]
 pub fn reads_back(bytes: Bytes) {
     if let Ok(label) = decode(bytes) {
-        let written = encode(&label.key, &label.geometry, label.version, label.expiry);
+        let (key, geometry) = (&label.key, &label.geometry);
+        let written = encode_kind(label.kind, key, geometry, label.version, label.expiry);
         assert_eq!(decode(written), Ok(label));
     }
 }

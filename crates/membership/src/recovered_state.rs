@@ -16,11 +16,13 @@ use infinicache_wire::{
     inventory::{Expiry, InventoryEntry},
 };
 
-use crate::label::{self, Label, LabelError};
+use crate::label::{self, Kind, Label, LabelError};
 
 /// An object that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredObject<M> {
+    /// What it is.
+    pub kind: Kind,
     /// Whose value it is.
     pub key: Box<[u8]>,
     /// The write that its chunks are of.
@@ -171,7 +173,9 @@ impl<M: Copy> RecoveredState<M> {
         by_key.sort_unstable();
         // A value that was migrating may be there twice.
         let spare = |it: &RecoveredObject<M>| it.held_by().count() - it.geometry.code().data();
-        let rank = |it: &RecoveredObject<M>| (it.version, spare(it), it.write);
+        // A head and the value that was merged from its parts have the same version. The parts may be gone.
+        let is_value_itself = |it: &RecoveredObject<M>| it.kind == Kind::Value;
+        let rank = |it: &RecoveredObject<M>| (it.version, is_value_itself(it), spare(it), it.write);
         let is_whole: Vec<bool> = found.iter().map(RecoveredObject::is_whole).collect();
         let mut versions = Vec::new();
         for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
@@ -204,6 +208,7 @@ impl<M: Copy> RecoveredObject<M> {
     /// One of which no member holds anything yet.
     fn empty(label: &Label, write: WriteId) -> Self {
         Self {
+            kind: label.kind,
             key: label.key[..].into(),
             write,
             version: label.version,

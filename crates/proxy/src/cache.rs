@@ -15,12 +15,14 @@
 //!   has;
 //! - `quorum_call`: how both ask members, and what becomes of those that do not answer;
 //! - `reconcile`: a member that may have missed something fits the metadata again;
-//! - `metered_source`, `object_reader`: a value on its way in, and on its way out;
+//! - `metered_source`, `object_reader`, `value_reader`: a value on its way in, and on its way out;
+//! - `pieces`: a value is changed without being rewritten;
+//! - `flush`: all values of a database or a tenant are removed;
 //! - `duplicate`: a value becomes that of another key too, by the members that hold it;
 //! - `handover`: a value that a front has sent to the nodes is committed here;
 //! - `migration`: a value is written anew, on nodes of another class or with another code;
-//! - `chunk_holders`: what becomes of objects when members come and go; `recovered`: when a new run
-//!   finds them.
+//! - `chunk_holders`: what becomes of objects when members come and go; `recovered`,
+//!   `recovered_internal`: when a new run finds them.
 
 mod chunk_holders;
 mod commit;
@@ -28,18 +30,22 @@ mod delete;
 pub(crate) mod duplicate;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod flush;
 pub(crate) mod handover;
 mod metered_source;
 pub(crate) mod migration;
 mod object_reader;
 mod open;
+mod pieces;
 mod placement;
 mod placement_group;
 mod quorum_call;
 mod reconcile;
 mod recovered;
+mod recovered_internal;
 mod reservation;
 mod small;
+pub(crate) mod value_reader;
 
 use std::{
     ops::Range,
@@ -49,8 +55,8 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, ReadError, Reader,
-    Source, Terms, Upload, overwrite, upload,
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, ReadError, Source,
+    Terms, Upload, overwrite, upload,
 };
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
@@ -62,22 +68,21 @@ use infinicache_wire::{
 };
 use tracing::warn;
 
-pub(crate) use self::reconcile::page;
 use self::{
     chunk_holders::ChunkHolders,
     commit::Commits,
     delete::{ChunkDisposal, Deletes},
     metered_source::MeteredSource,
-    object_reader::MeteredReader,
     open::Writes,
     placement::{Placement, PlacementPolicy},
     quorum_call::QuorumCaller,
     reconcile::Reconciler,
     reservation::Reservations,
+    value_reader::ValueReader,
 };
+pub(crate) use self::{object_reader::ObjectReader, reconcile::page};
 use crate::{
     capacity::open_writes::{OpenWrites, RoomFor},
-    database::Database,
     gc_queue::GcQueue,
     hot_cache::HotCache,
     metadata::{
@@ -90,7 +95,6 @@ use crate::{
     metrics::Metrics,
     policies::Policies,
     pool::Nodes,
-    tenant::Prefix,
 };
 
 /// Objects that are removed in one go when there are many.
@@ -250,6 +254,12 @@ impl Cache {
         Self(self.0.clone(), held, None)
     }
 
+    /// Like [`Self::hold`], for a sequence of commands whose intermediate values no reader may see.
+    pub(crate) async fn isolate(&self, keys: &[Bytes]) -> Self {
+        let held = self.0.metadata.key_locks.isolate(keys, &self.1).await;
+        Self(self.0.clone(), held, None)
+    }
+
     pub(crate) fn settings(&self) -> &Settings {
         &self.0.settings
     }
@@ -307,14 +317,18 @@ impl Cache {
         found: &ObjectRef,
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
-        let mut reader = Reader::new(self.clone(), found.clone(), range).eager();
-        let length = reader.remaining();
+        let length = range.end.min(found.0.size()).saturating_sub(range.start);
+        let Ok(reader) = ValueReader::new(self, &found.0, range) else {
+            self.0.holders.give_up_incomplete(&found.0);
+            return Ok(None);
+        };
+        let mut reader = reader.eager();
         let (have, need) = match reader.next().await {
             Ok(first) => {
                 if let Some(pieces) = &first {
                     self.keep_hot(&found.0, pieces);
                 }
-                return Ok(Some(MeteredReader {
+                return Ok(Some(ObjectReader {
                     reader,
                     write: found.0.write(),
                     length,
@@ -329,8 +343,9 @@ impl Cache {
             let text = "the value is replaced again and again";
             return Err(ReadError::Replaced(Error::Unreachable(text.into())));
         }
-        // They have moved while they were asked for: the object has enough of them.
-        if found.0.chunks_left() >= need {
+        // They have moved while they were asked for: the object has enough of them. If a part is lost,
+        // the next attempt finds it missing.
+        if found.0.chunks_left() >= need || found.0.parts().is_some() {
             let text = "the value's chunks keep moving";
             return Err(ReadError::Unsettled(Error::Unreachable(text.into())));
         }
@@ -454,51 +469,6 @@ impl Cache {
         Ok(true)
     }
 
-    /// Removes every value of a tenant, or of all if there is no prefix; or those in one database.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TimedOut`] if it is not known whether all are gone for good.
-    pub(crate) async fn clear(
-        &self,
-        prefix: &Prefix,
-        database: Option<Database>,
-    ) -> Result<(), Error> {
-        let is_wanted = |object: &Arc<Object>| {
-            database.is_none_or(|database| Database::of(object.key()) == database)
-        };
-        let _flushing = self
-            .0
-            .metadata
-            .catalog
-            .key_changes()
-            .flushing(prefix.clone());
-        let mut from = Some(0);
-        while let Some(slot) = from {
-            let (objects, next) = self.0.metadata.catalog.walk(prefix, slot, BATCH);
-            let mut keys = Vec::with_capacity(objects.len());
-            for object in objects.into_iter().filter(is_wanted) {
-                let _lock = self.1.lock(&self.0.metadata.key_locks, object.key()).await;
-                self.0.metadata.admit_change(object.key()).await?;
-                self.0.deletes.until_done(object.key()).await?;
-                // It may have moved meanwhile.
-                let object = self.0.metadata.catalog.peek(object.key()).unwrap_or(object);
-                if self.0.metadata.catalog.remove(&object, Change::Flushed) {
-                    self.0.deletes.delete_in_background(&object, "flushed");
-                    keys.push(Bytes::copy_from_slice(object.key()));
-                }
-            }
-            for key in keys {
-                self.0.deletes.until_done(&key).await?;
-            }
-            from = next;
-        }
-        if let Some(log) = &self.0.metadata.log {
-            log.until_all_settled().await?;
-        }
-        self.0.quorum.confirm_lease().await
-    }
-
     /// Removes what has expired; whether there may be more.
     pub(crate) fn expire(&self) -> bool {
         let metadata = &self.0.metadata;
@@ -524,9 +494,6 @@ pub(crate) fn holding_nothing(cache: &Cache) -> Cache {
 pub(crate) fn next_version(cache: &Cache) -> Version {
     cache.0.commits.next_version()
 }
-
-/// An object on its way out.
-pub(crate) type ObjectReader = MeteredReader<Cache>;
 
 /// Why the cache does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

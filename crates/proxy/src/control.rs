@@ -142,10 +142,13 @@ async fn locate(
     key: &[u8],
     direct: bool,
 ) -> Answer {
-    let found = match tiers
+    let mut found = tiers
         .resolve(cache, key, cache.metadata().find(key))
-        .await?
-    {
+        .await?;
+    if found.as_ref().is_some_and(|it| it.0.parts().is_some()) {
+        found = Box::pin(cache.merge_parts(&Bytes::copy_from_slice(key))).await?;
+    }
+    let found = match found {
         Some(found) => tiers.restores.on_nodes(cache, found).await?,
         None => None,
     };
@@ -169,7 +172,8 @@ pub(crate) fn refer(
     found: &ObjectRef,
     range: Range<u64>,
 ) -> Option<Bytes> {
-    let has_enough = found.0.chunks_left() >= found.geometry().code().data();
+    let is_whole = found.0.parts().is_none();
+    let has_enough = is_whole && found.0.chunks_left() >= found.geometry().code().data();
     let lease = has_enough.then(|| cache.metadata().read_leases.grant(found, clock::now()))??;
     owned.granted(lease);
     let reference = ValueReference {

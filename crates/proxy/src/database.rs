@@ -8,6 +8,8 @@
 //!              \0key     ->  \0 \0 \0key
 //! database 3   key       ->  \0 \3 key
 //! ```
+//!
+//! An [internal key](crate::internal_key) has the highest bit of the number set.
 
 use std::borrow::Cow;
 
@@ -15,6 +17,9 @@ use bytes::Bytes;
 
 /// What a stored key begins with that tells its database.
 const MARK: u8 = 0;
+
+/// The bit of the number that marks an internal key.
+const INTERNAL: u8 = 0x80;
 
 /// The number of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,10 +55,20 @@ impl Database {
         }
     }
 
+    /// Returns the first bytes of this database's internal keys.
+    pub(crate) fn internal(self) -> [u8; 2] {
+        [MARK, self.0 | INTERNAL]
+    }
+
+    /// Returns whether a stored key is internal.
+    pub(crate) fn is_internal(stored: &[u8]) -> bool {
+        matches!(stored, [MARK, (INTERNAL..), ..])
+    }
+
     /// The database of a stored key.
     pub(crate) fn of(stored: &[u8]) -> Self {
         match stored {
-            [MARK, number, ..] => Self::new(u64::from(*number)).unwrap_or_default(),
+            [MARK, number, ..] => Self::new(u64::from(number & !INTERNAL)).unwrap_or_default(),
             _ => Self::default(),
         }
     }

@@ -47,7 +47,7 @@ impl KeySpace {
 
     /// A stored key as a client names it; `None` if it cannot.
     pub(crate) fn key<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
-        let is_here = Database::of(stored) == self.database;
+        let is_here = Database::of(stored) == self.database && !Database::is_internal(stored);
         let full = is_here.then(|| Database::key(stored))?;
         self.prefix.own(full)
     }

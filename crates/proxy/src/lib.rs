@@ -42,6 +42,7 @@ mod database;
 mod gc_queue;
 mod hot_cache;
 mod info;
+mod internal_key;
 mod key_space;
 mod metadata;
 mod metrics;

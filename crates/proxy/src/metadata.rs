@@ -3,6 +3,7 @@
 //! - [`catalog`]: the objects, by key and in CLOCK order;
 //! - [`key_locks`]: one change of a key at a time;
 //! - [`key_changes`]: who wants to hear of them;
+//! - [`parts`]: values that are being written in pieces;
 //! - [`tombstones`]: deleted values that a later run could still find;
 //! - [`read_leases`]: remote reads that keep an object from being freed;
 //! - [`quotas`]: how much each tenant may have;
@@ -11,6 +12,7 @@
 pub(crate) mod catalog;
 pub(crate) mod key_changes;
 pub(crate) mod key_locks;
+pub(crate) mod parts;
 pub(crate) mod quotas;
 pub(crate) mod read_leases;
 pub(crate) mod removals;
@@ -29,11 +31,13 @@ use infinicache_tiers::Log;
 use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
     key_locks::{HeldKeys, KeyLocks},
+    parts::Chains,
     quotas::{QuotaOwner, Quotas},
     read_leases::ReadLeases,
     tombstones::Tombstones,
 };
 use crate::{
+    database::Database,
     key_space::KeySpace,
     policies::Policies,
     pool_clock::PoolClock,
@@ -48,6 +52,7 @@ pub(crate) struct Metadata {
     clock: PoolClock,
     pub(crate) catalog: Catalog,
     pub(crate) key_locks: KeyLocks,
+    pub(crate) chains: Chains,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
@@ -77,6 +82,7 @@ impl Metadata {
             clock,
             catalog: Catalog::default(),
             key_locks: KeyLocks::default(),
+            chains: Chains::default(),
             tombstones,
             read_leases: ReadLeases::default(),
             quotas: Quotas::default(),
@@ -97,7 +103,8 @@ impl Metadata {
 
     /// When a value of `key` expires that is stored now without a time to live.
     pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
-        let ttl = self.policies.of(key, |policy| policy.ttl)?;
+        let ttl = self.policies.of(key, |policy| policy.ttl);
+        let ttl = ttl.filter(|_| !Database::is_internal(key))?;
         Some(self.now_ms().saturating_add(ttl.as_millis() as u64))
     }
 
@@ -105,11 +112,20 @@ impl Metadata {
     pub(crate) fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.log
             .as_ref()
-            .filter(|_| !object.residence.is_backed_up())?;
-        let age_ms = self
-            .now_ms()
-            .saturating_sub(object.version().counter / 1000);
-        Duration::from_millis(age_ms).checked_sub(self.policies.backup_after(object.key()))
+            .filter(|_| !object.residence.is_backed_up() && !object.is_internal())?;
+        let after = self.policies.backup_after(object.key());
+        self.age(object).checked_sub(after)
+    }
+
+    /// Returns the time since an object's value was committed.
+    pub(crate) fn age(&self, object: &Object) -> Duration {
+        let committed_ms = object.version().counter / 1000;
+        Duration::from_millis(self.now_ms().saturating_sub(committed_ms))
+    }
+
+    /// Returns whether an object has neither expired nor been flushed.
+    pub(crate) fn is_live(&self, object: &Object) -> bool {
+        !object.expiration().is_over(self.now_ms()) && !self.catalog.is_flushed(object)
     }
 
     /// There are these tenants from now on, with these quotas.
@@ -148,8 +164,8 @@ impl Metadata {
 
     /// The same of one that is not read: it does not count as used.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<ObjectRef> {
-        let is_current = |object: &Arc<Object>| !object.expiration().is_over(self.now_ms());
-        self.catalog.peek(key).filter(is_current).map(ObjectRef)
+        let found = self.catalog.peek(key);
+        found.filter(|object| self.is_live(object)).map(ObjectRef)
     }
 
     /// Waits while `key` is changed together with others, unless the caller does that, who holds
@@ -216,7 +232,7 @@ impl Metadata {
             let (objects, next) = self.catalog.walk(&among.prefix, from, some);
             let live = objects
                 .iter()
-                .filter(|object| !object.expiration().is_over(now_ms))
+                .filter(|it| !it.expiration().is_over(now_ms) && !self.catalog.is_flushed(it))
                 .filter_map(|object| among.key(object.key()));
             keys.extend(live.map(Bytes::copy_from_slice));
             let Some(next) = next else {

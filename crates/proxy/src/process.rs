@@ -293,6 +293,8 @@ fn follow_cache(tasks: &mut BackgroundTasks, cache: &Cache, queue: &Arc<RepairQu
     tasks.spawn(background::run_gc_tasks(cache.clone(), queue.clone()));
     tasks.spawn(background::follow_nodes(cache.clone()));
     tasks.spawn(background::expire_idle(cache.clone()));
+    tasks.spawn(background::finish_flushes(cache.clone()));
+    tasks.spawn(upkeep::parts::run(cache.clone()));
 }
 
 /// Time passes for nodes, and they may dial.

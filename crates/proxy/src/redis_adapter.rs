@@ -35,12 +35,13 @@ use crate::{
     command::{
         Answer, CommandRecord, CommandResult, ErrorReply, Observe,
         statistics::CommandStatistics,
-        store::{self, ClearScope, KeyHistory},
+        store::{self, ClearScope, KeyHistory, ScriptTurn},
     },
     connection_resources::ConnectionResources,
     control,
     database::Database,
     info::{ClientLimits, Figures},
+    internal_key::{FlushScope, InternalKey},
     key_space::KeySpace,
     metadata::{
         catalog::ObjectRef,
@@ -73,6 +74,23 @@ impl Keyspace {
             keys: KeySpace::default(),
             lent: None,
         }
+    }
+
+    /// Keeps fetches from origins that began before a flush from being stored, and returns its scope.
+    async fn revoke_fills(&self, scope: ClearScope) -> FlushScope {
+        let scope = FlushScope {
+            prefix: self.keys.prefix.clone(),
+            database: (scope == ClearScope::Database).then_some(self.keys.database),
+        };
+        let is_flushed = |key: &[u8]| scope.contains(key);
+        self.tiers.fills.revoke_all(&self.cache, is_flushed).await;
+        scope
+    }
+
+    /// Returns the stored form of each key.
+    fn stored(&self, keys: &[(Database, Bytes)]) -> Vec<Bytes> {
+        let stored = |(database, key): &(Database, Bytes)| self.keys.of(*database).kept(key);
+        keys.iter().map(stored).collect()
     }
 }
 
@@ -131,13 +149,26 @@ impl store::Store for Keyspace {
     }
 
     async fn hold_all(&self, keys: &[(Database, Bytes)]) -> Self {
-        let stored = keys.iter();
-        let stored = stored.map(|(database, key)| self.keys.of(*database).kept(key));
-        let stored: Vec<Bytes> = stored.collect();
         Self {
-            cache: self.cache.hold(&stored).await,
+            cache: self.cache.hold(&self.stored(keys)).await,
             ..self.clone()
         }
+    }
+
+    async fn isolate(&self, keys: &[(Database, Bytes)], turn: ScriptTurn) -> Self {
+        let mut stored = self.stored(keys);
+        if turn == ScriptTurn::Exclusive {
+            stored.push(InternalKey::ScriptLock(self.keys.prefix.clone()).encode());
+        }
+        Self {
+            cache: self.cache.isolate(&stored).await,
+            ..self.clone()
+        }
+    }
+
+    async fn isolate_more(&self, keys: &[(Database, Bytes)]) {
+        let (locks, stored) = (&self.cache.metadata().key_locks, self.stored(keys));
+        locks.extend(&stored, self.cache.held()).await;
     }
 
     async fn watch(&self, key: &[u8]) -> KeyWatch {
@@ -226,6 +257,17 @@ impl store::Store for Keyspace {
         Ok(duplicate_value(&self.cache, found, &key).await)
     }
 
+    async fn write_piece(
+        &self,
+        key: &[u8],
+        value: &ObjectRef,
+        offset: u64,
+        bytes: &Bytes,
+    ) -> Result<bool, Error> {
+        check_writable(&self.cache, &self.keys.stored(key))?;
+        Box::pin(self.cache.write_piece(value, offset, bytes)).await
+    }
+
     async fn admit(&self, key: &[u8]) -> Result<(), Error> {
         let key = self.keys.stored(key);
         check_writable(&self.cache, &key)?;
@@ -250,7 +292,8 @@ impl store::Store for Keyspace {
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
         let key = self.keys.stored(key);
         metadata.settled(&key, held).await;
-        let Some(object) = metadata.catalog.peek(&key) else {
+        let found = metadata.catalog.peek(&key);
+        let Some(object) = found.filter(|it| !metadata.catalog.is_flushed(it)) else {
             let is_certain = metadata.catalog.removals().none_after(since);
             return if is_certain {
                 KeyHistory::Absent
@@ -325,18 +368,13 @@ impl store::Databases for Keyspace {
     }
 
     async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
-        let database = match scope {
-            ClearScope::Database => Some(self.keys.database),
-            ClearScope::All => None,
-        };
-        let is_wanted = |key: &[u8]| {
-            self.keys
-                .of(database.unwrap_or(Database::of(key)))
-                .key(key)
-                .is_some()
-        };
-        self.tiers.fills.revoke_all(&self.cache, is_wanted).await;
-        self.cache.clear(&self.keys.prefix, database).await
+        let FlushScope { prefix, database } = self.revoke_fills(scope).await;
+        self.cache.clear(&prefix, database).await
+    }
+
+    async fn clear_in_background(&self, scope: ClearScope) -> Result<(), Error> {
+        let FlushScope { prefix, database } = self.revoke_fills(scope).await;
+        self.cache.clear_in_background(&prefix, database).await
     }
 }
 

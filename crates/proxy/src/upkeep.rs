@@ -2,6 +2,7 @@
 //!
 //! - [`repair_queue`]: objects that wait for chunks; [`repair`]: they get them;
 //! - [`evacuation`]: chunks move off members that drain;
+//! - [`parts`]: values that were written in pieces are merged;
 //! - [`scrub`]: units that no client reads are verified;
 //! - [`scale_down`]: no more nodes are awake than needed; [`consolidation`]: the rule;
 //! - [`pool_deletion`]: a pool whose nodes were all deleted is emptied;
@@ -10,6 +11,7 @@
 pub(crate) mod background;
 pub(crate) mod consolidation;
 pub(crate) mod evacuation;
+pub(crate) mod parts;
 pub(crate) mod pool_deletion;
 pub(crate) mod repair;
 pub(crate) mod repair_queue;

@@ -7,6 +7,7 @@
 //! - `changes`: clients change keys, and runs of the proxy follow each other;
 //! - `departures`: chunks move, as nodes go or are lost;
 //! - `direct_links`: units and what the proxy says of them come in any order;
+//! - `internal_objects`: values in parts, and flush markers;
 //! - `silence`: nodes are not heard, and come back;
 //! - `store`: values go to the backing store, and come back;
 //! - `takeovers`: two runs of the proxy at once; `replicas`: proxies that know of each other.
@@ -14,6 +15,7 @@
 mod changes;
 mod departures;
 mod direct_links;
+mod internal_objects;
 mod replicas;
 mod silence;
 mod stage;
@@ -46,6 +48,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             Swarm::directed((5, 1, 1), Size::Medium)
         }
         Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
+        Directed::Pieces => small((5, 2, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
@@ -125,5 +128,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::SweptInReplay => store::swept_in_replay(world).await,
         Directed::LateOpening => store::late_opening(world).await,
         Directed::ParkedExpiry => store::parked_expiry(world).await,
+        Directed::Pieces => internal_objects::pieces(world).await,
+        Directed::Flush => internal_objects::flush(world).await,
     }
 }

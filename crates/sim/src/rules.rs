@@ -121,6 +121,16 @@ pub const RULES: &[Rule] = &[
         "a new run has a view of its own committed before it frees or serves anything",
     ),
     rule(
+        "flush_marker",
+        Directed::Flush,
+        "an asynchronous flush is recorded on the nodes before it is acknowledged",
+    ),
+    rule(
+        "flush_marker_goes_last",
+        Directed::Flush,
+        "the record of a flush is deleted after its values",
+    ),
+    rule(
         "freed_stays_freed",
         Directed::LateUnit,
         "a node keeps no unit of a client that comes after its chunk was freed",

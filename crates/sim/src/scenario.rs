@@ -190,6 +190,10 @@ pub enum Directed {
     LateOpening,
     /// The expiry of a parked value changes, and everything is killed.
     ParkedExpiry,
+    /// A value is written in pieces while proxies and nodes are killed.
+    Pieces,
+    /// The proxy is killed after an asynchronous flush.
+    Flush,
 }
 
 impl Directed {
@@ -237,6 +241,8 @@ impl Directed {
         Self::SweptInReplay,
         Self::LateOpening,
         Self::ParkedExpiry,
+        Self::Pieces,
+        Self::Flush,
     ];
 
     /// How many proxies there are beside each other.
@@ -273,6 +279,8 @@ impl Directed {
             | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
+            | Self::Pieces
+            | Self::Flush
             | Self::Uncommitted => Faults::Within,
             // Nothing is late by far where one thing has to come before another.
             Self::Overtaken => Faults::Beyond,

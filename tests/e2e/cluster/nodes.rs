@@ -85,6 +85,21 @@ impl Cluster {
             .await;
         }
     }
+
+    /// Returns the sum of `infinicache_node_{name}` over the pages of the nodes that answer.
+    pub(crate) async fn total_of_nodes(&self, name: &str) -> f64 {
+        let mut total = 0.0;
+        for address in self.awake().await.iter().filter_map(|node| node.address) {
+            if let Ok((_, page)) =
+                infinicache::http::get(address, "/metrics", super::PATIENCE).await
+            {
+                let metrics =
+                    crate::exposition::Metrics::parse(&String::from_utf8_lossy(&page)).unwrap();
+                total += metrics.total(&format!("infinicache_node_{name}"));
+            }
+        }
+        total
+    }
 }
 
 impl Node {

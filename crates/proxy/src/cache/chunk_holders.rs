@@ -14,7 +14,7 @@ use crate::{
     gc_queue::{GcQueue, GcTask},
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef},
+        catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
         key_changes::Change,
     },
     pool::{Members, Membership, member::Member},
@@ -95,7 +95,8 @@ impl ChunkHolders {
         } else {
             object.expiration().entry()
         };
-        let label = label::encode(object.key(), &geometry, object.version(), expiry);
+        let kind = label_kind(object.key(), object.parts());
+        let label = label::encode_kind(kind, object.key(), &geometry, object.version(), expiry);
         let finish = Request::Finish {
             chunk,
             units: geometry.chunk_units(index),
@@ -148,6 +149,16 @@ impl ChunkHolders {
             let members = object.members();
             warn!(?object, ?members, "object lost");
             self.deletes.delete_in_background(object, "lost");
+        }
+    }
+
+    /// Drops or parks a value of which a part was evicted or lost. Does nothing while its key is
+    /// locked; the periodic check of the parts tries again.
+    pub(crate) fn give_up_incomplete(&self, head: &Arc<Object>) {
+        if head.residence.is_backed_up() {
+            self.deletes.park(head);
+        } else {
+            self.deletes.discard(head, "evicted");
         }
     }
 

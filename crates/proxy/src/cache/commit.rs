@@ -30,8 +30,9 @@ use crate::{
     gc_queue::GcQueue,
     metadata::{
         Metadata,
-        catalog::{ChunkReclaimer, Object, ObjectRef},
+        catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
         key_locks::HeldKeys,
+        parts::Parts,
     },
     pool::{Members, Membership, member::Member},
 };
@@ -49,6 +50,8 @@ pub(super) struct CommitRecord {
     expiry: inventory::Expiry,
     /// The object that it is to take the place of, as the same value.
     same: Option<Arc<Object>>,
+    /// The parts of the value, if the write is its head.
+    parts: Option<Parts>,
 }
 
 impl CommitRecord {
@@ -58,6 +61,7 @@ impl CommitRecord {
             version: before.version(),
             expiry: before.expiration().entry(),
             same: Some(before),
+            parts: None,
         }
     }
 
@@ -71,7 +75,8 @@ impl CommitRecord {
 
     /// What its members are to keep with its chunks.
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
-        label::encode(key, &self.geometry, self.version, self.expiry)
+        let kind = label_kind(key, self.parts.as_ref());
+        label::encode_kind(kind, key, &self.geometry, self.version, self.expiry)
     }
 }
 
@@ -147,17 +152,22 @@ impl Commits {
             self.quorum.confirm_lease().await?;
             return Ok(CommitOutcome::ConditionFailed { current });
         }
-        let commit_record = match current {
+        let parts = write.state().parts.clone();
+        // A proxy of an earlier version ignores a head, and would find the value beneath it.
+        let may_cover =
+            parts.is_none() || current.as_ref().is_some_and(|it| it.0.parts().is_some());
+        let mut commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
                 CommitRecord::in_place_of(before, write.code)
             }
             current => self.commit_record(&write.key, size, write.code, terms, current.as_ref()),
         };
+        commit_record.parts = parts;
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
         // Chunks that an earlier attempt has completed keep its version, which may be below the current.
-        let cover = (!write.state().finishing || fail_point("cover_of_one_version"))
-            .then_some(commit_record.on(&members));
+        let is_first_attempt = !write.state().finishing || fail_point("cover_of_one_version");
+        let cover = (may_cover && is_first_attempt).then_some(commit_record.on(&members));
         // Whose chunks do not count cannot be relied on.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)
@@ -182,9 +192,7 @@ impl Commits {
         let replaced = self.install(write.id, &commit_record, &members)?;
         self.supersede_earlier(&write.key, replaced.as_ref(), cover, terms.previous)
             .await?;
-        let is_value =
-            |it: &Arc<Object>| terms.previous && !it.expiration().is_over(self.metadata.now_ms());
-        let previous = replaced.filter(is_value);
+        let previous = replaced.filter(|it| terms.previous && self.metadata.is_live(it));
         Ok(CommitOutcome::Stored {
             version: commit_record.version,
             previous: previous.map(ObjectRef),
@@ -228,6 +236,7 @@ impl Commits {
                 at_ms: at_ms.unwrap_or(0),
             },
             same: None,
+            parts: None,
         }
     }
 
@@ -267,7 +276,8 @@ impl Commits {
             members.iter().map(|member| member.id).collect(),
             commit_record.expiry.into(),
             self.reclaimer.clone(),
-        );
+        )
+        .with_parts(commit_record.parts.clone());
         object.residence.set_class(write.class);
         self.writes.return_unused(&write, &object);
         let replaced = match &commit_record.same {

@@ -358,6 +358,14 @@ impl Deletes {
         self.remove_unacknowledged(&key_tombstones).await
     }
 
+    /// Like [`Self::until_done`], for every key that has tombstones now.
+    pub(super) async fn until_all_done(&self) -> Result<(), Error> {
+        for key in self.metadata.tombstones.keys() {
+            self.until_done(&key).await?;
+        }
+        Ok(())
+    }
+
     /// Removes members that have not let go of a key's old values.
     async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
         let removed = self.membership.remove_silent(&key_tombstones.left()).await;

@@ -13,8 +13,8 @@ use crate::{
 
 /// Has the members of a value hold it as a write of `key` too, which is to be committed.
 ///
-/// `None` if the value has to be read and sent again: it is small, which is one exchange; it lacks
-/// chunks, or is to have another code by now; it is not in memory, or not to be; or its members are
+/// `None` if the value has to be read and sent again: it is small, which is one exchange; it is in
+/// parts; it lacks chunks, or is to have another code by now; it is not in memory, or not to be; or its members are
 /// full, and others are not.
 pub(crate) async fn duplicate_value(
     cache: &Cache,
@@ -25,6 +25,7 @@ pub(crate) async fn duplicate_value(
     let (size, code, writes) = (object.size(), object.code(), cache.writes());
     let placement = &writes.placement;
     if cache.is_small(size)
+        || object.parts().is_some()
         || placement.classes_for(key)[0] != Memory
         || placement.code_for(key, Memory, Some(size)).ok()? != code
     {

@@ -3,19 +3,16 @@
 //! It is read like any other, and takes its own place only if it still is the value of its key then. Its
 //! version, its expiry and its backup stay, so no client notices. A later run that finds both takes either.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Pieces, Reader, Source, Terms, Upload, upload};
+use infinicache_engine::{CommitOutcome, Error, Terms, Upload, upload};
 use infinicache_host::{fail_point, stall_point};
 use infinicache_wire::NodeClass;
 use tracing::{Instrument, debug_span};
 
-use super::Cache;
-use crate::metadata::{
-    catalog::{Object, ObjectRef},
-    key_locks::HeldKeys,
-};
+use super::{Cache, value_reader::ValueReader};
+use crate::metadata::{catalog::Object, key_locks::HeldKeys};
 
 /// Writes an object to nodes of `class`, with the code that there are enough for; whether that took
 /// its place.
@@ -32,10 +29,7 @@ pub(crate) async fn migrate(
         return Ok(false);
     }
     let (from, size) = (cache.holders().class_of(object), object.size());
-    let source = RereadSource {
-        reader: Reader::new(cache.clone(), ObjectRef(object.clone()), 0..size),
-        pieces: Pieces::default(),
-    };
+    let source = ValueReader::new(cache, object, 0..size)?.into_source();
     let target = Cache(cache.0.clone(), HeldKeys::default(), Some(class));
     let span = debug_span!("migration", write = %object.write(), size, %class);
     let sending = Box::pin(upload(&target, object.key(), Some(size), source)).instrument(span);
@@ -70,22 +64,4 @@ pub(crate) async fn commit_in_place(
     };
     let outcome = upload.through(held).commit(&terms).await?;
     Ok(matches!(outcome, CommitOutcome::Stored { .. }))
-}
-
-/// A value that is read to be written again.
-struct RereadSource {
-    reader: Reader<Cache>,
-    /// What has been read. Units of the two codes need not begin at the same bytes.
-    pieces: Pieces,
-}
-
-impl Source for RereadSource {
-    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
-        while self.pieces.len() < length
-            && let Some(pieces) = self.reader.next().await.map_err(io::Error::other)?
-        {
-            self.pieces.extend(pieces);
-        }
-        Ok(self.pieces.take(length))
-    }
 }

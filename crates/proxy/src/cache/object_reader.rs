@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Pool, Reader};
+use infinicache_engine::Error;
 use infinicache_wire::WriteId;
 use tracing::warn;
 
+use super::value_reader::ValueReader;
 use crate::metrics::Metrics;
 
 /// A value on its way out, whose bytes are counted as they go.
-pub(crate) struct MeteredReader<P: Pool> {
-    pub(super) reader: Reader<P>,
+pub(crate) struct ObjectReader {
+    pub(super) reader: ValueReader,
     pub(super) write: WriteId,
     pub(super) length: u64,
     /// The first pieces, which are there already.
@@ -19,7 +20,7 @@ pub(crate) struct MeteredReader<P: Pool> {
     pub(super) metrics: Arc<Metrics>,
 }
 
-impl<P: Pool> MeteredReader<P> {
+impl ObjectReader {
     /// Bytes that it gives in all.
     pub(crate) fn len(&self) -> u64 {
         self.length

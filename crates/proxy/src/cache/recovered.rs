@@ -6,7 +6,9 @@ use infinicache_host::{clock, fail_point};
 use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{ChunkId, MemberId, Request};
 
-use super::chunk_holders::ChunkHolders;
+use super::{
+    chunk_holders::ChunkHolders, flush::marker_key, recovered_internal::RecoveredInternal,
+};
 use crate::{
     gc_queue::GcTask,
     metadata::catalog::{ChunkReclaimer, Object},
@@ -29,8 +31,14 @@ impl ChunkHolders {
         let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
         let mut holders = Vec::new();
         self.metadata.catalog.reserve(recovered.len());
+        let internal = RecoveredInternal::resume(&self.metadata, &recovered);
         for recovered in recovered {
-            let object = Object::found(recovered, self.reclaimer.clone());
+            if !internal.is_needed(&recovered) {
+                self.delete_obsolete(&recovered);
+                continue;
+            }
+            let parts = internal.parts_of(&recovered);
+            let object = Object::found(recovered, self.reclaimer.clone()).with_parts(parts);
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {
@@ -46,6 +54,11 @@ impl ChunkHolders {
             degraded += usize::from(object.lacks_chunks());
             if object.lacks_chunks() || self.lacks_parity(&object) {
                 self.reclaimer.repair(object);
+            }
+        }
+        for flush in self.metadata.catalog.flushes() {
+            if let Some(marker) = self.metadata.catalog.peek(&marker_key(&flush)) {
+                flush.marker.get_or_init(|| marker);
             }
         }
         degraded

@@ -179,7 +179,7 @@ impl Cache {
     /// Keeps a small value that was read from its members.
     pub(super) fn keep_hot(&self, object: &Object, pieces: &[Bytes]) {
         let is_whole = pieces.len() == 1 && pieces[0].len() as u64 == object.size();
-        if is_whole && self.0.hot_cache.takes(object.size()) {
+        if is_whole && object.parts().is_none() && self.0.hot_cache.takes(object.size()) {
             // What was read is a part of a larger buffer, and of the budget.
             let copy = Bytes::copy_from_slice(&pieces[0]);
             self.0.hot_cache.keep(object.write(), copy);

@@ -21,7 +21,7 @@ use infinicache_host::{
 use infinicache_membership::{Epoch, label};
 use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
 
-use crate::{metadata::quotas::Incoming, pool::member::Member};
+use crate::{metadata::parts::Parts, metadata::quotas::Incoming, pool::member::Member};
 
 /// A write that no client goes on with for this long is aborted.
 pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
@@ -75,6 +75,8 @@ pub(crate) struct OpenWriteState {
     pub(crate) finishing: bool,
     /// Whether it is no new value, but the one that its key has in another place.
     pub(crate) keeps_version: bool,
+    /// The parts of the value, if this writes its head.
+    pub(crate) parts: Option<Parts>,
     touched: Instant,
 }
 
@@ -114,6 +116,7 @@ impl OpenWrite {
             evicted_own: false,
             finishing: false,
             keeps_version: false,
+            parts: None,
             touched: clock::now(),
         };
         Self {

@@ -5,8 +5,7 @@
 //!
 //! The length of the value after it. What lies between its old end and the offset becomes zeros, but
 //! only values of up to 512 MiB are made so, as in Redis; when it expires stays as it is. A small
-//! value is written in one exchange with its members. A large one is written anew, as the value that
-//! takes its place: its bytes pass through the proxy.
+//! value is rewritten. For a large one the store usually writes only the new bytes.
 
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame;
@@ -61,6 +60,11 @@ pub(super) async fn write<S: Store>(
 ) -> Answer {
     let size = value.as_ref().map_or(0, StoredValue::size);
     let end = offset.saturating_add(bytes.len() as u64);
+    if let Some(value) = &value
+        && store.write_piece(key, value, offset, bytes).await?
+    {
+        return Ok(BytesFrame::Integer(size.max(end) as i64));
+    }
     let parts = vec![
         Segment::Of(0..offset.min(size)),
         Segment::Zeros(offset.saturating_sub(size)),

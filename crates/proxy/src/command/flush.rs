@@ -3,8 +3,8 @@
 //! FLUSHDB [ASYNC | SYNC]
 //! ```
 //!
-//! Removes every key, of all databases or of the one that is selected. The memory is freed in the
-//! background either way.
+//! Removes every key, of all databases or of the one that is selected. With `ASYNC` the reply does not
+//! wait until the nodes have deleted the values.
 
 use bytes::Bytes;
 
@@ -16,15 +16,11 @@ use super::{
 };
 
 pub(super) async fn run(store: &impl Store, scope: ClearScope, args: &[Bytes]) -> Answer {
-    parse(&args[1..])?;
-    store.clear(scope).await?;
-    Ok(ok())
-}
-
-fn parse(args: &[Bytes]) -> Result<(), ErrorReply> {
-    match args {
-        [] => Ok(()),
-        [mode] if matches!(word(mode).as_str(), "ASYNC" | "SYNC") => Ok(()),
-        _ => Err(ErrorReply::SYNTAX),
+    match &args[1..] {
+        [] => store.clear(scope).await?,
+        [mode] if word(mode) == "SYNC" => store.clear(scope).await?,
+        [mode] if word(mode) == "ASYNC" => store.clear_in_background(scope).await?,
+        _ => return Err(ErrorReply::SYNTAX),
     }
+    Ok(ok())
 }

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
-use infinicache_engine::{Expiry, Pieces, Terms};
+use infinicache_engine::{Expiry, Pieces, Terms, zeros};
 
 use super::{
     derived::{self, Derived},
@@ -86,9 +86,9 @@ impl<S: Store> Spliced<'_, S> {
             None => return Ok(false),
             Some(Segment::Bytes(bytes)) => self.pieces.extend([bytes]),
             Some(Segment::Zeros(count)) => {
-                let here = count.min(ZEROS.len() as u64);
-                self.pieces
-                    .extend([Bytes::from_static(&ZEROS[..here as usize])]);
+                let piece = zeros(count);
+                let here = piece.len() as u64;
+                self.pieces.extend([piece]);
                 if count > here {
                     self.parts.push_front(Segment::Zeros(count - here));
                 }
@@ -125,6 +125,3 @@ impl<S: Store> Derived for Spliced<'_, S> {
         Ok(self.pieces.take(length))
     }
 }
-
-/// What zeros are taken from.
-static ZEROS: [u8; 256 << 10] = [0; 256 << 10];

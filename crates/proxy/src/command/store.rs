@@ -69,6 +69,21 @@ pub(crate) trait Store: Databases + Clone + Send + Sync + 'static {
     /// The same for keys of several databases.
     fn hold_all(&self, keys: &[(Database, Bytes)]) -> impl Future<Output = Self> + Send;
 
+    /// Locks `keys` for a transaction or a script: other clients see none of its changes before the
+    /// result and its clones are dropped.
+    fn isolate(
+        &self,
+        keys: &[(Database, Bytes)],
+        _turn: ScriptTurn,
+    ) -> impl Future<Output = Self> + Send {
+        self.hold_all(keys)
+    }
+
+    /// Adds `keys` to the locks of a store that [`Self::isolate`] returned, and of its clones.
+    fn isolate_more(&self, _keys: &[(Database, Bytes)]) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Looks from now on whether a key is changed.
     fn watch(&self, key: &[u8]) -> impl Future<Output = Self::Watch> + Send;
 
@@ -130,6 +145,18 @@ pub(crate) trait Store: Databases + Clone + Send + Sync + 'static {
         found: &Self::Value,
         key: &[u8],
     ) -> impl Future<Output = Result<Option<Self::Upload>, Error>> + Send;
+
+    /// Writes `bytes` at `offset` of the value of `key`, which the caller holds, without rewriting it.
+    /// Returns `false` if nothing has changed and the caller has to rewrite it.
+    fn write_piece(
+        &self,
+        _key: &[u8],
+        _value: &Self::Value,
+        _offset: u64,
+        _bytes: &Bytes,
+    ) -> impl Future<Output = Result<bool, Error>> + Send {
+        async { Ok(false) }
+    }
 
     /// Finds out whether a change of a key would be refused, before a command changes several.
     fn admit(&self, _key: &[u8]) -> impl Future<Output = Result<(), Error>> + Send {
@@ -207,6 +234,14 @@ pub(crate) trait Databases: Sized {
 
     /// Removes every key.
     fn clear(&self, scope: ClearScope) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Removes every key, and may return before their memory is freed.
+    fn clear_in_background(
+        &self,
+        scope: ClearScope,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        self.clear(scope)
+    }
 }
 
 /// Waits a moment until the store may answer: most of its members may just have said goodbye, and
@@ -240,6 +275,15 @@ pub(crate) enum KeyHistory {
     Changed,
     /// It has got another value, and a command has then changed when that value expires.
     ChangedAndDated,
+}
+
+/// Whether a script runs concurrently with other scripts of its tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScriptTurn {
+    /// It is expected to use only the keys that it declares.
+    Concurrent,
+    /// It may lock more keys while it runs. Such scripts take turns, so they cannot deadlock.
+    Exclusive,
 }
 
 /// Whose keys are removed.

@@ -8,11 +8,13 @@
 //! - [`object`]: one object, and how it outlives its key while it is read; [`expiration`]: when it
 //!   expires; `reference_bit`: whether it was used; `residence`: whether it is outside the pool;
 //! - `ring`: all objects in CLOCK order, by expiry and by tenant; `tally`: how much there is;
+//! - [`flushes`]: which of them are gone for clients, but not deleted yet;
 //! - [`victims`]: which of them are to be evicted, and [`shortfall`]: for how many bytes.
 
 pub(crate) mod expiration;
 #[cfg(test)]
 pub(crate) mod fixture;
+pub(crate) mod flushes;
 pub(crate) mod object;
 mod reference_bit;
 mod residence;
@@ -31,6 +33,7 @@ use dashmap::Entry;
 use infinicache_host::{fail_point, hash::DashMap};
 
 use self::{
+    flushes::{Flush, Flushes},
     object::ByKey,
     ring::Ring,
     victims::{EvictionClass, NotEnough, Wanted},
@@ -49,16 +52,82 @@ use crate::{
 };
 
 /// All objects of the pool.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Catalog {
     /// A map rather than a set, because a set cannot replace an entry in one step.
     objects: DashMap<ByKey, ()>,
     ring: Mutex<Ring>,
+    /// Shared with the ring.
+    flushes: Arc<Flushes>,
     key_changes: KeyChanges,
     removals: Arc<Removals>,
 }
 
+impl Default for Catalog {
+    fn default() -> Self {
+        let ring = Ring::default();
+        Self {
+            objects: DashMap::default(),
+            flushes: ring.flushes.clone(),
+            ring: Mutex::new(ring),
+            key_changes: KeyChanges::default(),
+            removals: Arc::default(),
+        }
+    }
+}
+
 impl Catalog {
+    /// Hides the objects that the result of `flush` covers, and calls `then`.
+    ///
+    /// No object enters or leaves while the two run, so a version that `flush` draws is higher than that
+    /// of every object. Returns `None` without calling them if `prefix` is not empty and no tenant's.
+    pub(crate) fn begin_flush<T>(
+        &self,
+        prefix: &Prefix,
+        flush: impl FnOnce() -> Flush,
+        then: impl FnOnce() -> T,
+    ) -> Option<(Arc<Flush>, T)> {
+        let mut ring = self.ring();
+        let flush = Arc::new(ring.counts(prefix).then(flush)?);
+        self.removals.remove(flush.version);
+        ring.begin_flush(flush.clone());
+        let result = then();
+        drop(ring);
+        let is_flushed = |key: &[u8]| self.peek(key).is_some_and(|it| self.is_flushed(&it));
+        self.key_changes.change_watched(is_flushed);
+        Some((flush, result))
+    }
+
+    /// Continues the flush of an earlier leader. Call it before any object is inserted.
+    pub(crate) fn resume_flush(&self, flush: Flush) {
+        self.removals.remove(flush.version);
+        self.ring().begin_flush(Arc::new(flush));
+    }
+
+    /// Returns the flushes whose values are still being deleted.
+    pub(crate) fn flushes(&self) -> Vec<Arc<Flush>> {
+        self.flushes.all().clone()
+    }
+
+    /// Returns how many objects are flushed but not deleted.
+    pub(crate) fn flushed(&self) -> u64 {
+        self.ring().flushed
+    }
+
+    /// Forgets a flush, unless there are flushed objects.
+    pub(crate) fn end_flush(&self, flush: &Arc<Flush>) {
+        let ring = self.ring();
+        if ring.flushed == 0 {
+            let is_other = |other: &Arc<Flush>| !Arc::ptr_eq(other, flush);
+            self.flushes.change(|all| all.retain(is_other));
+        }
+    }
+
+    /// Returns whether `object` only waits to be deleted after a flush.
+    pub(crate) fn is_flushed(&self, object: &Object) -> bool {
+        self.flushes.cover(object)
+    }
+
     /// The latest values that are gone.
     pub(crate) fn removals(&self) -> &Arc<Removals> {
         &self.removals
@@ -72,7 +141,8 @@ impl Catalog {
     /// Watches a key: from now on it can be told whether it has changed.
     pub(crate) fn watch(&self, key: &[u8], now_ms: u64) -> WatchedKey {
         self.key_changes.watch(key, || {
-            let expires_at = self.peek(key)?.expiration().at_ms();
+            let object = self.peek(key).filter(|it| !self.is_flushed(it))?;
+            let expires_at = object.expiration().at_ms();
             expires_at.filter(|&at| at > now_ms)
         })
     }
@@ -85,7 +155,7 @@ impl Catalog {
         object.reference_bit().set();
         let is_expired =
             object.expiration().at_ms().is_some() && object.expiration().is_over(now_ms());
-        (!is_expired).then_some(object)
+        (!is_expired && !self.is_flushed(&object)).then_some(object)
     }
 
     /// The object of a key, expired or not; it does not count as used.
@@ -124,10 +194,12 @@ impl Catalog {
             self.ring().take_place(&object, previous);
         }
         let change = Change::Stored {
-            is_new: previous.is_none(),
+            is_new: previous.as_ref().is_none_or(|it| self.is_flushed(it)),
             expires: object.expiration().at_ms().is_some(),
         };
-        self.key_changes.changed(object.key(), change);
+        if !object.is_internal() {
+            self.key_changes.changed(object.key(), change);
+        }
         previous
     }
 
@@ -156,7 +228,7 @@ impl Catalog {
         let current = self.objects.get(object.key());
         let is_it = current
             .as_ref()
-            .is_some_and(|it| Arc::ptr_eq(&it.key().0, object));
+            .is_some_and(|it| Arc::ptr_eq(&it.key().0, object) && !self.is_flushed(object));
         (is_it || fail_point("backup_if_current"))
             .then(act)
             .is_some()
@@ -177,8 +249,11 @@ impl Catalog {
         };
         let removed = self.objects.remove_if(object.key(), is_it).is_some();
         if removed {
+            let is_visible = !object.is_internal() && !self.is_flushed(object);
             self.ring().remove(object);
-            self.key_changes.changed(object.key(), why);
+            if is_visible {
+                self.key_changes.changed(object.key(), why);
+            }
         }
         removed
     }

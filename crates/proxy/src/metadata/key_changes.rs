@@ -156,6 +156,13 @@ impl KeyChanges {
         }
     }
 
+    /// Marks the watched keys as changed for which `is_changed` is true.
+    pub(super) fn change_watched(&self, is_changed: impl Fn(&[u8]) -> bool) {
+        for watched in self.0.keys.iter().filter(|it| is_changed(it.key())) {
+            watched.changes.fetch_add(1, SeqCst);
+        }
+    }
+
     /// The caller is about to remove all keys with a prefix: listeners hear of it once that is over,
     /// however it ends.
     pub(crate) fn flushing(&self, prefix: Prefix) -> Flushing {

@@ -3,16 +3,27 @@
 //! A command that changes a value by what it was, or several keys at once, holds their locks while
 //! it looks and writes. A reader waits for no lock, except for those of several keys: it sees their
 //! changes together.
+//!
+//! Commands lock their keys in sorted order, so they cannot deadlock. A script may lock more keys while
+//! it runs, in any order. A command that is still collecting its locks has done nothing yet, so it
+//! releases them for such a script and starts again.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::SeqCst},
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{
+        self, Arc, PoisonError,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use infinicache_host::{fail_point, hash::DashMap};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use infinicache_host::{fail_point, hash::DashMap, watch};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    task::coop,
+};
 
 /// The locks, by key. A key that no command is changing takes no memory. Clones are handles to the
 /// same.
@@ -25,6 +36,8 @@ struct Locks {
     /// How often several keys were locked at once, and let go.
     groups: AtomicU64,
     ended_groups: AtomicU64,
+    /// Keys that callers wait for who cannot release the locks they have.
+    wanted: watch::Sender<Vec<Arc<[u8]>>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +64,9 @@ pub(crate) struct HeldKeys(Option<Arc<HeldGuards>>);
 struct HeldGuards {
     /// By key. They go before the group ends.
     guards: Vec<KeyGuard>,
-    _group: Option<Group>,
+    /// Locks that [`KeyLocks::extend`] added.
+    added: sync::Mutex<BTreeMap<Arc<[u8]>, KeyGuard>>,
+    group: Option<Group>,
     /// Those that were held before.
     earlier: HeldKeys,
 }
@@ -59,6 +74,9 @@ struct HeldGuards {
 /// Several keys are changed at once.
 #[derive(Debug)]
 struct Group(KeyLocks);
+
+/// An entry in [`Locks::wanted`], removed on drop.
+struct Wanted<'a>(&'a Locks, Arc<[u8]>);
 
 impl KeyLocks {
     /// Waits for the lock of `key`.
@@ -85,26 +103,85 @@ impl KeyLocks {
         tokio::task::unconstrained(self.lock(key)).now_or_never()
     }
 
-    /// Waits for the locks of all `keys` besides those that are `held`, in one order for all who do.
+    /// Locks the `keys` that are not `held` yet.
     ///
-    /// Two who hold some already can wait for each other: both need a deadline.
+    /// Two callers that already hold locks can wait for each other, so both need a deadline.
     pub(crate) async fn hold(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
-        let mut keys: Vec<&Bytes> = keys.iter().filter(|key| !held.contains(key)).collect();
-        if keys.is_empty() && held.are_some() {
+        let guards = self.lock_missing(keys, held).await;
+        if guards.is_empty() && held.are_some() {
             return held.clone();
         }
+        let group = (guards.len() > 1).then(|| Group::new(self));
+        held.with(guards, group)
+    }
+
+    /// Locks `keys` for a sequence of commands. Readers wait until the locks are released, even for a
+    /// single key, so they see no intermediate value.
+    pub(crate) async fn isolate(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
+        if held.0.as_ref().is_some_and(|held| held.group.is_some()) {
+            self.extend(keys, held).await;
+            return held.clone();
+        }
+        let guards = self.lock_missing(keys, held).await;
+        held.with(guards, Some(Group::new(self)))
+    }
+
+    /// Adds `keys` to the locks of `held` and of its clones, which [`Self::isolate`] returned.
+    pub(crate) async fn extend(&self, keys: &[Bytes], held: &HeldKeys) {
+        let guards = self.lock_missing(keys, held).await;
+        if let Some(held) = &held.0 {
+            let by_key = guards.into_iter().map(|guard| (guard.key.clone(), guard));
+            held.added().extend(by_key);
+        }
+    }
+
+    /// Returns the guards of the `keys` that are not `held`, sorted by key.
+    async fn lock_missing(&self, keys: &[Bytes], held: &HeldKeys) -> Vec<KeyGuard> {
+        let mut keys: Vec<&Bytes> = keys.iter().filter(|key| !held.contains(key)).collect();
         keys.sort_unstable();
         keys.dedup();
         let mut guards = Vec::with_capacity(keys.len());
-        for key in keys {
-            guards.push(self.lock(key).await);
+        while let Some(key) = keys.get(guards.len()) {
+            coop::consume_budget().await;
+            if held.are_some() {
+                guards.push(self.lock_while_holding(key).await);
+            } else if let Some(guard) = self.try_lock(key) {
+                guards.push(guard);
+            } else {
+                Box::pin(self.lock_or_release(key, &mut guards)).await;
+            }
         }
-        let group = (guards.len() > 1).then(|| Group::new(self));
-        HeldKeys(Some(Arc::new(HeldGuards {
-            guards,
-            _group: group,
-            earlier: held.clone(),
-        })))
+        guards
+    }
+
+    /// Adds the lock of `key` to `guards`, or empties them if a script wants one of them meanwhile.
+    async fn lock_or_release(&self, key: &[u8], guards: &mut Vec<KeyGuard>) {
+        let (mut locking, mut wanted) = (pin!(self.lock(key)), self.0.wanted.subscribe());
+        let is_in_the_way = |keys: &Vec<Arc<[u8]>>| keys.iter().any(|it| has_key(guards, it));
+        tokio::select! {
+            biased;
+            guard = &mut locking => guards.push(guard),
+            _ = wanted.wait_for(is_in_the_way) => {
+                guards.clear();
+                // Starting again before `key` is free would only get in the script's way again.
+                drop(locking.await);
+            }
+        }
+    }
+
+    /// Locks `key` for a caller that keeps other locks while it waits.
+    async fn lock_while_holding(&self, key: &[u8]) -> KeyGuard {
+        if let Some(guard) = self.try_lock(key) {
+            return guard;
+        }
+        let wanted = Wanted(&self.0, key.into());
+        self.0.wanted.send_modify(|all| all.push(wanted.1.clone()));
+        self.lock(key).await
+    }
+
+    /// Returns the keys that are locked or waited for.
+    pub(crate) fn locked(&self) -> Vec<Arc<[u8]>> {
+        self.0.keys.iter().map(|it| it.key().clone()).collect()
     }
 
     /// Whether a command changes `key`, or waits to.
@@ -127,18 +204,47 @@ impl HeldKeys {
 
     /// Waits for the lock of `key`, unless it is one of these.
     pub(crate) async fn lock(&self, locks: &KeyLocks, key: &[u8]) -> Option<KeyGuard> {
-        if self.contains(key) {
-            return None;
+        match self.0 {
+            None => Some(locks.lock(key).await),
+            Some(_) if self.contains(key) => None,
+            Some(_) => Some(Box::pin(locks.lock_while_holding(key)).await),
         }
-        Some(locks.lock(key).await)
     }
 
     /// Whether `key` is one of these.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.0.as_ref().is_some_and(|held| {
-            let found = held.guards.binary_search_by(|guard| (*guard.key).cmp(key));
-            found.is_ok() || held.earlier.contains(key)
+            has_key(&held.guards, key)
+                || held.added().contains_key(key)
+                || held.earlier.contains(key)
         })
+    }
+
+    fn with(&self, guards: Vec<KeyGuard>, group: Option<Group>) -> Self {
+        Self(Some(Arc::new(HeldGuards {
+            guards,
+            added: sync::Mutex::default(),
+            group,
+            earlier: self.clone(),
+        })))
+    }
+}
+
+impl HeldGuards {
+    fn added(&self) -> sync::MutexGuard<'_, BTreeMap<Arc<[u8]>, KeyGuard>> {
+        self.added.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether `key` is among `guards`, which are sorted.
+fn has_key(guards: &[KeyGuard], key: &[u8]) -> bool {
+    guards.binary_search_by(|it| (*it.key).cmp(key)).is_ok()
+}
+
+impl Drop for Wanted<'_> {
+    fn drop(&mut self) {
+        let is_other = |key: &Arc<[u8]>| !Arc::ptr_eq(key, &self.1);
+        self.0.wanted.send_modify(|all| all.retain(is_other));
     }
 }
 
@@ -234,6 +340,28 @@ mod tests {
         assert!(key_locks.is_locked(b"a"));
         drop(more);
         assert!(!key_locks.is_locked(b"a") && !key_locks.is_locked(b"b"));
+    }
+
+    #[tokio::test]
+    async fn a_command_releases_its_locks_for_a_script_that_it_waits_for() {
+        let (key_locks, none) = (KeyLocks::default(), HeldKeys::default());
+        let keys = ["a", "b"].map(Bytes::from);
+        let script = key_locks.isolate(&keys[1..], &none).await;
+        assert_eq!(key_locks.quiet(), None);
+        let mut command = pin!(key_locks.hold(&keys, &none));
+        assert!(futures_util::poll!(command.as_mut()).is_pending());
+        {
+            let mut extending = pin!(key_locks.extend(&keys[..1], &script));
+            assert!(futures_util::poll!(extending.as_mut()).is_pending());
+            assert!(futures_util::poll!(command.as_mut()).is_pending());
+            assert!(futures_util::poll!(extending).is_ready());
+        }
+        assert!(script.contains(b"a"));
+        drop(script);
+        let held = command.await;
+        assert!(held.contains(b"a") && held.contains(b"b"));
+        drop(held);
+        assert!(key_locks.0.keys.is_empty() && key_locks.0.wanted.borrow().is_empty());
     }
 
     #[test]

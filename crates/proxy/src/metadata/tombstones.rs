@@ -158,6 +158,11 @@ impl Tombstones {
         self.keys.contains_key(key)
     }
 
+    /// Returns the keys that have tombstones.
+    pub(crate) fn keys(&self) -> Vec<Box<[u8]>> {
+        self.keys.iter().map(|it| it.key().clone()).collect()
+    }
+
     /// Keys whose values have been on their way out for longer than `limit`.
     pub(crate) fn overdue(&self, now: Instant, limit: Duration) -> Vec<Arc<KeyTombstones>> {
         self.keys

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use infinicache_engine::{Pool, Reader};
+use infinicache_engine::Pool;
 use infinicache_host::{clock, stall_point, task};
 use infinicache_tiers::{Backup, ExternalCopy, Log, PART};
 use infinicache_wire::WriteId;
@@ -16,8 +16,8 @@ use tokio::{sync::Semaphore, task::JoinSet, time};
 use tracing::{Instrument, debug_span, warn};
 
 use crate::{
-    cache::Cache,
-    metadata::catalog::{Object, ObjectRef},
+    cache::{Cache, value_reader::ValueReader},
+    metadata::catalog::Object,
 };
 
 /// Backups of short values that run at once.
@@ -102,7 +102,7 @@ async fn back_up(
     backup: Backup,
     pace: &Pace,
 ) -> anyhow::Result<()> {
-    let reader = Reader::new(cache.clone(), ObjectRef(object.clone()), 0..object.size());
+    let reader = ValueReader::new(cache, object, 0..object.size())?;
     // A value that cannot be read ends early: that is no failure of the store.
     let stripes = stream::unfold(reader, |mut reader| async move {
         let pieces = reader.next().await.ok()?.filter(|_| !object.is_dead())?;

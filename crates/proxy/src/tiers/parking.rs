@@ -89,7 +89,8 @@ fn look(cache: &Cache, options: &TierOptions) -> Vec<DueBackup> {
             if idle >= FORGET_AFTER && Catalog::would_free(&object, 1) {
                 cache.deletes().discard(&object, "evicted");
             }
-        } else if options.has_store() && size <= options.store_max_bytes.0 {
+        } else if options.has_store() && !object.is_internal() && size <= options.store_max_bytes.0
+        {
             let Some(lag) = unread.max(metadata.backup_lag(&object)) else {
                 return;
             };

@@ -81,7 +81,11 @@ fn look(cache: &Cache, from: usize, round: Duration) -> (Vec<Weak<Object>>, usiz
 
 /// The class in which an object is to be written anew, if it is.
 fn destination(cache: &Cache, object: &Object, round: Duration) -> Option<NodeClass> {
-    let (key, size, used) = (object.key(), Some(object.size()), object.reference_bit());
+    let (key, size, used) = (
+        object.key(),
+        Some(object.stored_size()),
+        object.reference_bit(),
+    );
     let (policies, placement) = (&cache.metadata().policies, &cache.writes().placement);
     let is_hot = object.residence.level() > 0 && used.is_set() && used.idle() <= round + LATELY;
     if object.residence.is_parked() || !is_hot && !policies.places(key) {

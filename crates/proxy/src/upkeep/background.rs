@@ -6,6 +6,7 @@ use futures_util::{
     FutureExt,
     stream::{FuturesUnordered, StreamExt},
 };
+use infinicache_backoff::Backoff;
 use infinicache_engine::{NodeLink, Pool};
 use infinicache_host::{clock, fail_point, stall_point, task};
 use infinicache_wire::{ChunkId, MemberId, Reply, Request};
@@ -21,6 +22,9 @@ use crate::{
 
 /// How often expired objects are looked for.
 const EXPIRY_TICK: Duration = Duration::from_millis(100);
+
+/// The pause between looks for flushed values, which grows while deleting them fails.
+const FLUSH_PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// How often idle writes and leases are looked for.
 const IDLE_TICK: Duration = Duration::from_secs(2);
@@ -134,6 +138,25 @@ pub(crate) async fn follow_nodes(cache: Cache) {
                 task::spawn(async move { cache.reconciler().readmit(&member).await });
             }
         }
+    }
+}
+
+/// Deletes the values that asynchronous flushes have hidden, for ever.
+pub(crate) async fn finish_flushes(cache: Cache) {
+    let mut failures = 0;
+    loop {
+        time::sleep(FLUSH_PAUSE.wait(failures)).await;
+        if cache.is_open().is_err() {
+            continue;
+        }
+        stall_point("finish_flushes").await;
+        failures = match cache.finish_flushes().await {
+            Ok(()) => 0,
+            Err(error) => {
+                warn!(event = "flush_incomplete", %error, "cannot delete flushed values; retrying");
+                failures + 1
+            }
+        };
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn run(cache: Cache) {
     loop {
         ticks.tick().await;
         let all = cache.metadata().catalog.tally(&Prefix::default());
-        let objects = all.keys() - all.parked;
+        let objects = all.on_nodes;
         let is_deleted = cache.nodes().platform().empty_for() >= GRACE;
         // A proxy that does not lead lets go of nothing that another run may need.
         if !is_deleted || objects == 0 || cache.is_open().is_err() {

@@ -60,7 +60,7 @@ pub(crate) async fn run(
                 continue;
             }
         }
-        let size = object.size();
+        let size = object.stored_size();
         // Not held any longer: if it is evicted, its memory is to be freed.
         drop(object);
         if !urgent {
@@ -85,7 +85,7 @@ fn gains_parity(cache: &Cache, object: &Object) -> bool {
         cache
             .writes()
             .placement
-            .code_for(object.key(), class, Some(object.size()))
+            .code_for(object.key(), class, Some(object.stored_size()))
     };
     cache.holders().lacks_parity(object)
         && code().is_ok_and(|code| code.parity() > object.code().parity())

@@ -22,7 +22,7 @@ use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 use sha2::{Digest, Sha256};
 
 use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
-use crate::database::Database;
+use crate::{database::Database, metadata::parts::Parts};
 
 /// Stands for no member in a list of holders, which is kept small.
 const NOBODY: MemberId = MemberId(u32::MAX);
@@ -64,6 +64,8 @@ pub(crate) struct Object {
     version: Version,
     holders: Mutex<Box<[MemberId]>>,
     pub(crate) residence: Residence,
+    /// Where the bytes are, if this is the head of a value that is written in pieces.
+    parts: Option<Box<Parts>>,
     dead: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
 }
@@ -87,6 +89,7 @@ impl Object {
             expiration,
             reference_bit: ReferenceBit::new(),
             residence: Residence::default(),
+            parts: None,
             dead: AtomicBool::new(false),
             slot: AtomicU32::new(u32::MAX),
             reclaimer,
@@ -141,8 +144,31 @@ impl Object {
         self.version
     }
 
+    /// Returns the length of the value.
     pub(crate) fn size(&self) -> u64 {
+        self.parts().map_or(self.stored_size(), Parts::size)
+    }
+
+    /// Returns the bytes in its own chunks, without parity. A head has none.
+    pub(crate) fn stored_size(&self) -> u64 {
         self.geometry.size()
+    }
+
+    /// Makes a new, empty object the head of `parts`, if there are any.
+    pub(crate) fn with_parts(mut self: Arc<Self>, parts: Option<Parts>) -> Arc<Self> {
+        Arc::get_mut(&mut self).expect("it is new").parts = parts.map(Box::new);
+        self
+    }
+
+    /// Returns the parts of the value if this is a head.
+    pub(crate) fn parts(&self) -> Option<&Parts> {
+        // Checking the size first keeps ordinary reads within the first two cache lines.
+        (self.stored_size() == 0).then(|| self.parts.as_deref())?
+    }
+
+    /// Returns whether its key is an [internal](crate::internal_key) one.
+    pub(crate) fn is_internal(&self) -> bool {
+        Database::is_internal(&self.key)
     }
 
     /// Bytes of a node's memory that a chunk takes.
@@ -295,6 +321,15 @@ impl Object {
 
     fn holders(&self) -> MutexGuard<'_, Box<[MemberId]>> {
         self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns what the label of an object with this key and these parts calls it.
+pub(crate) fn label_kind(key: &[u8], parts: Option<&Parts>) -> label::Kind {
+    match parts {
+        Some(parts) => label::Kind::Head(parts.last()),
+        None if Database::is_internal(key) => label::Kind::Internal,
+        None => label::Kind::Value,
     }
 }
 

@@ -12,7 +12,12 @@ use std::{
 
 use infinicache_wire::NodeClass;
 
-use super::{object::Object, slot_set::SlotSet, tally::Tally};
+use super::{
+    flushes::{Flush, Flushes},
+    object::Object,
+    slot_set::SlotSet,
+    tally::Tally,
+};
 use crate::{
     database::Database,
     key_space::KeySpace,
@@ -29,6 +34,9 @@ pub(super) struct Ring {
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
     tenants: PerTenant<Holding>,
+    pub(super) flushes: Arc<Flushes>,
+    /// How many objects they cover.
+    pub(super) flushed: u64,
 }
 
 /// The slots whose objects are on nodes of one level, and the hand that goes round them.
@@ -98,10 +106,13 @@ impl Ring {
         self.clocks[usize::from(object.residence.level())]
             .slots
             .set(slot, !object.residence.is_parked());
-        self.tally.add(object);
+        let is_flushed = self.flushes.cover(object);
+        let is_visible = !is_flushed && !object.is_internal();
+        self.flushed += u64::from(is_flushed);
+        self.tally.add(object, is_visible);
         self.change_tenants(object, |tenant| {
             tenant.slots.insert(slot);
-            tenant.tally.add(object);
+            tenant.tally.add(object, is_visible);
         });
     }
 
@@ -113,11 +124,42 @@ impl Ring {
         self.clocks[usize::from(object.residence.level())]
             .slots
             .set(slot, false);
-        self.tally.subtract(object);
+        let is_flushed = self.flushes.cover(object);
+        let is_visible = !is_flushed && !object.is_internal();
+        self.flushed -= u64::from(is_flushed);
+        self.tally.subtract(object, is_visible);
         self.change_tenants(object, |tenant| {
             tenant.slots.remove(&slot);
-            tenant.tally.subtract(object);
+            tenant.tally.subtract(object, is_visible);
         });
+    }
+
+    /// Returns whether the keys with `prefix` are counted separately.
+    pub(super) fn counts(&self, prefix: &Prefix) -> bool {
+        prefix.is_empty() || self.tenants.get(prefix).is_some()
+    }
+
+    /// Starts a flush that covers every object in its scope, in a time that depends only on the number
+    /// of tenants.
+    pub(super) fn begin_flush(&mut self, flush: Arc<Flush>) {
+        let (prefix, database) = (&flush.scope.prefix, flush.scope.database);
+        let flushed = self.tally(prefix).only(database);
+        self.flushed += flushed.keys();
+        self.tally.subtract_keys(&flushed);
+        let overlapping = self.tenants.iter().map(|(tenant, _)| tenant.clone());
+        let overlapping: Vec<Prefix> = overlapping.filter(|it| it.overlaps(prefix)).collect();
+        for tenant in overlapping {
+            if let Some(Holding { tally, .. }) = self.tenants.get_mut(&tenant) {
+                let is_within = tenant.len() >= prefix.len();
+                let gone = if is_within {
+                    tally.only(database)
+                } else {
+                    flushed
+                };
+                tally.subtract_keys(&gone);
+            }
+        }
+        self.flushes.change(|all| all.push(flush));
     }
 
     fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut Holding)) {
@@ -142,10 +184,11 @@ impl Ring {
         }
         for (slot, object) in (0..).zip(&self.slots) {
             let Some(object) = object else { continue };
+            let is_visible = !object.is_internal() && !self.flushes.cover(object);
             self.tenants
                 .change_all_of(Database::key(object.key()), |tenant| {
                     if tenant.slots.insert(slot) {
-                        tenant.tally.add(object);
+                        tenant.tally.add(object, is_visible);
                     }
                 });
         }
@@ -177,7 +220,7 @@ impl Ring {
     }
 
     fn next(&mut self, level: usize, may_go: impl Fn(&Arc<Object>) -> bool) -> Option<Arc<Object>> {
-        for _ in 0..2 * (self.tally.keys() - self.tally.parked) {
+        for _ in 0..2 * self.tally.on_nodes {
             let LevelClock { slots, hand } = &mut self.clocks[level];
             *hand = slots.after(*hand).next()?;
             let object = self.slots[*hand].as_ref()?;
@@ -223,7 +266,7 @@ impl Ring {
     pub(super) fn overdue(&self, keys: &KeySpace, now_ms: u64) -> u64 {
         let due = self.expiring.range(..=(now_ms, u32::MAX));
         let objects = due.filter_map(|(_, slot)| self.at(*slot as usize));
-        let of_it = objects.filter(|object| keys.key(object.key()).is_some());
+        let of_it = objects.filter(|it| keys.key(it.key()).is_some() && !self.flushes.cover(it));
         of_it.count() as u64
     }
 

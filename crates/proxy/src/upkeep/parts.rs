@@ -1,0 +1,123 @@
+//! Looks after values that are written in pieces: merges them when they are idle, drops those that have
+//! lost a part, and deletes the parts that no value needs.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use infinicache_backoff::Backoff;
+use infinicache_host::task;
+use tokio::time;
+use tracing::debug;
+
+use crate::{
+    cache::Cache,
+    metadata::{
+        catalog::{Object, ObjectRef},
+        key_changes::Change,
+        parts::Chain,
+    },
+};
+
+const COLLECT_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The pause between rounds of merging. It grows while merges fail, as in a pool without room for them.
+const MERGE_PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
+/// Parts that are deleted before waiting for the nodes.
+const BATCH: usize = 1_000;
+
+/// Runs for ever.
+pub(crate) async fn run(cache: Cache) {
+    tokio::join!(collect(&cache), check(&cache), merge(&cache));
+}
+
+/// Deletes the parts of chains that no head refers to.
+async fn collect(cache: &Cache) {
+    let (metadata, deletes) = (cache.metadata(), cache.deletes());
+    // While the old head has a tombstone, the next leader may still find it and need its parts.
+    let may_go = |chain: &Chain| !metadata.tombstones.has(chain.key());
+    loop {
+        time::sleep(COLLECT_EVERY).await;
+        let chains = metadata.chains.take_unused(may_go);
+        let keys: Vec<_> = chains.iter().flat_map(|it| it.part_keys()).collect();
+        for batch in keys.chunks(BATCH) {
+            for key in batch {
+                // A migration may swap the object between the two calls.
+                while let Some(part) = metadata.catalog.peek(key) {
+                    if metadata.catalog.remove(&part, Change::Evicted) {
+                        deletes.delete_in_background(&part, "replaced");
+                    }
+                }
+            }
+            for key in batch {
+                // This only paces the deletes. Their tombstones see to those that time out.
+                let _ = deletes.until_done(key).await;
+            }
+        }
+    }
+}
+
+/// Drops values that lack a part, and keeps the parts of values in use from looking cold.
+async fn check(cache: &Cache) {
+    loop {
+        time::sleep(CHECK_EVERY).await;
+        let (chains, cache) = (cache.metadata().chains.all(), cache.clone());
+        if chains.is_empty() {
+            continue;
+        }
+        // There may be a million parts.
+        let check_all = move || {
+            for head in chains.iter().filter_map(|chain| head_of(&cache, chain)) {
+                check_parts(&cache, &head);
+            }
+        };
+        let _ = task::spawn_blocking(check_all).await;
+    }
+}
+
+fn check_parts(cache: &Cache, head: &Arc<Object>) {
+    let metadata = cache.metadata();
+    let is_in_use = head.reference_bit().idle() <= 2 * CHECK_EVERY;
+    for key in head.parts().into_iter().flat_map(|parts| parts.keys()) {
+        let part = if is_in_use {
+            metadata.find(&key)
+        } else {
+            metadata.peek(&key)
+        };
+        if part.is_none() {
+            return cache.holders().give_up_incomplete(head);
+        }
+    }
+}
+
+/// Merges values that have had no new piece for a while.
+async fn merge(cache: &Cache) {
+    let mut failures = 0;
+    loop {
+        time::sleep(MERGE_PAUSE.wait(failures)).await;
+        let mut has_failed = false;
+        for chain in cache.metadata().chains.all() {
+            let is_due = |head: &Arc<Object>| cache.metadata().age(head) >= Cache::MERGE_AFTER;
+            let Some(head) = head_of(cache, &chain).filter(is_due) else {
+                continue;
+            };
+            let key = bytes::Bytes::copy_from_slice(head.key());
+            drop(head);
+            if let Err(error) = cache.merge_parts(&key).await {
+                debug!(%error, "cannot merge the parts of a value");
+                has_failed = true;
+            }
+        }
+        failures = if has_failed { failures + 1 } else { 0 };
+    }
+}
+
+/// Returns the current head of a chain, if its key still has one.
+fn head_of(cache: &Cache, chain: &Weak<Chain>) -> Option<Arc<Object>> {
+    let chain = chain.upgrade()?;
+    let ObjectRef(head) = cache.metadata().peek(chain.key())?;
+    Arc::ptr_eq(head.parts()?.chain(), &chain).then_some(head)
+}
