@@ -99,3 +99,38 @@ async fn a_value_that_is_used_outlives_those_that_are_not() {
     }
     assert_eq!(redis.get::<_, Option<Vec<u8>>>(0).await.unwrap(), None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_mset_that_repeats_a_key_stores_only_its_last_value() {
+    let cluster = Cluster::start(|up| up.nodes(3)).await;
+    let mut redis = cluster.redis().await;
+    let pairs: Vec<_> = (0..20_000).map(|value| ("k", value)).collect();
+    let () = crate::resp::query(&mut redis, "MSET", pairs).await;
+    assert_eq!(
+        crate::resp::query::<u64>(&mut redis, "GET", "k").await,
+        19_999
+    );
+    assert_eq!(
+        cluster
+            .metrics()
+            .await
+            .total("infinicache_proxy_objects_removed_total"),
+        0.0
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_may_set_and_publish_90_megabytes_as_celery_does() {
+    let cluster = Cluster::start(|up| up).await;
+    let (mut redis, result) = (cluster.redis().await, vec![b'x'; 90_000_000]);
+    let mut store = redis::pipe();
+    store
+        .atomic()
+        .set_ex("k", &result, 60)
+        .publish("k", &result);
+    store.exec_async(&mut redis).await.unwrap();
+    assert_eq!(
+        crate::resp::query::<usize>(&mut redis, "STRLEN", "k").await,
+        result.len()
+    );
+}

@@ -26,6 +26,11 @@ impl<R: Input, W: Output> Connection<R, W> {
         Ok(Some(command.args))
     }
 
+    /// Stops counting the memory of the last command's arguments, for a caller that counts it itself.
+    pub fn release_arguments(&mut self) {
+        self.held = Default::default();
+    }
+
     /// A command with its large argument, and what follows to the next one, if there is memory for
     /// it; else what is left of it is thrown away.
     pub async fn take_large(&mut self, command: Command) -> Result<Option<Command>, Error> {

@@ -17,7 +17,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_connection::{Connection, Error, Input, Output};
 use infinicache_engine::{Condition, Terms};
 use infinicache_host::hash::HashMap;
-use infinicache_resp::Command;
+use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 use infinicache_wire::terms::TermsError;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -35,6 +35,15 @@ use super::{
 
 /// Values that are stored at once.
 const MOST: usize = 32;
+
+/// Bytes of small values that a long command keeps in memory, so that a repeated key costs no upload.
+const MOST_KEPT: usize = 8 << 20;
+
+/// The last value of a key.
+enum Pending<S: Store> {
+    Kept(Bytes),
+    Uploaded(S::Upload),
+}
 
 impl MSetForm {
     /// Where the first key is among the arguments.
@@ -94,23 +103,37 @@ pub(super) async fn run<S: Store>(store: &S, name: &str, form: MSetForm, args: &
     // Of a key that comes twice the last value counts.
     let mut values = HashMap::default();
     for pair in pairs.chunks_exact(2) {
-        values.insert(key(&pair[0])?.clone(), pair[1].clone());
+        values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
     }
+    Ok(form.answer(store_all(store, values, terms).await?))
+}
+
+/// Stores all values, or none if their condition does not hold. Returns whether it stored them.
+async fn store_all<S: Store>(
+    store: &S,
+    values: HashMap<Bytes, Pending<S>>,
+    terms: Terms,
+) -> Result<bool, ErrorReply> {
     let keys: Vec<Bytes> = values.keys().cloned().collect();
     let store = store.hold(&keys).await;
     let Some(terms) = met(&store, &keys, terms).await? else {
-        return Ok(form.answer(false));
+        return Ok(false);
     };
-    let put = |(key, value): (Bytes, Bytes)| {
+    let put = |(key, value): (Bytes, Pending<S>)| {
         let store = &store;
-        async move { store.put(&key, value, terms).await.map(drop) }
+        async move {
+            match value {
+                Pending::Kept(bytes) => store.put(&key, bytes, terms).await.map(drop),
+                Pending::Uploaded(upload) => upload.held_by(store).commit(terms).await.map(drop),
+            }
+        }
     };
     stream::iter(values)
         .map(put)
         .buffer_unordered(MOST)
         .try_collect::<()>()
         .await?;
-    Ok(form.answer(true))
+    Ok(true)
 }
 
 /// The terms without their condition, if that holds of all keys, and each may be changed.
@@ -134,11 +157,57 @@ async fn met<S: Store>(
     }))
 }
 
-/// Values that the store has received, and that are not their keys' yet.
-pub(super) struct ReceivedMSet<S: Store> {
-    uploads: Vec<(Bytes, S::Upload)>,
-    /// How long they are together.
+/// The values of a command that is too long to be read at once.
+struct Values<S: Store> {
+    by_key: HashMap<Bytes, Pending<S>>,
+    /// Pairs that were received, including repeated keys, and the bytes of their values.
+    count: usize,
     size: u64,
+    /// Memory that the kept values take.
+    kept: usize,
+    claim: MemoryClaim,
+}
+
+impl<S: Store> Values<S> {
+    fn new() -> Self {
+        Self {
+            by_key: HashMap::default(),
+            count: 0,
+            size: 0,
+            kept: 0,
+            claim: MemoryClaim::default(),
+        }
+    }
+
+    /// Returns whether there is memory to keep a value, and counts it if so.
+    fn reserve(&mut self, key: &[u8], value: &[u8], memory: &ClientMemory) -> bool {
+        let kept = self.kept + kept_cost(key, value);
+        let fits = kept <= MOST_KEPT && self.claim.cover(memory, kept);
+        if fits {
+            self.kept = kept;
+        }
+        fits
+    }
+
+    /// Sets the value of a key. Dropping an earlier one aborts its upload.
+    fn insert(&mut self, key: &[u8], value: Pending<S>, size: u64) {
+        self.count += 1;
+        self.size += size;
+        // A copy, or the key would keep its read buffer alive.
+        let earlier = self.by_key.insert(Bytes::copy_from_slice(key), value);
+        if let Some(Pending::Kept(earlier)) = earlier {
+            self.kept -= kept_cost(key, &earlier);
+        }
+    }
+}
+
+fn kept_cost(key: &[u8], value: &[u8]) -> usize {
+    2 * ITEM_COST + key.len() + value.len()
+}
+
+/// Values that have been received, and that are not their keys' yet.
+pub(super) struct ReceivedMSet<S: Store> {
+    values: Values<S>,
     terms: Terms,
     form: MSetForm,
 }
@@ -146,12 +215,12 @@ pub(super) struct ReceivedMSet<S: Store> {
 impl<S: Store> ReceivedMSet<S> {
     /// Their keys.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.uploads.iter().map(|(key, _)| key)
+        self.values.by_key.keys()
     }
 
     /// What is called, without the values and the options.
     pub(super) fn call(&self, name: &'static str) -> Vec<Bytes> {
-        let count = self.uploads.len().to_string();
+        let count = self.values.by_key.len().to_string();
         let count = (self.form == MSetForm::Options).then(|| Bytes::from(count));
         let pairs = self.keys().flat_map(|key| [key.clone(), Bytes::new()]);
         iter::once(name.into()).chain(count).chain(pairs).collect()
@@ -159,25 +228,12 @@ impl<S: Store> ReceivedMSet<S> {
 
     /// Makes them the values of their keys, whose locks `store` may hold.
     pub(super) async fn commit(self, store: &S) -> Outcome<S> {
-        let size = self.size;
-        let answered = Done::answered(self.store(store).await.map(Into::into));
+        let stored = store_all(store, self.values.by_key, self.terms).await;
+        let answer = stored.map(|is_stored| self.form.answer(is_stored).into());
         Outcome::Done(Done {
-            moved: size,
-            ..answered
+            moved: self.values.size,
+            ..Done::answered(answer)
         })
-    }
-
-    async fn store(self, store: &S) -> Answer {
-        let keys: Vec<Bytes> = self.keys().cloned().collect();
-        let store = store.hold(&keys).await;
-        let Some(terms) = met(&store, &keys, self.terms).await? else {
-            return Ok(self.form.answer(false));
-        };
-        // In their order: of a key that comes twice the last value counts.
-        for (_, upload) in self.uploads {
-            upload.held_by(&store).commit(terms).await?;
-        }
-        Ok(self.form.answer(true))
     }
 }
 
@@ -218,7 +274,7 @@ async fn receive_all<S: Store, R: Input, W: Output>(
         MSetForm::Options => matches!(command.count - 2 - keys * 2, 0 | 2),
         _ => form == MSetForm::Always,
     };
-    let (mut uploads, mut size) = (Vec::new(), 0);
+    let (mut values, memory) = (Values::new(), connection.limits().memory.clone());
     let mut args = command.args.into_iter();
     // What stands before the first key.
     args.by_ref().take(form.first()).for_each(drop);
@@ -226,7 +282,7 @@ async fn receive_all<S: Store, R: Input, W: Output>(
     loop {
         // The key whose value is the large argument, if that is not a key.
         let mut of_large = None;
-        while uploads.len() < keys
+        while values.count < keys
             && let Some(arg) = args.next()
         {
             if let Err(refused) = key(&arg) {
@@ -236,28 +292,30 @@ async fn receive_all<S: Store, R: Input, W: Output>(
                 of_large = Some(arg);
                 break;
             };
-            size += value.len() as u64;
-            match store
-                .upload(&arg, value.len() as u64, is_blind, value)
-                .await
-            {
-                Ok(upload) => uploads.push((arg, upload)),
-                Err(error) => return Ok(Err(error.into())),
-            }
+            let size = value.len() as u64;
+            let is_small = size == 0 || store.is_small(size);
+            let pending = if is_small && values.reserve(&arg, &value, &memory) {
+                Pending::Kept(Bytes::copy_from_slice(&value))
+            } else {
+                match store.upload(&arg, size, is_blind, value).await {
+                    Ok(upload) => Pending::Uploaded(upload),
+                    Err(error) => return Ok(Err(error.into())),
+                }
+            };
+            values.insert(&arg, pending, size);
         }
         let Some(length) = large else {
             let options: Vec<Bytes> = args.collect();
             return Ok(form
                 .terms(name, &options, store.now())
                 .map(|terms| ReceivedMSet {
-                    uploads,
-                    size,
+                    values,
                     terms,
                     form,
                 }));
         };
         let Some(of_large) = of_large else {
-            if uploads.len() == keys {
+            if values.count == keys {
                 return Ok(Err(ErrorReply::SYNTAX));
             }
             let key = Command {
@@ -276,10 +334,9 @@ async fn receive_all<S: Store, R: Input, W: Output>(
         };
         let source = Body::new(connection.value(), reference.as_ref());
         match store.upload(&of_large, length, is_blind, source).await {
-            Ok(upload) => uploads.push((of_large, upload)),
+            Ok(upload) => values.insert(&of_large, Pending::Uploaded(upload), length),
             Err(error) => return Ok(Err(error.into())),
         }
-        size += length;
         let rest = connection.rest().await?;
         // What follows a large value begins with a key again, or an option.
         args = rest.args.into_iter();
