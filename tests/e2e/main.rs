@@ -24,6 +24,8 @@
 //! And the tests:
 //!
 //! - `redis_*`: what a Redis client sees;
+//! - `pieces`: uploads by `APPEND` and `SETRANGE`; `flush`: `FLUSHALL ASYNC`; `scripts`: their atomicity;
+//! - `leader_change`: settings, users and scripts after a failover or hibernation;
 //! - `tenants`: those who share it, and see nothing of each other;
 //! - `clients`: the Rust client beside it; `fronts`: clients of a front; `failover`: what they see
 //!   when the proxy is lost; `replicas`: several proxies that take over from each other;
@@ -71,12 +73,14 @@ mod direct;
 mod evacuation;
 mod failover;
 mod faults;
+mod flush;
 mod fronts;
 mod frozen;
 mod half_written;
 mod hibernation;
 mod jobs;
 mod kubernetes;
+mod leader_change;
 mod measured;
 mod mixing;
 mod model;
@@ -86,6 +90,7 @@ mod origin;
 mod other_clients;
 mod overwrites;
 mod pages;
+mod pieces;
 mod redis_changes;
 mod redis_cli;
 mod redis_commands;
@@ -99,6 +104,7 @@ mod restart;
 mod room;
 mod rust_clients;
 mod scale_to_zero;
+mod scripts;
 mod sessions;
 mod shrunken;
 mod status_page;

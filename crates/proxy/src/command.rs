@@ -34,6 +34,8 @@ mod presence;
 mod read;
 mod record;
 mod reply;
+mod revocation;
+mod runtime_changes;
 mod send;
 mod session;
 mod spec;

@@ -24,6 +24,7 @@ use super::{
     error_reply::{Answer, ErrorReply},
     permit,
     reply::{Reply, bulk, hexadecimal, ok},
+    runtime_changes,
     session::{Client, ServerContext},
     spec::admits,
     store::Store,
@@ -84,6 +85,7 @@ pub(super) async fn run<S: Store>(
             }
             let changed = accounts.change(&args[2], &args[3..]);
             changed.map_err(|bad| ErrorReply::quoting(format!("ERR {bad}")))?;
+            runtime_changes::record_users(state, &args[2..3]);
             ok()
         }
         AclSubcommand::GetUser => match accounts.user(&args[2]) {
@@ -95,7 +97,11 @@ pub(super) async fn run<S: Store>(
                 let text = "ERR The 'default' user cannot be removed";
                 return Err(ErrorReply::text(text));
             }
-            BytesFrame::Integer(accounts.remove(&args[2..]) as i64)
+            let mut names = args[2..].to_vec();
+            names.retain(|name| accounts.user(name).is_some());
+            let removed = accounts.remove(&names);
+            runtime_changes::record_users(state, &names);
+            BytesFrame::Integer(removed as i64)
         }
         AclSubcommand::List => array(accounts.users().lines().map(bytes)),
         AclSubcommand::Users => {
@@ -113,7 +119,10 @@ pub(super) async fn run<S: Store>(
         }
         AclSubcommand::Save => {
             let (file, accounts) = (file(state)?, accounts.clone());
-            on_disk(move || file.save(&accounts).map_err(not_saved)).await?
+            let users = accounts.users();
+            let reply = on_disk(move || file.save(&accounts).map_err(not_saved)).await?;
+            state.accounts().set_configured(users);
+            reply
         }
         AclSubcommand::Help => subcommand::help("ACL", HELP),
     };

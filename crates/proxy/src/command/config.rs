@@ -19,10 +19,12 @@ use redis_protocol::resp2::types::BytesFrame;
 use self::parameters::{Parameter, Setting};
 use super::{
     arguments::excerpt,
-    error_reply::{Answer, ErrorReply},
+    error_reply::ErrorReply,
     pattern::{Case, matches},
     reply::{Reply, ok},
+    runtime_changes,
     session::ServerContext,
+    store::Store,
     subcommand,
 };
 
@@ -35,7 +37,7 @@ enum ConfigSubcommand {
     Help,
 }
 
-pub(super) fn run<S>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, ErrorReply> {
+pub(super) fn run<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, ErrorReply> {
     const ACTIONS: [subcommand::Subcommand<ConfigSubcommand>; 5] = [
         ("GET", -3, ConfigSubcommand::Get),
         ("SET", -4, ConfigSubcommand::Set),
@@ -45,7 +47,10 @@ pub(super) fn run<S>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Reply, 
     ];
     match subcommand::find("config", &ACTIONS, args)? {
         ConfigSubcommand::Get => Ok(Reply::Map(get(state, &args[2..]))),
-        ConfigSubcommand::Set => Ok(set(&parameters::all(state), &args[2..])?.into()),
+        ConfigSubcommand::Set => {
+            runtime_changes::change_settings(state, &args[2..])?;
+            Ok(ok().into())
+        }
         ConfigSubcommand::ResetStat => {
             state.meter.reset(state.observer.figures());
             state.observer.statistics().reset();
@@ -73,8 +78,12 @@ fn get<S>(state: &ServerContext<S>, patterns: &[Bytes]) -> BytesFrame {
     BytesFrame::Array(wanted)
 }
 
-/// Sets all parameters, or none.
-fn set(parameters: &[Parameter<'_>], args: &[Bytes]) -> Answer {
+/// Sets all parameters in `args`, or none. Returns the name and the new value of each that can change.
+pub(super) fn set<S>(
+    state: &ServerContext<S>,
+    args: &[Bytes],
+) -> Result<Vec<(&'static str, String)>, ErrorReply> {
+    let parameters = parameters::all(state);
     if !args.len().is_multiple_of(2) {
         return Err(ErrorReply::SYNTAX);
     }
@@ -105,7 +114,15 @@ fn set(parameters: &[Parameter<'_>], args: &[Bytes]) -> Answer {
             }
         }
     }
-    Ok(ok())
+    let new_value = |(parameter, pair): (&Parameter<'_>, &[Bytes])| {
+        let value = match parameter.setting? {
+            Setting::Number(number, ..) => number.load(Relaxed).to_string(),
+            Setting::KeyEvents(events) => events.letters(),
+            Setting::Memory(_) => memory(&pair[1])?.to_string(),
+        };
+        Some((parameter.name, value))
+    };
+    Ok(named.into_iter().filter_map(new_value).collect())
 }
 
 impl Setting<'_> {

@@ -93,7 +93,6 @@ async fn run_admitted<S: Store, R: Input, W: Output>(
     spec: &'static Spec,
     command: Command,
 ) -> Result<Flow, Error> {
-    session.presence.note(spec, &command.args);
     if session.transaction.is_begun() && !transaction::is_run_at_once(spec) {
         let flow = transaction::queue(session, spec, command).await;
         session.introduce();
@@ -162,9 +161,11 @@ fn report<S: Store, R: Input, W: Output>(
 /// When the connection cannot go on.
 async fn admit<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
-    spec: &Spec,
+    spec: &'static Spec,
     command: &Command,
 ) -> Result<Result<(), ErrorReply>, Error> {
+    // Before the checks: `ACL LOG` shows the command that was refused.
+    session.presence.note(spec, &command.args);
     if let Err(refused) = check(session, spec, command) {
         return Ok(Err(refused));
     }
@@ -176,6 +177,10 @@ async fn admit<S: Store, R: Input, W: Output>(
             spec.changes_others() || is_exec && session.transaction.changes_others();
         session.send_all_replies().await?;
         hub.pause.pass(changes_others).await;
+        // The user may have lost the permission meanwhile.
+        if let Err(refused) = check(session, spec, command) {
+            return Ok(Err(refused));
+        }
     }
     if spec.needs_values()
         && let Err(refused) = until_open(&session.store).await

@@ -3,14 +3,15 @@
 //! EVAL_RO ...                                   EVALSHA_RO ...
 //! ```
 //!
-//! The proxy runs a script while no other client changes the keys that the script declares. The
-//! script can use other keys too, but other clients may change them between two of its commands. The
-//! proxy bounds the memory and the time that a script takes.
+//! A script is atomic: it locks the keys that it declares before it starts and any other key at its
+//! first use, and keeps all locks until it ends. [`KeyUse`](super::script::library::KeyUse) decides which
+//! scripts run concurrently.
 //!
 //! A script has a thread of its own, which has the client's task run its commands.
 
 mod run;
 
+use bytes::Bytes;
 use infinicache_script::{Digest, Script};
 
 use self::run::Invocation;
@@ -18,8 +19,9 @@ use super::{
     arguments::{declared_keys, keys},
     call::Call,
     error_reply::{Answer, ErrorReply},
+    script::{self, library::Scripts},
     spec::EvalForm,
-    store::{Store, until_open},
+    store::{ScriptTurn, Store, until_open},
 };
 
 const WRITES: ErrorReply =
@@ -29,13 +31,25 @@ const NO_MEMORY: ErrorReply = ErrorReply::text(
 );
 const UNKNOWN: ErrorReply = ErrorReply::text("NOSCRIPT No matching script. Please use EVAL.");
 
+/// Returns the turn that the script in `args` needs.
+pub(super) fn turn(scripts: &Scripts, form: EvalForm, args: &[Bytes]) -> ScriptTurn {
+    let digest = if form.is_by_digest {
+        Digest::parse(&args[1])
+    } else {
+        Some(Digest::of(&args[1]))
+    };
+    digest.map_or(ScriptTurn::Concurrent, |it| scripts.key_use(it).turn())
+}
+
 /// Runs a script.
 pub(super) async fn run<S: Store>(call: Call<'_, S>, form: EvalForm) -> Answer {
     let scripts = &call.state.scripts;
     let (declared, args) = declared_keys(call.args)?;
     let script = if form.is_by_digest {
         let digest = Digest::parse(&call.args[1]).ok_or(UNKNOWN)?;
-        scripts.get(digest).ok_or(UNKNOWN)?
+        let script = scripts.get(digest).ok_or(UNKNOWN)?;
+        script::preserve(call.state, call.client, &script);
+        script
     } else {
         let script = Script::new(call.args[1].clone());
         scripts.keep(&script);

@@ -44,9 +44,10 @@ pub(super) fn run<S: Store, R: Input, W: Output>(
     if session.front.is_some() {
         return Err(ErrorReply::text("ERR a front speaks here already"));
     }
+    let link = FrontLink::new(session.client.account.clone(), session.proof.is_given);
     reset::run(&session.state, &mut session.store, &mut session.client);
     session.store = session.store.through_front();
-    session.front = Some(Box::new(FrontLink::new(session.proof.is_given)));
+    session.front = Some(Box::new(link));
     session.connection.limits().may_refer = true;
     session.client.peer = excerpt(&args[1], LONGEST);
     let peer = session.client.peer.clone();
@@ -54,6 +55,21 @@ pub(super) fn run<S: Store, R: Input, W: Output>(
     Ok(BytesFrame::SimpleString(
         session.state.run_id.clone().into(),
     ))
+}
+
+/// Describes the session again if users, settings or loaded scripts have changed.
+pub(super) fn refresh_description<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
+    let changes = session.presence.hub.changes();
+    let is_outdated =
+        |link: &FrontLink| !link.is_restoring && !link.is_running && link.described_at != changes;
+    if !session.front.as_deref().is_some_and(is_outdated) {
+        return;
+    }
+    let description = description::describe(session);
+    if let Some(link) = &mut session.front {
+        link.described_at = changes;
+        link.describe(description);
+    }
 }
 
 /// The proxy serves this connection only once the other side proves that it knows the pool's secret.

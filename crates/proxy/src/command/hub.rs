@@ -19,7 +19,13 @@ pub(super) mod pause;
 mod tracked_keys;
 pub(super) mod tracking;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{
+        AtomicU64,
+        Ordering::{Acquire, Release},
+    },
+};
 
 use self::{
     channels::Channels, clients::ClientRegistry, key_events::KeyEvents, monitors::Monitors,
@@ -35,6 +41,8 @@ pub(super) struct Hub {
     pub(super) tracked_keys: Arc<TrackedKeys>,
     pub(super) monitors: Monitors,
     pub(super) pause: Pause,
+    /// Counts changes of users, settings and loaded scripts.
+    changes: AtomicU64,
 }
 
 impl Hub {
@@ -49,7 +57,26 @@ impl Hub {
             clients,
             monitors: Monitors::default(),
             pause: Pause::default(),
+            changes: AtomicU64::new(0),
         }
+    }
+
+    /// Wakes every connection.
+    pub(super) fn call_all(&self) {
+        for client in self.clients.all() {
+            client.inbox.call();
+        }
+    }
+
+    /// Makes every session check itself against the current users, settings and scripts.
+    pub(super) fn announce_change(&self) {
+        self.changes.fetch_add(1, Release);
+        self.call_all();
+    }
+
+    /// Returns how many changes have been announced.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Acquire)
     }
 
     /// Whether each command is to be looked at before it is run.

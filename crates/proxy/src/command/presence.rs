@@ -254,7 +254,7 @@ impl Presence {
 
     /// It is as it was when it was accepted.
     pub(super) fn reset(&mut self) {
-        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+        for topic in Topic::ALL {
             for name in self.names(topic) {
                 self.unsubscribe(topic, &name);
             }

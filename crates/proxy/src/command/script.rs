@@ -5,16 +5,17 @@
 //! Manages the [library]: the scripts that can be called by their digest, and those that are running.
 
 pub(super) mod library;
+mod preserved;
 
 use bytes::Bytes;
 use infinicache_script::{Digest, Script};
 use redis_protocol::resp2::types::BytesFrame;
 
-use self::library::Scripts;
 use super::{
     arguments::{excerpt, word},
     error_reply::{Answer, ErrorReply},
     reply::ok,
+    session::{Client, ServerContext},
     subcommand,
 };
 
@@ -28,7 +29,15 @@ enum ScriptSubcommand {
     Help,
 }
 
-pub(super) fn run(scripts: &Scripts, args: &[Bytes]) -> Answer {
+/// Makes the sessions of the client's user load `script` at the next leader.
+pub(super) fn preserve<S>(state: &ServerContext<S>, client: &Client, script: &Script) {
+    if state.scripts.preserved.add(client.account.name(), script) {
+        state.hub.announce_change();
+    }
+}
+
+pub(super) fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) -> Answer {
+    let scripts = &state.scripts;
     const SUBCOMMANDS: [subcommand::Subcommand<ScriptSubcommand>; 6] = [
         ("LOAD", 3, ScriptSubcommand::Load),
         ("EXISTS", -3, ScriptSubcommand::Exists),
@@ -42,6 +51,7 @@ pub(super) fn run(scripts: &Scripts, args: &[Bytes]) -> Answer {
             let script = Script::new(args[2].clone());
             infinicache_script::check(&script).map_err(ErrorReply::quoting)?;
             scripts.keep(&script);
+            preserve(state, client, &script);
             let digest = Bytes::copy_from_slice(script.digest.as_str().as_bytes());
             return Ok(BytesFrame::BulkString(digest));
         }
@@ -52,15 +62,19 @@ pub(super) fn run(scripts: &Scripts, args: &[Bytes]) -> Answer {
             };
             return Ok(BytesFrame::Array(args[2..].iter().map(is_there).collect()));
         }
-        ScriptSubcommand::Flush => match &args[2..] {
-            [] => scripts.forget_all(),
-            [mode] if matches!(word(mode).as_str(), "ASYNC" | "SYNC") => scripts.forget_all(),
-            _ => {
-                return Err(ErrorReply::text(
-                    "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
-                ));
+        ScriptSubcommand::Flush => {
+            match &args[2..] {
+                [] => {}
+                [mode] if matches!(word(mode).as_str(), "ASYNC" | "SYNC") => {}
+                _ => {
+                    return Err(ErrorReply::text(
+                        "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+                    ));
+                }
             }
-        },
+            scripts.forget_all();
+            state.hub.announce_change();
+        }
         ScriptSubcommand::Kill => scripts.kill()?,
         ScriptSubcommand::Debug => {
             let mode = excerpt(&args[2], 128);

@@ -17,20 +17,22 @@ use infinicache_host::{clock, random};
 
 use super::{
     access::{
-        accounts::{Account, Accounts},
+        accounts::{Account, AccountListener, Accounts},
         acl_file::AclFile,
         denials::Context,
     },
     backlog::{Backlog, Item, PendingValue, Sending},
     encoding_bounds::EncodingBounds,
     error_reply::ErrorReply,
-    front::{link::FrontLink, peer::Proof},
+    front::{self, link::FrontLink, peer::Proof},
     hub::{Hub, monitors::SeenCommand},
     latency::LatencyMonitor,
     observe::{CommandRecord, CommandResult, Observe},
     outcome::ToSend,
     presence::{Presence, ReplyMode},
     reply::{Reply, hexadecimal},
+    revocation,
+    runtime_changes::RuntimeChanges,
     script::library::Scripts,
     send::ReplySender,
     slow_log::{Sender, SlowLog},
@@ -75,6 +77,7 @@ pub(crate) struct ServerContext<S> {
     pub(super) slow_log: Arc<SlowLog>,
     pub(super) latency: LatencyMonitor,
     pub(super) encodings: EncodingBounds,
+    pub(super) runtime_changes: RuntimeChanges,
     /// What the processes of the pool share, if fronts may know it.
     pub(super) secret: Option<Secret>,
 }
@@ -96,6 +99,7 @@ impl<S: Store> ServerContext<S> {
             slow_log: Arc::default(),
             latency: LatencyMonitor::default(),
             encodings: EncodingBounds::default(),
+            runtime_changes: RuntimeChanges::default(),
             secret: None,
         }
     }
@@ -114,9 +118,13 @@ impl<S: Store> ServerContext<S> {
     /// The same, for these users, who may be kept in a file.
     pub(crate) fn guarded_by(self, accounts: Accounts, acl_file: Option<AclFile>) -> Self {
         let (store, key_events) = (self.store.clone(), self.hub.key_events.clone());
-        accounts.tell_tenants(move |tenants| {
-            key_events.set_tenants(tenants.clone());
-            store.set_tenants(tenants);
+        let hub = self.hub.clone();
+        accounts.listen(AccountListener {
+            set_tenants: Box::new(move |tenants| {
+                key_events.set_tenants(tenants.clone());
+                store.set_tenants(tenants);
+            }),
+            changed: Box::new(move || hub.announce_change()),
         });
         Self {
             accounts,
@@ -127,9 +135,7 @@ impl<S: Store> ServerContext<S> {
 
     /// Has all connections look what there is to do.
     pub(crate) fn call_all(&self) {
-        for client in self.hub.clients.all() {
-            client.inbox.call();
-        }
+        self.hub.call_all();
     }
 
     /// Who may do what.
@@ -197,6 +203,8 @@ pub(crate) struct RedisSession<S: Store, R, W> {
     pub(super) front: Option<Box<FrontLink>>,
     /// Whether the peer knows the pool's secret.
     pub(super) proof: Proof,
+    /// The number of [changes](Hub::changes) at which its permissions were last checked.
+    checked_at: u64,
     /// How the command that is being run was answered.
     pub(super) result: CommandResult,
     /// Bytes of values that went in and out with it.
@@ -267,6 +275,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             transaction: Transaction::default(),
             front: None,
             proof: Proof::default(),
+            checked_at: 0,
             result: CommandResult::Ok,
             moved: 0,
             hit: None,
@@ -291,6 +300,10 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 
     /// Waits for what is to be done next. The session ends between two commands, when `draining`.
     pub(crate) async fn next(&mut self, draining: &CancellationToken) -> Result<Next, Error> {
+        self.check_permissions();
+        if self.presence.is_closing {
+            return Ok(Next::End);
+        }
         // What there was before a command comes before its reply.
         if let Some(command) = self.connection.ready() {
             self.take_messages();
@@ -309,6 +322,21 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         })
     }
 
+    /// Ends the session if its user has lost the permission for something that it has started.
+    fn check_permissions(&mut self) {
+        let changes = self.presence.hub.changes();
+        if mem::replace(&mut self.checked_at, changes) == changes || !revocation::is_revoked(self) {
+            return;
+        }
+        self.presence.is_closing = true;
+        if self.backlog.as_ref().is_some_and(Backlog::is_sending) {
+            self.presence.client.close("permission revoked");
+        } else {
+            // The reply to the command that revoked it may still be queued.
+            self.presence.client.inbox.close();
+        }
+    }
+
     /// Waits for a command. Without one, whether others have called the session, which else ends.
     async fn wait(&mut self) -> Result<(Option<Command>, bool), Error> {
         let mut is_called = false;
@@ -323,17 +351,16 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             let called = async {
                 match backlog {
                     Some(backlog) if inbox.has_some() && !backlog.is_through() => {
-                        backlog.moved().await;
+                        select(pin!(backlog.moved()), pin!(inbox.called())).await;
                     }
                     _ if inbox.has_some() => {}
                     _ => inbox.called().await,
                 }
             };
-            let removed = self.client.account.until_removed();
             // Pinned first: each future that holds them would copy them, for each command.
-            let (called, failed, removed) = (pin!(called), pin!(failed), pin!(removed));
+            let (called, failed) = (pin!(called), pin!(failed));
             let stop = async {
-                let ended = select(called, select(failed, removed)).await;
+                let ended = select(called, failed).await;
                 is_called = matches!(ended, Either::Left(_));
             };
             match self.connection.next_command(stop).await {
@@ -356,14 +383,20 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 
     /// Sends replies if that is due; whether the client has taken them. If not, they stay queued.
     pub(crate) async fn sends_now(&mut self) -> Result<bool, Error> {
-        if let Some(front) = &mut self.front {
-            front.mark(&mut self.connection, || self.store.committed());
-        }
+        self.mark_for_front();
         let are_taken = self.connection.flush_if_due(SEND_TIMEOUT).await?;
         if are_taken {
             self.queued = MemoryClaim::default();
         }
         Ok(are_taken)
+    }
+
+    /// Queues the marks that the client's front is due, if there is a front.
+    fn mark_for_front(&mut self) {
+        front::refresh_description(self);
+        if let Some(front) = &mut self.front {
+            front.mark(&mut self.connection, || self.store.committed());
+        }
     }
 
     /// Whether there is memory for a reply behind those that are queued.
@@ -375,8 +408,13 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 
     /// Queues some of what others have for the client, unless it has enough to read.
     fn take_messages(&mut self) {
-        let inbox = &self.presence.client.inbox;
-        if inbox.has_some() && self.backlog.as_ref().is_none_or(Backlog::is_through) {
+        if !self.presence.client.inbox.has_some() {
+            return;
+        }
+        // A message may have been published after the permission to receive it was revoked.
+        self.check_permissions();
+        if self.backlog.as_ref().is_none_or(Backlog::is_through) {
+            let inbox = &self.presence.client.inbox;
             inbox.take_some(self.connection.replies(), self.presence.subscribes());
         }
     }
@@ -384,10 +422,8 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// Sends replies if that is due, or has them sent while other commands are run.
     pub(crate) async fn send_replies(&mut self) -> Result<(), Error> {
         self.take_messages();
-        if self.is_behind()
-            && let Some(front) = &mut self.front
-        {
-            front.mark(&mut self.connection, || self.store.committed());
+        if self.is_behind() {
+            self.mark_for_front();
         }
         if self.is_behind() && self.connection.is_reply_due() {
             self.hand_replies_over().await?;

@@ -165,6 +165,15 @@ pub(crate) enum Topic {
     ShardChannel,
 }
 
+impl Topic {
+    pub(super) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+
+    /// Returns the name of the command that subscribes to it.
+    pub(super) fn subscribe_command(self) -> &'static str {
+        ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"][self as usize]
+    }
+}
+
 /// By how much a number changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Increment {

@@ -10,6 +10,7 @@ mod limits;
 mod page;
 mod push;
 mod replies;
+mod revocation;
 mod streams;
 mod tenants;
 mod tls;

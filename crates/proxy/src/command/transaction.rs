@@ -21,6 +21,7 @@ use infinicache_connection::{Error, Input, Output};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
+pub(super) use self::queue::named_keys;
 use self::{queue::CommandQueue, state::Transaction, watched::WatchedKeys};
 use super::{
     arguments::keys,
@@ -63,6 +64,7 @@ pub(super) async fn queue<S: Store, R: Input, W: Output>(
         if !had_all {
             permit::check(&session.state, &session.client, &received.call())?;
         }
+        connection.release_arguments();
         queue.push(received, &connection.limits().memory)
     });
     match queued {

@@ -1,5 +1,7 @@
 //! A front's own commands as types, and as the words of a Redis command.
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 
 use crate::id::Version;
@@ -13,6 +15,26 @@ pub enum FrontCommand {
     User(Bytes),
     /// `IC.CERTIFICATE`: the same by the name in the client's certificate, which may be no user's.
     Certificate(Bytes),
+    /// `IC.SETTING`: a parameter that `CONFIG SET` changed at an earlier leader.
+    Setting {
+        /// When it was set, in milliseconds since 1970. The latest change wins.
+        at: u64,
+        /// The parameter.
+        name: Bytes,
+        /// Its value.
+        value: Bytes,
+    },
+    /// `IC.ACCOUNT`: a user that `ACL SETUSER` or `ACL DELUSER` changed at an earlier leader.
+    Account {
+        /// When it was changed, in milliseconds since 1970. The latest change wins.
+        at: u64,
+        /// A digest of the configured users to which the change was applied.
+        base: Bytes,
+        /// The user.
+        name: Bytes,
+        /// All its rules, separated by spaces; empty if it was deleted.
+        rules: Bytes,
+    },
     /// `IC.MISSED`: watched keys may have changed, so the next `EXEC` runs nothing.
     Missed,
     /// `IC.SINCE`: the same, unless a watched key is as it was.
@@ -47,12 +69,16 @@ impl FrontCommand {
 
     const USER: &str = "IC.USER";
     const CERTIFICATE: &str = "IC.CERTIFICATE";
+    const SETTING: &str = "IC.SETTING";
+    const ACCOUNT: &str = "IC.ACCOUNT";
     const MISSED: &str = "IC.MISSED";
     const SINCE: &str = "IC.SINCE";
     const AHEAD: &str = "IC.AHEAD";
 
     /// The first words of the commands that restore a session, and of the one that ends that.
-    pub const RESTORING: [&str; 6] = [
+    pub const RESTORING: [&str; 8] = [
+        Self::SETTING,
+        Self::ACCOUNT,
         Self::USER,
         Self::CERTIFICATE,
         Self::MISSED,
@@ -67,6 +93,18 @@ impl FrontCommand {
             Self::Peer(proof) => (Self::PEER, proof.into_iter().collect()),
             Self::User(name) => (Self::USER, vec![name]),
             Self::Certificate(name) => (Self::CERTIFICATE, vec![name]),
+            Self::Setting { at, name, value } => {
+                (Self::SETTING, vec![at.to_string().into(), name, value])
+            }
+            Self::Account {
+                at,
+                base,
+                name,
+                rules,
+            } => (
+                Self::ACCOUNT,
+                vec![at.to_string().into(), base, name, rules],
+            ),
             Self::Missed => (Self::MISSED, Vec::new()),
             Self::Since { key, stamp } => (Self::SINCE, vec![key, stamp]),
             Self::Ahead {
@@ -89,20 +127,35 @@ impl FrontCommand {
             (Self::PEER, [] | [_]) => Self::Peer(rest.first().cloned()),
             (Self::USER, [name]) => Self::User(name.clone()),
             (Self::CERTIFICATE, [name]) => Self::Certificate(name.clone()),
+            (Self::SETTING, [at, name, value]) => Self::Setting {
+                at: parse(at)?,
+                name: name.clone(),
+                value: value.clone(),
+            },
+            (Self::ACCOUNT, [at, base, name, rules]) => Self::Account {
+                at: parse(at)?,
+                base: base.clone(),
+                name: name.clone(),
+                rules: rules.clone(),
+            },
             (Self::MISSED, []) => Self::Missed,
             (Self::SINCE, [key, stamp]) => Self::Since {
                 key: key.clone(),
                 stamp: stamp.clone(),
             },
             (Self::AHEAD, [position, words @ ..]) => Self::Ahead {
-                position: str::from_utf8(position).ok()?.parse().ok()?,
+                position: parse(position)?,
                 words: words.to_vec(),
             },
             (Self::BEGIN, []) => Self::Begin,
-            (Self::AGAIN, [since]) => Self::Again(str::from_utf8(since).ok()?.parse().ok()?),
+            (Self::AGAIN, [since]) => Self::Again(parse(since)?),
             _ => return None,
         })
     }
+}
+
+fn parse<T: FromStr>(word: &[u8]) -> Option<T> {
+    str::from_utf8(word).ok()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -121,6 +174,19 @@ mod tests {
             word().prop_map(FrontCommand::User),
             word().prop_map(FrontCommand::Certificate),
             Just(FrontCommand::Missed),
+            (any::<u64>(), word(), word()).prop_map(|(at, name, value)| FrontCommand::Setting {
+                at,
+                name,
+                value
+            }),
+            (any::<u64>(), word(), word(), word()).prop_map(|(at, base, name, rules)| {
+                FrontCommand::Account {
+                    at,
+                    base,
+                    name,
+                    rules,
+                }
+            }),
             (word(), word()).prop_map(|(key, stamp)| FrontCommand::Since { key, stamp }),
             (any::<u64>(), prop::collection::vec(word(), 0..4))
                 .prop_map(|(position, words)| FrontCommand::Ahead { position, words }),

@@ -33,13 +33,21 @@ struct AllAccounts {
     by_name: RwLock<ByName>,
     denials: Mutex<Denials>,
     follower: Follower,
+    /// The users that a new proxy would start with. Locked after `by_name`.
+    configured: Mutex<Users>,
 }
 
-/// Who hears of tenants.
+/// The listener, once there is one.
 #[derive(Default)]
-struct Follower(OnceLock<Follow>);
+struct Follower(OnceLock<AccountListener>);
 
-type Follow = Box<dyn Fn(PerTenant<Option<u64>>) + Send + Sync>;
+/// Callbacks for changes of users.
+pub(crate) struct AccountListener {
+    /// Receives the tenants and their quotas, before a user can be one of them.
+    pub(crate) set_tenants: Box<dyn Fn(PerTenant<Option<u64>>) + Send + Sync>,
+    /// Runs after any user has changed.
+    pub(crate) changed: Box<dyn Fn() + Send + Sync>,
+}
 
 /// A user, whatever becomes of it, as long as it has the same prefix.
 #[derive(Debug)]
@@ -70,6 +78,7 @@ impl Default for Accounts {
 
 impl Accounts {
     pub(crate) fn new(users: Users) -> Self {
+        let configured = users.clone();
         let accounts = users.into_iter();
         let accounts = accounts.map(|(name, user)| (name.clone(), Account::new(name, user)));
         let mut by_name: BTreeMap<_, _> = accounts.collect();
@@ -81,17 +90,14 @@ impl Accounts {
             by_name: RwLock::new(by_name),
             denials: Mutex::default(),
             follower: Follower::default(),
+            configured: Mutex::new(configured),
         }))
     }
 
-    /// Has `follow` called with the tenants that there are, now and before a user can be one of
-    /// others.
-    pub(crate) fn tell_tenants(
-        &self,
-        follow: impl Fn(PerTenant<Option<u64>>) + Send + Sync + 'static,
-    ) {
+    /// Sets the listener, and gives it the current tenants.
+    pub(crate) fn listen(&self, listener: AccountListener) {
         let by_name = self.write();
-        let _ = self.0.follower.0.set(Box::new(follow));
+        let _ = self.0.follower.0.set(listener);
         // What is wrong with users is found before they are there.
         self.0.follow(users(&by_name).tenants().unwrap_or_default());
     }
@@ -155,6 +161,7 @@ impl Accounts {
             self.0.follow(tenants);
         }
         enter(&mut by_name, Bytes::copy_from_slice(name), user);
+        self.0.announce();
         Ok(())
     }
 
@@ -164,6 +171,9 @@ impl Accounts {
         let before = self.0.default.user().unwrap_or_default();
         let user = (*before).clone().with_password(password);
         self.0.default.become_user(Some(user));
+        let default = User::unlimited().with_password(password);
+        *self.0.configured() = Users::from_iter([(DEFAULT.into(), default)]);
+        self.0.announce();
     }
 
     /// Removes users but `default`; how many there were.
@@ -175,6 +185,7 @@ impl Accounts {
             self.0.follow(users(&by_name).tenants().unwrap_or_default());
         }
         removed.iter().for_each(|account| account.become_user(None));
+        self.0.announce();
         removed.len()
     }
 
@@ -183,6 +194,7 @@ impl Accounts {
         let mut by_name = self.write();
         // What is wrong with users is found when they are read.
         self.0.follow(users.tenants().unwrap_or_default());
+        *self.0.configured() = users.clone();
         let mut before = std::mem::take(&mut *by_name);
         for (name, user) in users {
             if let Some(account) = before.remove(&name) {
@@ -191,6 +203,18 @@ impl Accounts {
             enter(&mut by_name, name, user);
         }
         before.into_values().for_each(|it| it.become_user(None));
+        self.0.announce();
+    }
+
+    /// Returns the users that a new proxy would start with.
+    pub(crate) fn configured(&self) -> Users {
+        self.0.configured().clone()
+    }
+
+    /// Records that a new proxy would start with `users`, which have been saved.
+    pub(crate) fn set_configured(&self, users: Users) {
+        *self.0.configured() = users;
+        self.0.announce();
     }
 
     /// What was refused lately.
@@ -236,8 +260,20 @@ fn enter(by_name: &mut ByName, name: Bytes, user: User) {
 
 impl AllAccounts {
     fn follow(&self, tenants: PerTenant<Option<u64>>) {
-        if let Some(follow) = self.follower.0.get() {
-            follow(tenants);
+        if let Some(listener) = self.follower.0.get() {
+            (listener.set_tenants)(tenants);
+        }
+    }
+
+    fn configured(&self) -> MutexGuard<'_, Users> {
+        self.configured
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn announce(&self) {
+        if let Some(listener) = self.follower.0.get() {
+            (listener.changed)();
         }
     }
 }
@@ -317,13 +353,9 @@ impl Account {
         let _ = self.user.subscribe().wait_for(is_denied).await;
     }
 
-    /// Completes once there is no such user any more.
-    pub(crate) async fn until_removed(&self) {
-        if *self.name == *DEFAULT {
-            return std::future::pending().await;
-        }
-        // The sender is this account's.
-        let _ = self.user.subscribe().wait_for(Option::is_none).await;
+    /// Returns whether the user has been deleted, or given another prefix.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.user().is_none()
     }
 }
 

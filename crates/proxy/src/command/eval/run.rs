@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, hash::HashSet, task};
 use infinicache_script::{Question, Script, Stop};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
@@ -34,18 +34,26 @@ use super::super::{
     presence::Presence,
     read::{self, Reading},
     reply::Reply,
-    script::library::Running,
+    script::library::{KeyUse, Running},
     session::{Client, ServerContext},
     spec::{Spec, Verb, admits},
-    store::{Store, StoredValue, ValueStream},
+    store::{ScriptTurn, Store, StoredValue, ValueStream},
     table,
+    transaction::named_keys,
 };
-use crate::metadata::key_changes;
+use crate::{database::Database, metadata::key_changes};
 
 /// How long a script may take, with its commands: others wait for its keys.
 const LONGEST: Duration = Duration::from_secs(5);
 
 const TOO_LONG: &str = "ERR Error running script: it took longer than 5 seconds.";
+
+/// How long a script waits for its turn, its declared keys and a thread.
+const LONGEST_WAIT: Duration = Duration::from_secs(30);
+
+/// Bytes that the locks of a script's undeclared keys may take, and what one takes besides its key.
+const LOCK_MEMORY: usize = 64 << 20;
+const LOCK_OVERHEAD: usize = 256;
 
 /// The longest value that a script can read.
 const LONGEST_VALUE: u64 = 16 << 20;
@@ -73,12 +81,23 @@ impl Invocation<'_> {
             presence,
             ..
         } = call;
-        let deadline = clock::now() + LONGEST;
-        let slot = time::timeout_at(deadline.into(), state.scripts.slots.clone().acquire_owned());
-        let Ok(Ok(slot)) = slot.await else {
+        let key_use = state.scripts.key_use(self.script.digest);
+        let turn = match client.context {
+            // `EXEC` has taken the turn together with its keys.
+            Context::Transaction => ScriptTurn::Concurrent,
+            _ => key_use.turn(),
+        };
+        let declared = self.keys.iter().map(|key| (store.database(), key.clone()));
+        let declared: Vec<_> = declared.collect();
+        // Locks first: scripts that wait for their turn must not take the threads of others.
+        let waiting = async {
+            let store = store.isolate(&declared, turn).await;
+            (store, state.scripts.slots.clone().acquire_owned().await)
+        };
+        let Ok((mut store, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
             return Err(ErrorReply::text("BUSY too many scripts are running"));
         };
-        let mut store = store.hold(self.keys).await;
+        let deadline = clock::now() + LONGEST;
         let running = state.scripts.begin();
         // If this is given up, so is the script.
         let _guard = StopOnDrop(running.stop.clone());
@@ -101,6 +120,9 @@ impl Invocation<'_> {
             is_read_only: self.is_read_only,
             may_take_memory: self.may_take_memory,
             running: &running,
+            key_use: &key_use,
+            locked: declared.into_iter().collect(),
+            lock_memory: 0,
         };
         let answering = async {
             while let Some((question, reply)) = asked.recv().await {
@@ -113,7 +135,10 @@ impl Invocation<'_> {
             thread.await
         };
         match time::timeout_at(deadline.into(), answering).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(answer)) => {
+                key_use.count_run();
+                Ok(answer)
+            }
             Ok(Err(_)) => Err(ErrorReply::text("ERR the script failed")),
             Err(_) => {
                 running.stop.now(TOO_LONG);
@@ -148,6 +173,10 @@ struct Commands<'a, S: Store> {
     is_read_only: bool,
     may_take_memory: bool,
     running: &'a Arc<Running>,
+    key_use: &'a KeyUse,
+    /// The keys that the script has declared or used.
+    locked: HashSet<(Database, Bytes)>,
+    lock_memory: usize,
 }
 
 impl<S: Store> Commands<'_, S> {
@@ -215,7 +244,29 @@ impl<S: Store> Commands<'_, S> {
         Ok(spec)
     }
 
+    /// Locks the keys of a command until the script ends.
+    async fn lock(&mut self, store: &S, spec: &Spec, args: &[Bytes]) -> Result<(), ErrorReply> {
+        let mut keys: Vec<_> = named_keys(spec, args, store.database()).collect();
+        // `KEYS`, `SCAN` and the like depend on keys that nothing declares.
+        let uses_all_keys = keys.is_empty() && matches!(spec.verb, Verb::Values(_));
+        keys.retain(|key| !self.locked.contains(key));
+        if uses_all_keys || !keys.is_empty() {
+            self.key_use.mark_undeclared();
+        }
+        let bytes: usize = keys.iter().map(|(_, key)| key.len() + LOCK_OVERHEAD).sum();
+        self.lock_memory += bytes;
+        if self.lock_memory > LOCK_MEMORY {
+            return Err(ErrorReply::text(
+                "ERR the script uses too many undeclared keys: their locks may take 64 MiB",
+            ));
+        }
+        store.isolate_more(&keys).await;
+        self.locked.extend(keys);
+        Ok(())
+    }
+
     async fn answer(&mut self, store: &mut S, spec: &'static Spec, args: &[Bytes]) -> Answer {
+        self.lock(store, spec, args).await?;
         self.presence.track_reads(spec, args);
         let reply = if let Verb::Values(verb) = spec.verb {
             match pipeline::run_one(store, spec, verb, args).await {

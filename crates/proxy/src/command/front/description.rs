@@ -7,6 +7,7 @@ use infinicache_wire::front::FrontCommand;
 use super::super::{
     hub::tracking::{Tracking, TrackingMode},
     presence::{Presence, ReplyMode},
+    runtime_changes,
     session::RedisSession,
     spec::Topic,
     store::Store,
@@ -39,14 +40,26 @@ impl Description {
     }
 }
 
-/// The commands that restore a session; none if they cannot.
+/// Returns the commands that restore a session, or `None` if it has to end with this proxy.
 pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Option<Bytes> {
     let (client, presence) = (&session.client, &session.presence);
     let mut description = Description::default();
+    let changes = runtime_changes::commands(&session.state);
+    // Password hashes are for fronts that know the pool's secret. Clients of others have to reconnect.
+    if !changes.users.is_empty() && !session.proof.is_given {
+        return None;
+    }
+    description.0.extend_from_slice(&changes.users);
     let default = session.state.accounts().default_account();
     let is_default = *client.account.name() == *default.name() && default.needs_no_password();
     if client.is_known && !is_default {
         description.add_own(&FrontCommand::User(client.account.name().clone()));
+    }
+    description.0.extend_from_slice(&changes.settings);
+    if session.is_known() {
+        let scripts = &session.state.scripts.preserved;
+        let commands = scripts.commands(client.account.name())?;
+        description.0.extend_from_slice(&commands);
     }
     if client.protocol == Protocol::Resp3 {
         description.add(&[b"HELLO", b"3"]);
@@ -90,11 +103,8 @@ fn describe_presence(presence: &Presence, description: &mut Description) -> Opti
     if presence.replies == ReplyMode::Off {
         description.add(&[b"CLIENT", b"REPLY", b"OFF"]);
     }
-    for (topic, verb) in [
-        (Topic::Channel, "SUBSCRIBE"),
-        (Topic::Pattern, "PSUBSCRIBE"),
-        (Topic::ShardChannel, "SSUBSCRIBE"),
-    ] {
+    for topic in Topic::ALL {
+        let verb = topic.subscribe_command();
         let names = presence.names(topic);
         if description.0.len() > LONGEST {
             return None;

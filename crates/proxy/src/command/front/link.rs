@@ -1,17 +1,23 @@
 //! What a connection knows of the front that speaks over it for a client, and tells it between
 //! replies: how many commands were answered, and how the session can be restored elsewhere.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use infinicache_connection::{Connection, Input, Output};
 use infinicache_host::hash::HashSet;
 use infinicache_resp::Outbox;
 use infinicache_wire::{Version, front::Mark};
 
-use super::ahead::ChangesAhead;
+use super::{super::access::accounts::Account, ahead::ChangesAhead};
 use crate::database::Database;
 
 /// A front that speaks for a client.
 pub(crate) struct FrontLink {
+    /// The front's own user, not its client's.
+    pub(in crate::command) account: Arc<Account>,
+    /// The number of announced changes that the description of the session reflects.
+    pub(super) described_at: u64,
     /// Whether it knows the pool's secret. That counts until the client's commands follow.
     pub(super) is_peer: bool,
     /// Whether a session is being restored: nothing is answered then.
@@ -46,8 +52,10 @@ pub(crate) struct FrontLink {
 
 impl FrontLink {
     /// One that begins to speak.
-    pub(super) fn new(is_peer: bool) -> Self {
+    pub(super) fn new(account: Arc<Account>, is_peer: bool) -> Self {
         Self {
+            account,
+            described_at: 0,
             is_peer,
             is_restoring: true,
             has_failed: false,

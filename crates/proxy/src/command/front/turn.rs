@@ -22,6 +22,7 @@ use super::{
         observe::CommandResult,
         presence::ReplyMode,
         reply::{Flow, ok},
+        runtime_changes,
         session::RedisSession,
         spec::{Spec, TransactionVerb, Verb},
         store::Store,
@@ -227,6 +228,23 @@ async fn run_own<S: Store, R: Input, W: Output>(
             let place = (session.store.database(), key);
             session.transaction.continue_from(&place, &stamp);
         }
+        FrontCommand::Setting { at, name, value } => {
+            let call = ["CONFIG".into(), "SET".into(), name, value];
+            let may =
+                is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
+            let is_restored = runtime_changes::restore_setting(&session.state, at, &call[2..], may);
+            fail_unless(session, is_restored);
+        }
+        FrontCommand::Account {
+            at,
+            base,
+            name,
+            rules,
+        } => {
+            let is_restored = is_peer(session)
+                && runtime_changes::restore_user(&session.state, at, &base, &name, &rules);
+            fail_unless(session, is_restored);
+        }
         FrontCommand::Missed => session.transaction.miss(),
         FrontCommand::Ahead { position, words } => {
             if let Some(front) = &mut session.front {
@@ -260,10 +278,19 @@ fn prove<S: Store, R: Input, W: Output>(
 }
 
 fn log_in<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, name: &Bytes) {
-    let may = session.front.as_ref().is_some_and(|front| front.is_peer);
-    let is_known = may && auth::log_in_by_name(session, name);
+    let is_known = is_peer(session) && auth::log_in_by_name(session, name);
+    fail_unless(session, is_known);
+}
+
+/// Returns whether a front that knows the pool's secret is restoring the session.
+fn is_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> bool {
+    session.front.as_ref().is_some_and(|front| front.is_peer)
+}
+
+/// Makes the session end instead of begin if a part of it could not be restored.
+fn fail_unless<S: Store, R, W>(session: &mut RedisSession<S, R, W>, is_restored: bool) {
     if let Some(front) = &mut session.front {
-        front.has_failed |= !is_known;
+        front.has_failed |= !is_restored;
     }
 }
 
@@ -272,7 +299,7 @@ fn log_in_by_certificate<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     name: &Bytes,
 ) {
-    if session.front.as_ref().is_some_and(|front| front.is_peer) {
+    if is_peer(session) {
         auth::log_in_by_certificate(session, &String::from_utf8_lossy(name));
     }
 }

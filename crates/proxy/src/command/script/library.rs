@@ -1,8 +1,11 @@
 //! The scripts that clients can call by their digest, and those that are running.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, Weak,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -10,7 +13,10 @@ use infinicache_script::{Digest, Script, Stop};
 use quick_cache::{Weighter, sync::Cache};
 use tokio::sync::Semaphore;
 
-use super::super::error_reply::ErrorReply;
+use super::{
+    super::{error_reply::ErrorReply, store::ScriptTurn},
+    preserved::PreservedScripts,
+};
 
 /// Bytes that scripts take whose text is kept. Those that are called least are forgotten first, and
 /// their clients send them again.
@@ -22,10 +28,18 @@ const OVERHEAD: u64 = 200;
 /// Scripts that run at once: each may take 64 MiB, and a thread.
 const AT_ONCE: usize = 8;
 
+/// For how many scripts the [`KeyUse`] is remembered.
+const KEY_USES: usize = 10_000;
+
+/// Runs with declared keys only, after which a script stops taking turns.
+const TRUSTED_AFTER: u64 = 16;
+
 /// All that is known of scripts.
 #[derive(Debug)]
 pub(in crate::command) struct Scripts {
     texts: Cache<Digest, Bytes, Weight>,
+    key_uses: Cache<Digest, Arc<KeyUse>>,
+    pub(in crate::command) preserved: PreservedScripts,
     running: Mutex<Vec<Weak<Running>>>,
     pub(in crate::command) slots: Arc<Semaphore>,
 }
@@ -36,6 +50,36 @@ pub(in crate::command) struct Running {
     pub(in crate::command) stop: Stop,
     /// Whether it has changed anything: then it is not ended by a client.
     pub(in crate::command) has_written: AtomicBool,
+}
+
+/// Whether the earlier runs of a script used keys that they had not declared.
+///
+/// Two scripts that lock keys while they run can deadlock, and a script that has written cannot be
+/// rolled back. So scripts take turns until they have proved to use declared keys only. Atomicity does
+/// not depend on this guess: if it is wrong and two scripts do deadlock, their time limit ends them.
+#[derive(Debug, Default)]
+pub(in crate::command) struct KeyUse {
+    runs: AtomicU64,
+    has_undeclared: AtomicBool,
+}
+
+impl KeyUse {
+    /// Returns the turn that the next run needs.
+    pub(in crate::command) fn turn(&self) -> ScriptTurn {
+        if self.runs.load(Relaxed) < TRUSTED_AFTER || self.has_undeclared.load(Relaxed) {
+            ScriptTurn::Exclusive
+        } else {
+            ScriptTurn::Concurrent
+        }
+    }
+
+    pub(in crate::command) fn count_run(&self) {
+        self.runs.fetch_add(1, Relaxed);
+    }
+
+    pub(in crate::command) fn mark_undeclared(&self) {
+        self.has_undeclared.store(true, Relaxed);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +95,8 @@ impl Default for Scripts {
     fn default() -> Self {
         Self {
             texts: Cache::with_weighter(1_000, MEMORY, Weight),
+            key_uses: Cache::new(KEY_USES),
+            preserved: PreservedScripts::default(),
             running: Mutex::default(),
             slots: Arc::new(Semaphore::new(AT_ONCE)),
         }
@@ -62,6 +108,13 @@ impl Scripts {
     pub(in crate::command) fn get(&self, digest: Digest) -> Option<Script> {
         let text = self.texts.get(&digest)?;
         Some(Script { text, digest })
+    }
+
+    /// Returns how the earlier runs of a script used keys.
+    pub(in crate::command) fn key_use(&self, digest: Digest) -> Arc<KeyUse> {
+        let new = || Ok::<_, Infallible>(Arc::default());
+        let Ok(key_use) = self.key_uses.get_or_insert_with(&digest, new);
+        key_use
     }
 
     /// Remembers a script.
@@ -80,6 +133,7 @@ impl Scripts {
 
     pub(in crate::command) fn forget_all(&self) {
         self.texts.clear();
+        self.preserved.clear();
     }
 
     /// A script begins to run; it is known for as long as the answer lives.

@@ -16,7 +16,7 @@ use super::{
 use crate::command::{access, table::COMMANDS};
 
 /// A server, a client that may do everything, and one that is a user with these rules.
-async fn with_user(rules: &str) -> (Running, Peer, Peer) {
+pub(super) async fn with_user(rules: &str) -> (Running, Peer, Peer) {
     let server = Running::start().await;
     let (mut admin, mut user) = (server.connect().await, server.connect().await);
     let set = format!("ACL SETUSER app on >secret {rules}");

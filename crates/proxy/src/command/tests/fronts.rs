@@ -5,6 +5,7 @@ use infinicache_wire::{
     Secret,
     front::{self, Mark},
 };
+use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -410,4 +411,50 @@ async fn other_clients_see_nothing_of_this() {
         assert!(refused.contains("ERR unknown command"), "{refused}");
     }
     peer.until_closed_after_quit().await;
+}
+
+#[tokio::test]
+async fn only_a_trusted_front_or_a_permitted_user_restores_settings_and_users() {
+    let first = Running::start().await;
+    let mut admin = first.connect().await;
+    admin.ask("CONFIG SET slowlog-max-len 7").await;
+    let settings = Front::begin(&first, b"").await.answers().await.1.unwrap();
+    admin
+        .ask("ACL SETUSER app on >secret ~app:* +get (~b +set)")
+        .await;
+    assert!(
+        Front::begin(&first, b"")
+            .await
+            .answers()
+            .await
+            .0
+            .contains(&"@bound".into())
+    );
+    let all = Front::of_peer(&first, b"").await.answers().await.1.unwrap();
+
+    // The default user may not configure this proxy, whose users also differ from the first one's.
+    let users = Users::parse(b"user default on nopass ~* +@all -config").unwrap();
+    let other = Running::guarded_by(Accounts::new(users), ServerConfig::default()).await;
+    assert_eq!(Front::begin(&other, &settings).await.line().await, "@end");
+    assert_eq!(Front::of_peer(&other, &all).await.line().await, "@end");
+    assert!(matches!(
+        other.connect().await.ask("AUTH app secret").await,
+        BytesFrame::Error(_)
+    ));
+
+    let next = Running::start().await;
+    assert_eq!(Front::begin(&next, &all).await.line().await, "@end");
+    Front::of_peer(&next, &all).await.answers().await;
+    let mut client = next.connect().await;
+    for question in ["CONFIG GET slowlog-max-len", "ACL LIST"] {
+        assert_eq!(client.ask(question).await, admin.ask(question).await);
+    }
+
+    // A session that is restored late undoes no newer change.
+    client.ask("CONFIG SET slowlog-max-len 9").await;
+    client.ask("ACL DELUSER app").await;
+    Front::of_peer(&next, &all).await.answers().await;
+    let expected = BytesFrame::Array(vec![bulk("slowlog-max-len"), bulk("9")]);
+    assert_eq!(client.ask("CONFIG GET slowlog-max-len").await, expected);
+    assert_eq!(client.ask("ACL GETUSER app").await, BytesFrame::Null);
 }

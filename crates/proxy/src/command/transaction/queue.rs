@@ -101,15 +101,25 @@ impl<S: Store> Queued<S> {
             QueuedArguments::Set(received) => return name(&received.key),
             QueuedArguments::MSet(received) => return received.keys().for_each(name),
         };
-        self.spec.keys.among(args).for_each(name);
-        match self.spec.verb {
-            Verb::Select => *database = select::database(&args[1]).unwrap_or(here),
-            Verb::Values(ValueVerb::Copy | ValueVerb::Move) => {
-                keys.extend(rename::elsewhere(here, args));
-            }
-            _ => {}
+        keys.extend(named_keys(self.spec, args, here));
+        if self.spec.verb == Verb::Select {
+            *database = select::database(&args[1]).unwrap_or(here);
         }
     }
+}
+
+/// Returns the keys that a command names when it runs in the database `here`.
+pub(in crate::command) fn named_keys<'a>(
+    spec: &'a Spec,
+    args: &'a [Bytes],
+    here: Database,
+) -> impl Iterator<Item = (Database, Bytes)> + 'a {
+    let elsewhere = match spec.verb {
+        Verb::Values(ValueVerb::Copy | ValueVerb::Move) => rename::elsewhere(here, args),
+        _ => None,
+    };
+    let keys = spec.keys.among(args);
+    keys.map(move |key| (here, key.clone())).chain(elsewhere)
 }
 
 impl<S: Store> CommandQueue<S> {

@@ -11,13 +11,13 @@ use super::{
     super::{
         batch::Batch,
         error_reply::ErrorReply,
-        invoke,
+        eval, invoke,
         outcome::{Done, Outcome},
         permit, pipeline,
         reply::{Flow, Reply},
         session::RedisSession,
         spec::{PubSubVerb, Spec, Topic, ValueVerb, Verb},
-        store::{Store, until_open},
+        store::{ScriptTurn, Store, until_open},
     },
     queue::{Queued, QueuedArguments},
     watched::WatchedKeys,
@@ -130,7 +130,16 @@ async fn run<S: Store, R: Input, W: Output>(
         queued.keys(&mut database, &mut keys);
     }
     let free = session.store.clone();
-    session.store = free.hold_all(&keys).await;
+    let turn = |queued: &Queued<S>| match queued.spec.verb {
+        Verb::Eval(form) => eval::turn(&session.state.scripts, form, &queued.call()),
+        _ => ScriptTurn::Concurrent,
+    };
+    let exclusive = commands
+        .iter()
+        .map(turn)
+        .find(|it| *it == ScriptTurn::Exclusive);
+    let turn = exclusive.unwrap_or(ScriptTurn::Concurrent);
+    session.store = free.isolate(&keys, turn).await;
     let outcomes = if watched.are_changed() {
         None
     } else {
