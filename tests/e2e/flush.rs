@@ -31,19 +31,19 @@ async fn an_asynchronous_flush_does_not_wait_for_deletes_and_survives_the_proxy(
     fill(&mut redis, 10_000).await;
     let mut watcher = cluster.raw().await;
     watcher.ask("WATCH 7").await;
-    // In a transaction, so that the background deletes have no time to start.
+    // In a transaction, so that the background deletes have no time to finish.
     let mut flush = redis::pipe();
-    flush
-        .atomic()
-        .cmd("FLUSHALL")
-        .arg("ASYNC")
-        .cmd("DBSIZE")
-        .get(7)
-        .set(8, "new")
-        .keys("*");
-    let replies: ((), u64, Option<String>, (), Vec<String>) =
+    flush.atomic().cmd("FLUSHALL").arg("ASYNC").ignore();
+    flush.cmd("INFO").cmd("DBSIZE").get(7);
+    flush.set(8, "new").ignore().keys("*");
+    let (info, size, old, keys): (redis::InfoDict, u64, Option<String>, Vec<String>) =
         flush.query_async(&mut redis).await.unwrap();
-    assert_eq!(replies, ((), 0, None, (), vec!["8".into()]));
+    assert_eq!((size, old, keys), (0, None, vec!["8".into()]));
+    assert!(!info.contains_key(&"db0"));
+    assert!(
+        info.get::<u64>("used_memory").unwrap() > 10_000,
+        "the reply waited for the deletes"
+    );
     watcher.ask("MULTI").await;
     assert_eq!(watcher.ask("EXEC").await, "*-1");
 

@@ -182,12 +182,26 @@ mod tests {
         assert_eq!(&label[HEAD..], b"key");
         assert_eq!(label.len(), length(b"key"));
         let read = Label {
+            kind: Kind::Value,
             key: Bytes::from_static(b"key"),
             geometry,
             version,
             expiry,
         };
         assert_eq!(decode(label), Ok(read));
+    }
+
+    #[test]
+    fn other_kinds_begin_with_the_zero_that_makes_earlier_versions_free_them() {
+        let (code, version) = (Code::new(1, 2).unwrap(), Version::default());
+        for (kind, size, format) in [(Kind::Internal, 9, 2), (Kind::Head(u64::MAX), 0, 3)] {
+            let geometry = Geometry::new(size, code);
+            let label = encode_kind(kind, b"key", &geometry, version, Expiry::default());
+            assert_eq!(label[..4], [0, format, 1, 2]);
+            assert_eq!(label.len(), length(b"key"));
+            let read = decode(label).unwrap();
+            assert_eq!((read.kind, read.geometry), (kind, geometry));
+        }
     }
 
     #[test]
