@@ -3,7 +3,10 @@
 //! They are read again and again rather than watched: Kubernetes changes the files of a Secret by
 //! turning a symbolic link above them, of which a watch of the file itself hears nothing.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 use infinicache_host::task;
 use tokio::time;
@@ -12,17 +15,41 @@ use tracing::{info, warn};
 /// How often files are looked at.
 const EVERY: Duration = Duration::from_secs(5);
 
+/// The number of [`Stale`] values in this process.
+static STALE_FILES: AtomicUsize = AtomicUsize::new(0);
+
+/// The error that keeps a file from being reloaded. It is counted while it exists.
+struct Stale(String);
+
+impl Stale {
+    fn new(error: String) -> Self {
+        STALE_FILES.fetch_add(1, Relaxed);
+        Self(error)
+    }
+}
+
+impl Drop for Stale {
+    fn drop(&mut self) {
+        STALE_FILES.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Returns whether any file that this process follows failed its last reload.
+pub(crate) fn has_stale_files() -> bool {
+    STALE_FILES.load(Relaxed) > 0
+}
+
 /// Calls `refresh` every few seconds, for ever. It takes over what files hold, may wait for the
 /// disk, and tells whether that was anything new; `what` is what they hold. `told` hears each time
 /// whether they could be used.
 ///
-/// An error changes nothing, and is logged once.
+/// An error changes nothing. It is logged once, and sets the metric `infinicache_files_stale`.
 pub async fn follow(
     what: &'static str,
     mut refresh: impl FnMut() -> anyhow::Result<bool> + Send + 'static,
     told: impl Fn(bool),
 ) {
-    let mut complaint = None;
+    let mut stale: Option<Stale> = None;
     loop {
         time::sleep(EVERY).await;
         let refreshing = task::spawn_blocking(move || {
@@ -37,19 +64,19 @@ pub async fn follow(
         told(refreshed.is_ok());
         match refreshed {
             Ok(is_other) => {
-                complaint = None;
+                stale = None;
                 if is_other {
-                    info!(what, "what is in the files has changed");
+                    info!(event = "file_reloaded", what, "reloaded the file");
                 }
             }
             Err(error) => {
-                let error = Some(format!("{error:#}"));
-                if complaint != error {
+                let error = format!("{error:#}");
+                if stale.as_ref().is_none_or(|it| it.0 != error) {
                     warn!(
-                        what,
-                        error, "files cannot be used: what they held before stays"
+                        event = "file_stale",
+                        what, error, "cannot reload the file; keeping its last valid content"
                     );
-                    complaint = error;
+                    stale = Some(Stale::new(error));
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! What the long-running processes have in common: how they are configured, and
 //! how they log. It knows nothing of what they do.
 //!
-//! - [`units`]: sizes and durations as people write them;
-//! - [`follow`]: files that are read again when they change;
+//! - [`units`]: the grammar of sizes, durations and dates;
+//! - [`follow`]: files that are read again when they change; [`LastGood`]: their last valid content;
 //! - [`secret`]: where the pool's secret comes from;
 //! - [`telemetry`]: what logs look like and where they go; [`traces`]: the same of spans;
 //! - [`signals`]: what asks a process to stop;
@@ -16,6 +16,7 @@ mod chain;
 pub mod exposition;
 pub mod files;
 mod follow;
+mod last_good;
 pub mod memory;
 mod process_metrics;
 pub mod processor;
@@ -27,6 +28,7 @@ pub mod units;
 
 pub use chain::chain;
 pub use follow::follow;
+pub use last_good::LastGood;
 pub use process_metrics::process_metrics;
 pub use secret::{SecretSource, read_secret_file};
 pub use units::{ByteSize, ParseUnitError, parse_duration};

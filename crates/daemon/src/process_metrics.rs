@@ -4,7 +4,7 @@ use std::{fmt::Write, fs};
 
 use infinicache_host::clock;
 
-use crate::{files, memory::resident_bytes};
+use crate::{files, follow::has_stale_files, memory::resident_bytes};
 
 /// Processor time, memory and files of this process, and its version, as text that metrics may
 /// follow or go before.
@@ -21,6 +21,9 @@ pub fn process_metrics() -> String {
     };
     let help = "The version of the program";
     tell("infinicache_build_info", "gauge", help, 1.0);
+    let help = "1 while a file cannot be reloaded and its last valid content is used";
+    let stale = f64::from(u8::from(has_stale_files()));
+    tell("infinicache_files_stale", "gauge", help, stale);
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     if let Some(ProcessTimes { used, age }) = times(&stat) {
         let help = "Processor time that the process has used";

@@ -3,21 +3,21 @@
 //! A file is [followed](follow), so that a process takes up a rotated secret without a restart.
 
 use std::{
-    fmt,
-    fs::File,
-    io::{self, Read},
+    fmt, io,
     path::{Path, PathBuf},
     str::FromStr,
+    sync::Arc,
 };
 
 use anyhow::{Context, bail};
 use clap::Args;
+use infinicache_text::{
+    ensure_complete,
+    secret::{decode, password, read_raw},
+};
 use infinicache_wire::Secret;
 
-use crate::follow;
-
-/// Most bytes of such a file.
-const MOST: u64 = 64 * 1024;
+use crate::{follow::follow, last_good::LastGood};
 
 /// What the name of the file with the previous secret ends with.
 const PREVIOUS: &str = "-previous";
@@ -32,10 +32,20 @@ pub struct SecretSource {
     /// The secret itself. Best set by its variable, since command lines are not private
     #[arg(long, env = "INFINICACHE_SECRET", hide_env_values = true)]
     pub secret: Option<SecretText>,
+
+    #[arg(skip)]
+    last_good: LastGood<SecretPair>,
+}
+
+/// A secret, and another that is accepted too. Both are long enough.
+struct SecretPair {
+    current: Vec<u8>,
+    previous: Option<Vec<u8>>,
 }
 
 impl SecretSource {
-    /// The secret, from the one place that names it.
+    /// Returns the secret, from the one place that names it. If the file has become unusable since
+    /// an earlier call, returns the last valid secret.
     ///
     /// # Errors
     ///
@@ -46,9 +56,10 @@ impl SecretSource {
             (Some(_), Some(_)) => bail!("both a secret file and a secret are set, one expected"),
             (None, Some(secret)) => Ok(Secret::new(secret.0.as_bytes())?),
             (Some(file), None) => {
-                let (current, previous) = read_both(file)?;
-                let secret = Secret::new(&current)?;
-                secret.rotate(&current, previous.as_deref())?;
+                let pair = self.read(file);
+                let pair = pair.or_else(|error| self.last_good.fall_back(error))?;
+                let secret = Secret::new(&pair.current)?;
+                secret.rotate(&pair.current, pair.previous.as_deref())?;
                 Ok(secret)
             }
         }
@@ -68,49 +79,63 @@ impl SecretSource {
     ///
     /// What cannot be read or used is logged once, and changes nothing.
     pub async fn follow(self, secret: Secret) {
-        let Some(file) = self.secret_file else {
+        let Some(file) = self.secret_file.clone() else {
             return std::future::pending().await;
         };
-        let refresh = move || refresh(&file, &secret);
+        let refresh = move || self.refresh(&file, &secret);
         follow("the pool's secret", refresh, |_| ()).await;
     }
-}
 
-/// Takes over what is in the files of a secret; whether that is anything new.
-fn refresh(file: &Path, secret: &Secret) -> anyhow::Result<bool> {
-    let (current, previous) = read_both(file)?;
-    Ok(secret.rotate(&current, previous.as_deref())?)
-}
+    /// Updates `secret` from its files. Returns whether it has changed.
+    fn refresh(&self, file: &Path, secret: &Secret) -> anyhow::Result<bool> {
+        let pair = self.read(file)?;
+        Ok(secret.rotate(&pair.current, pair.previous.as_deref())?)
+    }
 
-/// The secret, and the one before it if there is one.
-///
-/// In this order: if both change in between, the old one is read twice, which does no harm.
-fn read_both(file: &Path) -> anyhow::Result<(Vec<u8>, Option<Vec<u8>>)> {
-    let context = |file: &Path| format!("cannot read the secret file {}", file.display());
-    let current = read_secret_file(file).with_context(|| context(file))?;
-    let mut beside = file.as_os_str().to_owned();
-    beside.push(PREVIOUS);
-    let beside = PathBuf::from(beside);
-    match read_secret_file(&beside) {
-        Ok(previous) => Ok((current, Some(previous))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((current, None)),
-        Err(error) => Err(error).with_context(|| context(&beside)),
+    /// Reads the secret and the previous one.
+    ///
+    /// In this order: if both change in between, the old one is read twice, which does no harm.
+    fn read(&self, file: &Path) -> anyhow::Result<Arc<SecretPair>> {
+        let context = |file: &Path| format!("cannot use the secret file {}", file.display());
+        let raw = read_raw(file).with_context(|| context(file))?;
+        let current = decode_secret(&raw).with_context(|| context(file))?;
+        let mut beside = file.as_os_str().to_owned();
+        beside.push(PREVIOUS);
+        let beside = PathBuf::from(beside);
+        let previous = match read_raw(&beside) {
+            // Version 0.1 uses the file's bytes undecoded. Accepting those too lets it share a pool
+            // with this version during a rolling update.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Some(raw).filter(|raw| Secret::new(raw).is_ok())
+            }
+            read => {
+                let raw = read.with_context(|| context(&beside))?;
+                Some(decode_secret(&raw).with_context(|| context(&beside))?)
+            }
+        };
+        // One text for both files, so that a change of either is detected.
+        let text = format!("{current:?} {previous:?}\n").into_bytes();
+        let updated = self.last_good.update(text, |_, last| {
+            ensure_complete(&current, last.map_or(&[], |it| &it.current))?;
+            Ok(SecretPair { current, previous })
+        });
+        updated.with_context(|| context(file))
     }
 }
 
-/// Reads a file that holds a secret.
+fn decode_secret(raw: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let secret = decode(raw);
+    Secret::new(&secret)?;
+    Ok(secret)
+}
+
+/// Reads a password file, and returns the password without byte order mark and line endings.
 ///
 /// # Errors
 ///
-/// If it cannot be read, or is much too large for one.
+/// If the file cannot be read or is too large.
 pub fn read_secret_file(file: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(MOST + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MOST {
-        Err(io::Error::other("too large for a secret"))
-    } else {
-        Ok(bytes)
-    }
+    Ok(password(&decode(&read_raw(file)?)).to_vec())
 }
 
 /// A secret as it was typed: parsed without a check, so that no error message repeats it, and never printed.
@@ -136,6 +161,7 @@ mod tests {
     use std::time::Duration;
 
     use clap::Parser;
+    use infinicache_wire::secret::WeakSecret;
     use tokio::time;
 
     use super::*;
@@ -161,11 +187,11 @@ mod tests {
                 .load()
                 .is_err()
         );
-        let error = source(&["--secret-file", "/dev/null"])
-            .load()
-            .unwrap_err()
-            .to_string();
-        assert_eq!(error, "secret of 0 bytes, at least 16 needed");
+        let error = source(&["--secret-file", "/dev/null"]).load().unwrap_err();
+        assert_eq!(
+            format!("{error:#}"),
+            "cannot use the secret file /dev/null: secret of 0 bytes, at least 16 needed"
+        );
     }
 
     #[test]
@@ -222,13 +248,13 @@ mod tests {
         volume.turn("one", &[("pool-secret", SECRET)]);
         let source = volume.source();
         let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
-        assert!(!refresh(&file, &secret).unwrap());
+        assert!(!source.refresh(&file, &secret).unwrap());
 
         volume.turn(
             "two",
             &[("pool-secret", NEXT), ("pool-secret-previous", SECRET)],
         );
-        assert!(refresh(&file, &secret).unwrap());
+        assert!(source.refresh(&file, &secret).unwrap());
         assert!(believes(&secret, NEXT) && believes(&secret, SECRET));
         assert!(
             believes(&source.load().unwrap(), SECRET),
@@ -236,7 +262,7 @@ mod tests {
         );
 
         volume.turn("three", &[("pool-secret", NEXT)]);
-        assert!(refresh(&file, &secret).unwrap());
+        assert!(source.refresh(&file, &secret).unwrap());
         assert!(believes(&secret, NEXT) && !believes(&secret, SECRET));
     }
 
@@ -247,13 +273,38 @@ mod tests {
         let source = volume.source();
         let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
         volume.turn("two", &[("pool-secret", "short")]);
-        let told = refresh(&file, &secret).unwrap_err().to_string();
-        assert_eq!(told, "secret of 5 bytes, at least 16 needed");
+        let error = source.refresh(&file, &secret).unwrap_err();
+        assert!(error.is::<WeakSecret>(), "{error:#}");
         volume.turn("three", &[("pool-secret", &"x".repeat(1 << 20))]);
-        assert!(refresh(&file, &secret).is_err());
+        assert!(source.refresh(&file, &secret).is_err());
         std::fs::remove_file(volume.0.join("data")).unwrap();
-        assert!(refresh(&file, &secret).is_err());
+        assert!(source.refresh(&file, &secret).is_err());
         assert!(believes(&secret, SECRET));
+        assert!(believes(&source.load().unwrap(), SECRET), "a later term");
+    }
+
+    #[test]
+    fn a_truncated_secret_is_rejected() {
+        let volume = Volume::new("truncated");
+        volume.turn("one", &[("pool-secret", &format!("{SECRET}{NEXT}\n"))]);
+        let source = volume.source();
+        let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
+        volume.turn("two", &[("pool-secret", SECRET)]);
+        assert!(source.refresh(&file, &secret).is_err());
+        assert!(!believes(&secret, SECRET));
+    }
+
+    #[test]
+    fn a_secret_is_decoded_and_still_accepted_by_version_0_1() {
+        let volume = Volume::new("decoded");
+        let saved = format!("\u{FEFF}{SECRET}\r\n{NEXT}\r\n");
+        volume.turn("one", &[("pool-secret", &saved)]);
+        let secret = volume.source().load().unwrap();
+        for other in [&format!("{SECRET}\n{NEXT}"), &saved] {
+            assert!(believes(&secret, other));
+            let other = Secret::new(other.as_bytes()).unwrap();
+            assert!(other.verify("p", &[], &secret.prove("p", &[])));
+        }
     }
 
     #[tokio::test(start_paused = true)]
