@@ -103,7 +103,10 @@ pub fn end(text: &str, name: &str, now: SystemTime) -> Result<String> {
     );
     let until = Some(whole_seconds(now));
     let ended = |line: &str| match KeyPolicy::parse(line) {
-        Ok(job) if is_running(&job, name, now) => format!("{}\n", KeyPolicy { until, ..job }),
+        Ok(job) if is_running(&job, name, now) => {
+            let (_, comment) = policy::split_comment(line);
+            format!("{}{comment}\n", KeyPolicy { until, ..job })
+        }
         _ => format!("{line}\n"),
     };
     Ok(text.lines().map(ended).collect())
@@ -165,6 +168,15 @@ mod tests {
             [None, Some(true), Some(false)]
         );
         assert!(end(&text, "sor", at(3601)).is_err());
+    }
+
+    #[test]
+    fn ending_a_job_keeps_its_comment() {
+        let text = "jobs/sort/1/* Until=1970-01-01T04:00+02:00  # nightly\n";
+        assert_eq!(
+            end(text, "sort", at(3600)).unwrap(),
+            "jobs/sort/1/* until=1970-01-01T01:00:00Z  # nightly\n"
+        );
     }
 
     #[test]
