@@ -1,10 +1,9 @@
 //! The policies of a cache, as their file has them.
 
 use std::{
-    fs,
     num::NonZero,
-    path::PathBuf,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
     time::{Duration, SystemTime},
 };
 
@@ -15,6 +14,7 @@ use infinicache_tiers::{
     policy::{self, KeyPolicy},
 };
 use infinicache_wire::NodeClass;
+use tracing::warn;
 
 use crate::{
     database::Database,
@@ -37,6 +37,8 @@ pub(crate) struct Policies {
     metrics: TierMetrics,
     table: RwLock<Table>,
     last: LastPolicies,
+    /// Held during a refresh, so that a slow one cannot overwrite the result of a later one.
+    refreshing: Mutex<()>,
 }
 
 impl Policies {
@@ -56,9 +58,10 @@ impl Policies {
             metrics: metrics.clone(),
             table: RwLock::default(),
             last: options.last_policies.clone(),
+            refreshing: Mutex::default(),
         };
         if let Err(error) = policies.refresh() {
-            policies.take_over(policies.last.borrow().ok_or(error)?)?;
+            policies.apply(&policies.last.fall_back(error)?)?;
         }
         Ok(Arc::new(policies))
     }
@@ -68,47 +71,80 @@ impl Policies {
         let Some(file) = &self.file else {
             return Ok(false);
         };
-        let read = || self.take_over(policy::parse(&fs::read_to_string(file)?)?);
-        let is_other =
-            read().with_context(|| format!("unusable policies in {}", file.display()))?;
-        self.last.send_replace(Some(self.all()));
-        Ok(is_other)
+        let _lock = self.refreshing.lock();
+        let read = || {
+            let parse = |text: &[u8], last: Option<&Vec<_>>| {
+                self.parse(file, text, last.is_some_and(|it| !it.is_empty()))
+            };
+            self.apply(&self.last.update(infinicache_text::read(file)?, parse)?)
+        };
+        read().with_context(|| format!("cannot use the policy file {}", file.display()))
     }
 
-    fn take_over(&self, policies: Vec<KeyPolicy>) -> anyhow::Result<bool> {
-        if self.all() == policies {
+    /// Parses and validates the text of `file`, and logs its warnings.
+    fn parse(
+        &self,
+        file: &Path,
+        text: &[u8],
+        had_policies: bool,
+    ) -> anyhow::Result<Vec<KeyPolicy>> {
+        let lines = policy::parse_lines(&String::from_utf8_lossy(text))?;
+        // A rewrite that has failed or is in progress must not remove quotas.
+        ensure!(
+            !lines.is_empty() || !had_policies,
+            "the file has no policies: to remove them all, leave a line with only * in it"
+        );
+        for line in &lines {
+            let checked = self.check(&line.policy);
+            checked.with_context(|| format!("line {}", line.number))?;
+        }
+        let file = file.display();
+        if lines.is_empty() {
+            warn!(event = "no_policies", %file, "the policy file has no policies");
+        }
+        for line in &lines {
+            for warning in &line.warnings {
+                warn!(event = "policy_warning", %file, line = line.number, warning, "check this policy");
+            }
+        }
+        Ok(lines.into_iter().map(|it| it.policy).collect())
+    }
+
+    /// Checks that this cache can follow a policy.
+    fn check(&self, policy: &KeyPolicy) -> anyhow::Result<()> {
+        ensure!(
+            self.has_store || !policy.needs_store(),
+            "backup-after and park-after require --store"
+        );
+        if let (Some(chosen), Some(pool)) = (policy.code, self.code) {
+            ensure!(
+                chosen.within(pool).is_some(),
+                "code {chosen} has less parity or more chunks than the pool's {pool}"
+            );
+        }
+        ensure!(
+            !policy.is_counted() || Prefix::new(policy.prefix.as_bytes()).is_some(),
+            "quota, warm and until require a prefix of at most {} printable ASCII characters, \
+             without * ? [ ] ^ \\ , = \" '",
+            Prefix::LONGEST
+        );
+        self.new_origin(policy).map(drop)
+    }
+
+    fn new_origin(&self, policy: &KeyPolicy) -> anyhow::Result<Option<Arc<Origin>>> {
+        let origin = policy.origin.as_ref();
+        let origin = origin.map(|it| Origin::new(it, &self.metrics));
+        origin.transpose().context("origin")
+    }
+
+    /// Replaces the table. Returns whether it has changed.
+    fn apply(&self, policies: &[KeyPolicy]) -> anyhow::Result<bool> {
+        if self.table().iter().map(|(it, _)| it).eq(policies) {
             return Ok(false);
         }
-        let with_origin = |policy: KeyPolicy| {
-            ensure!(
-                self.has_store || !policy.needs_store(),
-                "{}* needs a --store",
-                policy.prefix
-            );
-            if let (Some(chosen), Some(pool)) = (policy.code, self.code) {
-                ensure!(
-                    chosen.within(pool).is_some(),
-                    "{}*: {chosen} has less parity or more chunks than the pool's {pool}",
-                    policy.prefix
-                );
-            }
-            ensure!(
-                !policy.is_counted() || Prefix::new(policy.prefix.as_bytes()).is_some(),
-                "{}*: quota, warm and until take a prefix that a tenant could have",
-                policy.prefix
-            );
-            let origin = policy
-                .origin
-                .as_ref()
-                .map(|it| Origin::new(it, &self.metrics));
-            let origin = origin
-                .transpose()
-                .with_context(|| format!("{}*", policy.prefix))?;
-            Ok((policy, origin))
-        };
         let table = policies
-            .into_iter()
-            .map(with_origin)
+            .iter()
+            .map(|it| Ok((it.clone(), self.new_origin(it)?)))
             .collect::<anyhow::Result<_>>()?;
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
         Ok(true)
@@ -190,6 +226,8 @@ impl Policies {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use clap::{Args, Command, FromArgMatches};
 
     use super::*;
@@ -204,8 +242,13 @@ mod tests {
             ("typo", None),
             ("* code=3+0", None),
             ("* code=3+1", None),
-            ("* ttl=1s", Some(1)),
+            ("", Some(0)),
+            ("* ttl=1s\n", Some(1)),
             ("typo", Some(1)),
+            ("", Some(1)),
+            ("\u{FEFF}# keys settings\r\n", Some(1)),
+            ("a*\rb*\r", Some(2)),
+            ("*", Some(1)),
         ] {
             fs::write(&file, text).unwrap();
             let loaded =

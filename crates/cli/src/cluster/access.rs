@@ -1,26 +1,21 @@
 //! The password file or ACL file of a local cache.
 //!
-//! The proxies read and reload the file. This module only rejects, before anything starts, a file
-//! that would leave the cache open or that the proxies could not use.
+//! The proxies read and reload the file. This module applies their checks before any of them starts.
 
 use std::{
-    env,
-    fs::{self, File},
-    io::Read,
+    fs,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use infinicache_daemon::read_secret_file;
+use infinicache_proxy::AccessOptions;
 
-use crate::{exit, launcher::Launcher};
+use crate::launcher::Launcher;
 
 const PASSWORD_VARIABLE: &str = "INFINICACHE_PASSWORD_FILE";
 const ACL_VARIABLE: &str = "INFINICACHE_ACL_FILE";
-
-/// The largest ACL file that a proxy accepts, in bytes.
-const MAX_ACL_BYTES: u64 = 16 << 20;
 
 /// How clients authenticate.
 #[derive(Args, Clone, Debug, Default)]
@@ -32,38 +27,31 @@ pub struct AccessFiles {
     /// File with users and their rules, like aclfile in Redis; reloaded when it changes. Not with --password-file
     #[arg(long, env = ACL_VARIABLE, value_name = "FILE")]
     pub acl_file: Option<PathBuf>,
+
+    /// Remembers the file between checks, which proxies that hibernate cannot do.
+    #[arg(skip)]
+    checked: OnceLock<AccessOptions>,
 }
 
 impl AccessFiles {
-    /// Checks the file, and prints a warning if it lets clients in without a password.
+    /// Checks the file as a proxy does: at its start the first time, and then as for a reload.
     ///
     /// # Errors
     ///
-    /// If both files are set, or the file is missing, empty or not a regular file.
+    /// If both files are set, or the file is unusable or not a regular file.
     pub fn check(&self) -> Result<()> {
-        let (flag, variable, file, checked) = match (&self.password_file, &self.acl_file) {
+        let (flag, file) = match (&self.password_file, &self.acl_file) {
             (None, None) => return Ok(()),
-            (Some(file), None) => (
-                "--password-file",
-                PASSWORD_VARIABLE,
-                file,
-                check_password(file),
-            ),
-            (None, Some(file)) => ("--acl-file", ACL_VARIABLE, file, check_users(file)),
+            (Some(file), None) => ("--password-file", file),
+            (None, Some(file)) => ("--acl-file", file),
             (Some(_), Some(_)) => bail!(
                 "both --password-file ({PASSWORD_VARIABLE}) and --acl-file ({ACL_VARIABLE}) are set: \
                  put the password in the ACL file"
             ),
         };
-        match checked.with_context(|| format!("{flag} {}", file.display())) {
-            // In version 0.1 the variables went to the proxy unchecked, and it starts with an empty
-            // ACL file as Redis does. It rejects a missing file or an empty password by itself.
-            Err(error) if env::var_os(variable).is_some_and(|value| value == *file) => {
-                exit::say(format_args!("warning: {error:#}"));
-                Ok(())
-            }
-            checked => checked,
-        }
+        ensure_regular(file).with_context(|| format!("{flag} {}", file.display()))?;
+        let options = || AccessOptions::new(self.password_file.clone(), self.acl_file.clone());
+        self.checked.get_or_init(options).check()
     }
 
     /// Passes the file on to a proxy.
@@ -78,38 +66,6 @@ impl AccessFiles {
         }
         proxy
     }
-}
-
-fn check_password(file: &Path) -> Result<()> {
-    ensure_regular(file)?;
-    let password = read_secret_file(file)?;
-    ensure!(!password.trim_ascii().is_empty(), "the file is empty");
-    Ok(())
-}
-
-fn check_users(file: &Path) -> Result<()> {
-    ensure_regular(file)?;
-    let mut text = Vec::new();
-    File::open(file)?
-        .take(MAX_ACL_BYTES)
-        .read_to_end(&mut text)?;
-    let text = String::from_utf8_lossy(&text);
-    let lines = text.lines();
-    let names: Vec<&str> = lines
-        .filter_map(|it| it.split_whitespace().nth(1))
-        .collect();
-    ensure!(
-        !names.is_empty(),
-        "the file defines no users, so anyone could use the cache without a password"
-    );
-    if !names.contains(&"default") {
-        exit::say(format_args!(
-            "warning: {} does not define the user \"default\", so anyone can use the cache without \
-             a password: add the line \"user default off\"",
-            file.display()
-        ));
-    }
-    Ok(())
 }
 
 fn ensure_regular(file: &Path) -> Result<()> {

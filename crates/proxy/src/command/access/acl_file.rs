@@ -4,67 +4,77 @@
 //! turning a symbolic link above them. A file in which anything is wrong changes nothing.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
+    fs::{self, OpenOptions},
+    io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{accounts::Accounts, users::Users};
+use anyhow::{Context, ensure};
+use infinicache_daemon::LastGood;
+use tracing::warn;
 
-/// Most bytes of such a file.
-const MOST: u64 = 16 << 20;
+use super::{accounts::Accounts, acl_text::AclText};
 
-/// The file that users are kept in. Clones are handles to the same. Its functions wait for the disk.
+/// The ACL file of one set of accounts. Clones share their state. Its methods block on the disk.
 #[derive(Clone, Debug)]
 pub(crate) struct AclFile {
     path: PathBuf,
-    /// What it held when it was read or written last, and what was wrong with that.
-    seen: Arc<Mutex<Option<LastText>>>,
+    last_good: LastGood<AclText>,
+    /// The content that was last applied to the accounts, or saved from them.
+    applied: Arc<Mutex<Option<Arc<AclText>>>>,
 }
 
-type LastText = (Vec<u8>, Result<(), String>);
-
 impl AclFile {
-    pub(crate) fn new(path: PathBuf) -> Self {
-        let seen = Arc::default();
-        Self { path, seen }
-    }
-
-    /// There are the users of the file from now on, and no others.
+    /// Replaces the users with those of the file or, if it is unusable, with `last_good`.
     ///
     /// # Errors
     ///
-    /// If it cannot be read, or what is wrong with it; nothing has changed then.
-    pub(crate) fn load(&self, accounts: &Accounts) -> Result<(), String> {
-        let mut seen = self.seen();
-        let text = self.read()?;
-        Self::take_over(&mut seen, text, accounts)
-    }
-
-    /// The same, if the file has changed since it was read or written last; whether it has.
-    ///
-    /// # Errors
-    ///
-    /// As of [`Self::load`], as long as the file is like that.
-    pub(crate) fn refresh(&self, accounts: &Accounts) -> Result<bool, String> {
-        let mut seen = self.seen();
-        let text = self.read()?;
-        match &*seen {
-            Some((same, result)) if *same == text => result.clone().map(|()| false),
-            _ => Self::take_over(&mut seen, text, accounts).map(|()| true),
-        }
-    }
-
-    fn take_over(
-        seen: &mut Option<LastText>,
-        text: Vec<u8>,
+    /// If the file is unusable and has never been valid.
+    pub(crate) fn open(
+        path: PathBuf,
+        last_good: LastGood<AclText>,
         accounts: &Accounts,
-    ) -> Result<(), String> {
-        let result = Users::parse(&text).map(|users| accounts.replace(users));
-        *seen = Some((text, result.clone()));
-        result
+    ) -> anyhow::Result<Self> {
+        let file = Self {
+            path,
+            last_good,
+            applied: Arc::default(),
+        };
+        let content = file.read();
+        let content = content.or_else(|error| file.last_good.fall_back(error))?;
+        accounts.replace(content.users.clone());
+        *file.applied() = Some(content);
+        Ok(file)
+    }
+
+    /// Replaces the users with those of the file, even if it has not changed.
+    ///
+    /// # Errors
+    ///
+    /// If the file is unusable. Nothing changes then.
+    pub(crate) fn load(&self, accounts: &Accounts) -> Result<(), String> {
+        let mut applied = self.applied();
+        let content = self.read().map_err(|error| format!("{error:#}"))?;
+        accounts.replace(applied.insert(content).users.clone());
+        Ok(())
+    }
+
+    /// Replaces the users if the file has changed since it was last loaded or saved. Returns whether
+    /// it has.
+    ///
+    /// # Errors
+    ///
+    /// As long as the file is unusable. Nothing changes then.
+    pub(crate) fn refresh(&self, accounts: &Accounts) -> anyhow::Result<bool> {
+        let mut applied = self.applied();
+        let content = self.read()?;
+        let is_changed = !applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, &content));
+        if is_changed {
+            accounts.replace(applied.insert(content).users.clone());
+        }
+        Ok(is_changed)
     }
 
     /// Writes the users as they are now.
@@ -73,28 +83,53 @@ impl AclFile {
     ///
     /// If it cannot be written; then it is as it was.
     pub(crate) fn save(&self, accounts: &Accounts) -> io::Result<()> {
-        let mut seen = self.seen();
+        let mut applied = self.applied();
         let lines = accounts.users();
         let lines = lines.lines().flat_map(|line| [line, b"\n".to_vec()]);
         let text = lines.collect::<Vec<_>>().concat();
         replace_file(&self.path, &text)?;
-        *seen = Some((text, Ok(())));
+        // If this fails, the next refresh reports why.
+        if let Ok(saved) = self.last_good.update(text, |text, _| AclText::parse(text)) {
+            *applied = Some(saved);
+        }
         Ok(())
     }
 
-    fn read(&self) -> Result<Vec<u8>, String> {
-        let mut text = Vec::new();
-        let read = File::open(&self.path).and_then(|it| it.take(MOST + 1).read_to_end(&mut text));
+    fn read(&self) -> anyhow::Result<Arc<AclText>> {
         let path = self.path.display();
-        match read {
-            Ok(length) if length as u64 > MOST => Err(format!("{path}: too large for users")),
-            Ok(_) => Ok(text),
-            Err(error) => Err(format!("cannot read {path}: {error}")),
-        }
+        let text = infinicache_text::read(&self.path);
+        let text = text.with_context(|| format!("cannot read {path}"))?;
+        let content = self
+            .last_good
+            .update(text, |text, last| self.parse(text, last));
+        content.with_context(|| format!("cannot use the ACL file {path}"))
     }
 
-    fn seen(&self) -> MutexGuard<'_, Option<LastText>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Parses the text that follows `last`, and logs its warnings.
+    fn parse(&self, text: &[u8], last: Option<&AclText>) -> anyhow::Result<AclText> {
+        let (content, file) = (AclText::parse(text)?, self.path.display());
+        if !content.defines_default {
+            // A file that was cut off before this line must not open the cache.
+            ensure!(
+                !last.is_some_and(AclText::restricts_default),
+                "the user \"default\" is no longer defined, so anyone could use the cache without a \
+                 password: add \"user default off\", or \"user default on nopass ~* &* +@all\" to \
+                 allow that"
+            );
+            warn!(
+                event = "default_user_open", %file,
+                "the ACL file does not define the user \"default\", so anyone can use the cache \
+                 without a password: add the line \"user default off\""
+            );
+        }
+        for (line, warning) in &content.warnings {
+            warn!(event = "acl_warning", %file, line, warning, "check this ACL rule");
+        }
+        Ok(content)
+    }
+
+    fn applied(&self) -> MutexGuard<'_, Option<Arc<AclText>>> {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -146,8 +181,8 @@ mod tests {
             fs::write(self.0.join("users"), text).unwrap();
         }
 
-        fn file(&self) -> AclFile {
-            AclFile::new(self.0.join("users"))
+        fn open(&self, accounts: &Accounts) -> anyhow::Result<AclFile> {
+            AclFile::open(self.0.join("users"), LastGood::default(), accounts)
         }
     }
 
@@ -160,34 +195,56 @@ mod tests {
     #[test]
     fn users_follow_their_file_and_what_was_changed_since_stays_until_then() {
         let directory = Directory::new("follow");
-        let (file, accounts) = (directory.file(), Accounts::default());
-        assert!(file.load(&accounts).unwrap_err().contains("cannot read"));
+        let accounts = Accounts::default();
+        assert!(directory.open(&accounts).is_err());
         directory.write("user app on nopass +get ~*");
-        file.load(&accounts).unwrap();
+        let file = directory.open(&accounts).unwrap();
         accounts.change(b"other", &["on".into()]).unwrap();
-        assert_eq!(file.refresh(&accounts), Ok(false));
+        assert!(!file.refresh(&accounts).unwrap());
         assert!(accounts.user(b"other").is_some());
         directory.write("user app on nopass +nosuch");
         assert!(file.refresh(&accounts).is_err() && file.refresh(&accounts).is_err());
         assert!(accounts.authenticate(b"app", b"").is_some());
         directory.write("user new");
-        assert_eq!(file.refresh(&accounts), Ok(true));
+        assert!(file.refresh(&accounts).unwrap());
         assert!(accounts.user(b"app").is_none() && accounts.user(b"other").is_none());
         assert!(accounts.user(b"new").is_some());
+    }
+
+    #[test]
+    fn a_file_cut_off_at_any_byte_grants_nothing() {
+        const USERS: &str = "user app on >secret ~* +@all prefix=app:\nuser default off\n";
+        let directory = Directory::new("truncated");
+        directory.write(USERS);
+        let accounts = Accounts::default();
+        let file = directory.open(&accounts).unwrap();
+        let users = accounts.users();
+        for length in 0..USERS.trim_end().len() {
+            directory.write(&USERS[..length]);
+            assert!(file.refresh(&accounts).is_err(), "{length}");
+            assert!(file.load(&accounts).is_err(), "{length}");
+            assert_eq!(accounts.users(), users);
+            let next_term = Accounts::default();
+            AclFile::open(file.path.clone(), file.last_good.clone(), &next_term).unwrap();
+            assert_eq!(next_term.users(), users);
+        }
+        directory.write("user default on nopass ~* &* +@all\n");
+        assert!(file.refresh(&accounts).unwrap());
+        assert!(accounts.authenticate(b"default", b"").is_some());
     }
 
     #[test]
     fn what_is_saved_is_not_taken_for_news() {
         let directory = Directory::new("save");
         directory.write("user app on");
-        let (file, accounts) = (directory.file(), Accounts::default());
-        file.load(&accounts).unwrap();
+        let accounts = Accounts::default();
+        let file = directory.open(&accounts).unwrap();
         accounts.change(b"app", &["+get".into()]).unwrap();
         file.save(&accounts).unwrap();
         accounts.change(b"app", &["+set".into()]).unwrap();
-        assert_eq!(file.refresh(&accounts), Ok(false));
+        assert!(!file.refresh(&accounts).unwrap());
         let saved = Accounts::default();
-        directory.file().load(&saved).unwrap();
+        directory.open(&saved).unwrap();
         assert_ne!(saved.users(), accounts.users());
         assert!(saved.user(b"app").is_some());
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);

@@ -32,7 +32,10 @@ pub(crate) enum RuleError {
          = \" '"
     )]
     NotAPrefix,
-    #[error("A quota is a number of bytes, such as 10gb")]
+    #[error(
+        "A quota is a number of bytes such as 4096, 512MiB, 1.5Gi or 1G (units: K, M, G, T, P for \
+         powers of 1000; KiB, MiB, GiB, TiB, PiB for powers of 1024)"
+    )]
     NotAQuota,
     #[error("A quota is for a user with a prefix")]
     QuotaAlone,

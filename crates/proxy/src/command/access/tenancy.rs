@@ -9,6 +9,8 @@
 //!
 //! Several users with one prefix are one tenant, with the smallest of their quotas.
 
+use infinicache_daemon::ByteSize;
+
 use super::rule_error::RuleError;
 use crate::tenant::{PerTenant, Prefix};
 
@@ -81,21 +83,10 @@ pub(super) fn tenants<'a>(
 
 /// A number of bytes as `redis.conf` has it: `10gb` and `10GB` are as many, and `10g` are fewer.
 fn bytes(text: &[u8]) -> Option<u64> {
-    let text = str::from_utf8(text).ok()?.to_ascii_lowercase();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let scale: u64 = match unit {
-        "" | "b" => 1,
-        "k" => 1_000,
-        "m" => 1_000_000,
-        "g" => 1_000_000_000,
-        "kb" | "kib" => 1 << 10,
-        "mb" | "mib" => 1 << 20,
-        "gb" | "gib" => 1 << 30,
-        "tb" | "tib" => 1 << 40,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(scale)
+    let size = ByteSize::parse_as_redis(str::from_utf8(text).ok()?).ok()?;
+    // A fraction of a byte must not be rounded to 0, which removes the quota.
+    let is_zero = !text.iter().any(|byte| (b'1'..=b'9').contains(byte));
+    (size.0 > 0 || is_zero).then_some(size.0)
 }
 
 #[cfg(test)]
@@ -121,7 +112,10 @@ mod tests {
             ("", None),
             ("gb", None),
             ("-1", None),
-            ("1.5gb", None),
+            ("1.5gb", Some(3 << 29)),
+            ("1Gi", Some(1 << 30)),
+            ("1e9", Some(1_000_000_000)),
+            ("0.0001k", None),
             ("99999999tb", None),
         ] {
             assert_eq!(bytes(text.as_bytes()), expected, "{text:?}");

@@ -1,0 +1,235 @@
+//! The text of an ACL file: Redis's format, plus comments and keywords in any case.
+//!
+//! Each line is rewritten to Redis's format for [`Users::parse`], so line numbers stay the same.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use infinicache_daemon::{ByteSize, units::AmbiguousSize};
+
+use super::{
+    rule_error::RuleError,
+    user::{BadRules, User},
+    users::{DEFAULT, Users},
+};
+
+/// The length at which the list of errors in a file is cut off, in bytes.
+const MAX_ERROR_BYTES: usize = 2048;
+
+/// A word this long after `#` is a mistyped hash rather than the start of a comment.
+const HASH_LIKE_LENGTH: usize = 24;
+
+/// A parsed ACL file that defines at least one user.
+#[derive(Debug)]
+pub(crate) struct AclText {
+    pub(crate) users: Users,
+    /// Whether it has a line for `default`. Without one, that user may do everything.
+    pub(super) defines_default: bool,
+    /// What is valid, but probably not what the author meant, by line number.
+    pub(super) warnings: Vec<(usize, String)>,
+}
+
+impl AclText {
+    /// Parses text that [`infinicache_text::decode`] has converted.
+    ///
+    /// # Errors
+    ///
+    /// If a line is invalid or there is no user. The message contains no password.
+    pub(crate) fn parse(text: &[u8]) -> Result<Self> {
+        let (mut rewritten, mut warnings) = (Vec::new(), Vec::new());
+        let (mut defines_default, mut miscased_default) = (false, None);
+        for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
+            let words = line.split(u8::is_ascii_whitespace);
+            let words: Vec<&[u8]> = words.filter(|word| !word.is_empty()).collect();
+            match &words[..] {
+                [] | [[b'#', ..], ..] => {}
+                [keyword, name, rest @ ..] if keyword.eq_ignore_ascii_case(b"user") => {
+                    let rules = without_comment(rest).with_context(|| format!("line {number}"))?;
+                    let rules = join_quota_units(rules);
+                    let ambiguous = rules.iter().filter_map(|rule| warn_about(rule));
+                    warnings.extend(ambiguous.map(|warning| (number, warning)));
+                    if *name == DEFAULT {
+                        defines_default = true;
+                    } else if name.eq_ignore_ascii_case(DEFAULT) {
+                        miscased_default = Some(number);
+                    }
+                    rewritten.extend([&b"user"[..], name, &rules.join(&b' ')].join(&b' '));
+                }
+                _ => bail!("line {number}: expected \"user NAME RULE...\" or a # comment"),
+            }
+            rewritten.push(b'\n');
+        }
+        ensure!(
+            !rewritten.trim_ascii().is_empty(),
+            "the file defines no users, so anyone could use the cache without a password"
+        );
+        if let Some(number) = miscased_default.filter(|_| !defines_default) {
+            bail!(
+                "line {number}: user names are case-sensitive, so this leaves the user \"default\" \
+                 without a password: write it in lower case"
+            );
+        }
+        let users = Users::parse(&rewritten).map_err(|mut errors| {
+            if errors.len() > MAX_ERROR_BYTES {
+                errors.replace_range(errors.floor_char_boundary(MAX_ERROR_BYTES).., "...");
+            }
+            anyhow!(errors)
+        })?;
+        Ok(Self {
+            users,
+            defines_default,
+            warnings,
+        })
+    }
+
+    /// Returns whether the user `default` needs a password or lacks any permission.
+    pub(super) fn restricts_default(&self) -> bool {
+        let mut users = self.users.clone().into_iter();
+        users.any(|(name, user)| name == DEFAULT && user != User::unlimited())
+    }
+}
+
+/// Returns the rules before a trailing comment.
+///
+/// `#` also introduces a password hash. Taking a mistyped hash for a comment would drop the
+/// restrictions that follow it, so `#word` begins a comment only if no rule follows.
+fn without_comment<'a>(words: &'a [&'a [u8]]) -> Result<&'a [&'a [u8]]> {
+    for (index, word) in words.iter().enumerate() {
+        match word {
+            [b'#'] | [b'#', b'#', ..] => {}
+            [b'#', text @ ..] if !is_hash_like(text) => ensure!(
+                !words[index + 1..].iter().any(|word| is_rule(word)),
+                "expected a password hash of 64 hexadecimal digits after #, or a space to begin a \
+                 comment"
+            ),
+            _ => continue,
+        }
+        return Ok(&words[..index]);
+    }
+    Ok(words)
+}
+
+fn is_hash_like(text: &[u8]) -> bool {
+    text.len() >= HASH_LIKE_LENGTH || text.iter().all(u8::is_ascii_hexdigit)
+}
+
+/// Returns whether `word` has the form of a rule, even an invalid one.
+fn is_rule(word: &[u8]) -> bool {
+    let applied = User::default().with(&[Bytes::copy_from_slice(word)]);
+    !matches!(applied, Err(BadRules::Rule(_, RuleError::Syntax)))
+}
+
+/// Makes one rule of the two words in `quota=300 MiB`.
+fn join_quota_units(words: &[&[u8]]) -> Vec<Vec<u8>> {
+    let mut rules: Vec<Vec<u8>> = Vec::new();
+    for word in words {
+        let is_size = |number| {
+            let size = format!("{number} {}", word.escape_ascii());
+            ByteSize::parse_as_redis(&size).is_ok()
+        };
+        match rules.last_mut() {
+            Some(last) if quota(last).is_some_and(is_size) => last.extend_from_slice(word),
+            _ => rules.push(word.to_vec()),
+        }
+    }
+    rules
+}
+
+/// Returns the value of a `quota=` rule.
+fn quota(rule: &[u8]) -> Option<&str> {
+    let (name, value) = str::from_utf8(rule).ok()?.split_once('=')?;
+    name.eq_ignore_ascii_case("quota").then_some(value)
+}
+
+fn warn_about(rule: &[u8]) -> Option<String> {
+    let value = quota(rule)?;
+    let AmbiguousSize { decimal, binary } = AmbiguousSize::of(value)?;
+    Some(format!(
+        "quota={value} is {binary} bytes here, but {decimal} bytes in policies and flags: use a \
+         unit such as G or GiB"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    const HASH: &str = "5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
+
+    fn error(text: &str) -> String {
+        format!("{:#}", AclText::parse(text.as_bytes()).unwrap_err())
+    }
+
+    #[test]
+    fn comments_case_and_tabs_do_not_matter() {
+        let plain = format!("user app on #{HASH} >a#b ~#* +get prefix=a: quota=300mib");
+        let expected = Users::parse(plain.as_bytes()).unwrap();
+        for text in [
+            format!("# users\n\n\t#user old on\n{plain}\n"),
+            format!("{plain} # nopass +@all"),
+            format!("{plain}\t## on"),
+            format!("{plain} #for the web shop"),
+            format!("USER\tapp\tON #{HASH} >a#b ~#* +GET PREFIX=a: QUOTA=300 MiB"),
+        ] {
+            assert_eq!(
+                AclText::parse(text.as_bytes()).unwrap().users,
+                expected,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_mistyped_hash_is_not_a_comment() {
+        for rules in [
+            &format!("#{}", &HASH[1..]),
+            &format!("#{}", HASH.to_uppercase()),
+            &format!("#{}x", &HASH[1..]),
+            "#5e88",
+            "#SHA-256 prefix=a:",
+            "#hunter2 -@dangerous",
+            "#hunter2 off",
+        ] {
+            let error = error(&format!("\nuser app on >p ~* +@all {rules}"));
+            assert!(error.starts_with("line 2: "), "{error}");
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_would_open_the_cache_by_mistake_is_an_error() {
+        for text in ["", "\n \t\n", "# user default off\n"] {
+            assert!(error(text).contains("no users"));
+        }
+        assert!(error("USER DEFAULT OFF").starts_with("line 1: "));
+        assert!(AclText::parse(b"user Default on\nuser default off").is_ok());
+    }
+
+    #[test]
+    fn an_ambiguous_quota_gets_a_warning() {
+        let text = b"user a prefix=a: quota=10gb\nuser b prefix=b: quota=10GB";
+        let parsed = AclText::parse(text).unwrap();
+        assert!(matches!(parsed.warnings[..], [(2, _)]));
+        let tenants = parsed.users.tenants().unwrap();
+        assert!(tenants.iter().all(|(_, quota)| *quota == Some(10 << 30)));
+    }
+
+    #[test]
+    fn the_list_of_errors_is_bounded() {
+        assert!(error(&"user a x\n".repeat(1000)).len() <= MAX_ERROR_BYTES + 3);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_file_in_the_format_of_redis_keeps_its_meaning(
+            text in "(user [ab#]( (on|>#?p|~#|&#|\\+get|\\(~a|#|\\+set\\)|prefix=#|quota=1|#a{64})){0,5}\n){1,2}",
+        ) {
+            if let Ok(users) = Users::parse(text.as_bytes()) {
+                prop_assert_eq!(AclText::parse(text.as_bytes()).unwrap().users, users);
+            }
+        }
+    }
+}
