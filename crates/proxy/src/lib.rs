@@ -65,6 +65,7 @@ mod upkeep;
 #[cfg(fuzzing)]
 pub use crate::command::fuzzing;
 pub use crate::{
+    access_options::AccessOptions,
     config::{Config, Predecessor},
     pool::{NodeAddress, PreVote, pre_vote},
     process::{Ports, Term, TermStatus, lead, run},

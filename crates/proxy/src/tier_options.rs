@@ -4,8 +4,7 @@ use std::{num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
-use infinicache_daemon::{ByteSize, parse_duration};
-use infinicache_host::watch;
+use infinicache_daemon::{ByteSize, LastGood, parse_duration};
 use infinicache_tiers::{
     Bucket, Provider,
     policy::{KeyPolicy, parse_delay, parse_unit_min, show_delay},
@@ -79,7 +78,7 @@ pub struct TierOptions {
     pub(crate) last_policies: LastPolicies,
 }
 
-pub(crate) type LastPolicies = Arc<watch::Sender<Option<Vec<KeyPolicy>>>>;
+pub(crate) type LastPolicies = LastGood<Vec<KeyPolicy>>;
 
 impl TierOptions {
     /// The variables that say the same to another process.

@@ -8,6 +8,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod acl_file;
+pub(crate) mod acl_text;
 mod catalog;
 pub(crate) mod category;
 pub(crate) mod demand;

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Flow, Next, RedisSession, ServerContext,
-    access::users::Users,
+    access::acl_text::AclText,
     fake::{FakeObserver, FakeStore},
     pattern::{self, Case},
     rdb,
@@ -69,7 +69,7 @@ async fn commands(session: &mut RedisSession<FakeStore, &[u8], DuplexStream>) ->
 
 /// Reads a file of users, and writes them as they are kept.
 pub fn users(text: &[u8]) -> Option<Vec<u8>> {
-    let users = Users::parse(text).ok()?;
+    let users = AclText::parse(text).ok()?.users;
     Some(users.lines().collect::<Vec<_>>().join(&b'\n'))
 }
 
