@@ -4,7 +4,7 @@ use std::{net::SocketAddr, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum, builder::TypedValueParser};
 use hyper::Uri;
-use infinicache_daemon::{ByteSize, SecretSource, parse_duration};
+use infinicache_daemon::{ByteSize, SecretSource, follow, parse_duration};
 use infinicache_erasure::Code;
 
 pub use crate::{
@@ -250,6 +250,28 @@ impl Config {
         );
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
         self.access.load().map(drop)
+    }
+
+    /// Returns a task that reloads the users and policies until it is dropped.
+    ///
+    /// A replica runs it while it follows too. Otherwise a term that starts while a file is unusable
+    /// would fall back to the content from the start of the process, and restore deleted users.
+    ///
+    /// # Errors
+    ///
+    /// If a file has never been valid.
+    pub fn follow_files(&self) -> anyhow::Result<impl Future<Output = ()> + Send + use<>> {
+        let users = self.access.load()?.follow(|_| ());
+        let policies = Policies::load(&self.tiers, self.code()?, &TierMetrics::default())?;
+        let has_policies = self.tiers.policy_file.is_some();
+        Ok(async move {
+            let policies = async {
+                if has_policies {
+                    follow("policies", move || policies.refresh(), |_| ()).await;
+                }
+            };
+            tokio::join!(users, policies);
+        })
     }
 
     /// The code of the pool.

@@ -77,6 +77,7 @@ pub async fn beside_peers(
     let entrances = ports.redis.iter().filter(|it| !it.is_for_peers);
     let entrances = entrances.cloned().collect();
     let certificate = ports.follow_certificate();
+    let files = options.proxy.follow_files()?;
     let replica = Replica::new(options, ports, secret, witness)?;
 
     let _telling = in_background(listener::serve(
@@ -89,6 +90,7 @@ pub async fn beside_peers(
     let _counts = in_background(publish_counts(&replica));
     let _secrets = in_background(follow_secret(&replica));
     let _certificates = in_background(certificate);
+    let _files = in_background(files);
     let front = task::spawn(infinicache_front::serve(
         entrances,
         LeadingProxy::from(replica.leader.subscribe()),
