@@ -1,11 +1,12 @@
 //! TLS: what each side proves itself with, read from files in the PEM format.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, RwLock},
 };
 
+use infinicache_text::ensure_complete;
 use tokio_rustls::{
     TlsAcceptor, TlsStream,
     rustls::{
@@ -82,6 +83,10 @@ impl TlsServer {
             return Ok(false);
         }
         let config = Arc::new(self.identity.config(&files)?);
+        // The PEM parser ignores a certificate that is cut off within its first line.
+        for ((path, text), previous) in self.identity.paths().zip(&files).zip(&*seen) {
+            ensure_complete(text, previous).map_err(|error| unusable(path, error))?;
+        }
         *seen = files;
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
         Ok(true)
@@ -114,10 +119,13 @@ impl TlsServer {
 }
 
 impl ServerIdentity {
-    fn read(&self) -> io::Result<Vec<Vec<u8>>> {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         let clients = self.clients.iter().map(|clients| &clients.file);
-        let files = [&self.certificates, &self.key].into_iter().chain(clients);
-        files.map(|file| read(file)).collect()
+        [&self.certificates, &self.key].into_iter().chain(clients)
+    }
+
+    fn read(&self) -> io::Result<Vec<Vec<u8>>> {
+        self.paths().map(|file| read(file)).collect()
     }
 
     fn config(&self, files: &[Vec<u8>]) -> io::Result<ServerConfig> {
@@ -211,11 +219,14 @@ fn server_builder(
     builder.map_err(io::Error::other)
 }
 
+/// Reads a PEM file. Lines are trimmed, because the parser skips an indented certificate.
 fn read(file: &Path) -> io::Result<Vec<u8>> {
-    fs::read(file).map_err(|error| {
+    let text = infinicache_text::read(file).map_err(|error| {
         let text = format!("cannot read {}: {error}", file.display());
         io::Error::new(error.kind(), text)
-    })
+    })?;
+    let lines = text.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii);
+    Ok(lines.collect::<Vec<_>>().join(&b'\n'))
 }
 
 fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
@@ -246,7 +257,10 @@ fn unusable(file: &Path, why: impl std::fmt::Display) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, SocketAddr};
+    use std::{
+        fs,
+        net::{Ipv4Addr, SocketAddr},
+    };
 
     use rcgen::{
         BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa,
@@ -382,6 +396,33 @@ mod tests {
         files.write("tls.crt", "nothing");
         assert!(server.refresh().is_err() && server.refresh().is_err());
         assert!(shake_hands(&server, &now, "localhost").await.1.is_ok());
+    }
+
+    #[tokio::test]
+    async fn pem_files_may_be_utf16_and_indented() {
+        let files = Files::new("utf16");
+        for name in ["ca.crt", "tls.crt", "tls.key"] {
+            let text = fs::read_to_string(files.0.join(name)).unwrap();
+            let text = format!("\u{FEFF}{}", text.replace('\n', "\r\n\t"));
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            fs::write(files.0.join(name), bytes).unwrap();
+        }
+        let (server, client) = shake_hands(&files.server(), &files.client(), "localhost").await;
+        assert!(server.is_ok() && client.is_ok());
+    }
+
+    #[test]
+    fn a_truncated_chain_is_not_loaded() {
+        let files = Files::new("truncated");
+        let read = |name| fs::read_to_string(files.0.join(name)).unwrap();
+        let leaf = read("tls.crt");
+        let chain = leaf.clone() + &read("ca.crt");
+        files.write("tls.crt", &chain);
+        let server = files.server();
+        for length in [0, 100, leaf.len() + 5, leaf.len() + 100] {
+            files.write("tls.crt", &chain[..length]);
+            assert!(server.refresh().is_err(), "{length}");
+        }
     }
 
     #[test]
