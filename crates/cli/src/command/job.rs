@@ -1,7 +1,7 @@
 //! `infinicache job`: a policy with an end, written to where the policies are.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::Write,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
@@ -127,7 +127,7 @@ impl JobChange {
         // The file itself is replaced.
         let turn = File::open(directory)?;
         turn.lock()?;
-        let (text, said) = self.apply(&fs::read_to_string(&file)?)?;
+        let (text, said) = self.apply(&infinicache_text::read_utf8(&file)?)?;
         let mut next = NamedTempFile::new_in(directory)?;
         next.write_all(text.as_bytes())?;
         next.as_file()
