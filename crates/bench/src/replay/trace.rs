@@ -6,25 +6,27 @@
 //! 975,PUT,d5fe32c1,676
 //! ```
 //!
-//! Keys are any bytes but commas and line ends, and are not quoted. GET, SET or
-//! PUT, and DEL or DELETE are replayed; other operations (HEAD, COPY) are
-//! counted and left out. A trace is read as a whole before anything is asked, so
-//! that the replay reports a wrong line at once.
+//! GET, SET or PUT, and DEL or DELETE are replayed; other operations (HEAD, COPY) are counted and
+//! left out. A trace is read as a whole before the first request, so that an invalid line is reported
+//! immediately. `rows` handles the CSV dialects.
+
+mod error;
+mod rows;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io::{self, BufRead, Read},
+    io::Read,
     time::Duration,
 };
 
+use infinicache_daemon::ByteSize;
+
+pub use self::error::{TraceError, Wrong};
+use self::{
+    error::MAX_KEY_BYTES,
+    rows::{Row, Rows},
+};
 use crate::request::Operation;
-
-/// The first line.
-const HEAD: &[u8] = b"timestamp_ms,op,key,bytes";
-
-/// The longest line, and the longest key in it.
-const LINE: usize = 1024;
-const KEY: usize = 512;
 
 /// Operations that are left out and told from each other.
 const OTHERS: usize = 16;
@@ -64,95 +66,34 @@ pub struct Trace {
     pub cut: u64,
 }
 
-/// A line is not as it should be.
-#[derive(Debug, thiserror::Error)]
-pub enum TraceError {
-    /// The file cannot be read.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// It does not begin as a trace does.
-    #[error("line 1: timestamp_ms,op,key,bytes is expected")]
-    Head,
-    /// A line is wrong.
-    #[error("line {line}: {wrong}")]
-    Line {
-        /// Which, counted from 1.
-        line: u64,
-        /// What is wrong.
-        wrong: Wrong,
-    },
-    /// There is nothing to replay.
-    #[error("nothing to replay")]
-    Empty,
-}
-
-/// What can be wrong with a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
-    /// It is too long.
-    #[error("longer than {LINE} bytes")]
-    Long,
-    /// It has more or fewer fields.
-    #[error("4 fields are expected")]
-    Fields,
-    /// The time is no number.
-    #[error("the timestamp is no number of milliseconds")]
-    Timestamp,
-    /// The time is before that of the line before.
-    #[error("the timestamp is before that of the line before")]
-    Backwards,
-    /// The operation is no word.
-    #[error("the operation is no word of at most 16 letters")]
-    Operation,
-    /// The key is empty or too long.
-    #[error("a key of 1 to {KEY} bytes is expected")]
-    Key,
-    /// The size is no number.
-    #[error("the size is no number of bytes")]
-    Bytes,
-}
-
 impl Trace {
     /// Reads a trace.
     ///
     /// # Errors
     ///
     /// The first line that is wrong, and why; or if there is nothing to replay.
-    pub fn read(mut from: impl BufRead, limits: TraceLimits) -> Result<Self, TraceError> {
+    pub fn read(from: impl Read, limits: TraceLimits) -> Result<Self, TraceError> {
+        let mut rows = Rows::new(from)?;
         let mut reader = TraceReader {
+            trace: Self::default(),
             limits,
-            ..TraceReader::default()
+            names: HashMap::new(),
+            first: None,
+            last: 0,
         };
-        let mut buffer = Vec::new();
-        let mut line = 0;
-        while reader.trace.entries.len() < limits.requests {
-            buffer.clear();
-            line += 1;
-            // One more than is allowed, and the line end.
-            from.by_ref()
-                .take(LINE as u64 + 2)
-                .read_until(b'\n', &mut buffer)?;
-            if buffer.is_empty() {
-                break;
-            }
-            let text = buffer.strip_suffix(b"\n").unwrap_or(&buffer);
-            let text = text.strip_suffix(b"\r").unwrap_or(text);
-            match line {
-                1 if text == HEAD => {}
-                1 => return Err(TraceError::Head),
-                _ if text.is_empty() => {}
-                _ => reader
-                    .line(text)
-                    .map_err(|wrong| TraceError::Line { line, wrong })?,
+        while reader.trace.entries.len() < limits.requests && rows.advance()? {
+            // A key or another column may start with `#`, so a valid row is never a comment.
+            if let Err(wrong) = rows.row().and_then(|row| reader.add(row))
+                && !rows.is_comment()
+            {
+                let line = rows.line();
+                return Err(TraceError::Line { line, wrong });
             }
         }
-        if !reader.trace.entries.is_empty() {
-            Ok(reader.trace)
-        } else if line == 1 {
-            Err(TraceError::Head)
-        } else {
-            Err(TraceError::Empty)
+        if reader.trace.entries.is_empty() {
+            return Err(TraceError::Empty);
         }
+        Ok(reader.trace)
     }
 
     /// The time from the first request to the last.
@@ -180,36 +121,15 @@ struct TraceReader {
     last: u64,
 }
 
-impl Default for TraceReader {
-    fn default() -> Self {
-        Self {
-            trace: Trace::default(),
-            limits: TraceLimits {
-                requests: 0,
-                largest: 0,
-            },
-            names: HashMap::new(),
-            first: None,
-            last: 0,
-        }
-    }
-}
-
 impl TraceReader {
-    fn line(&mut self, text: &[u8]) -> Result<(), Wrong> {
-        if text.len() > LINE {
-            return Err(Wrong::Long);
-        }
-        let fields: Vec<_> = text.split(|byte| *byte == b',').collect();
-        let [timestamp, operation, key, bytes] = fields[..] else {
-            return Err(Wrong::Fields);
-        };
-        let timestamp = number(timestamp).ok_or(Wrong::Timestamp)?;
-        let bytes = number(bytes).ok_or(Wrong::Bytes)?;
+    fn add(&mut self, row: Row<'_>) -> Result<(), Wrong> {
+        let Row { operation, key, .. } = row;
+        let timestamp = whole_number(row.timestamp).ok_or(Wrong::Timestamp)?;
+        let bytes = size(row.bytes).ok_or(Wrong::Bytes)?;
         if timestamp < self.last {
             return Err(Wrong::Backwards);
         }
-        if key.is_empty() || key.len() > KEY {
+        if key.is_empty() || key.len() > MAX_KEY_BYTES {
             return Err(Wrong::Key);
         }
         let is_word = operation.iter().all(u8::is_ascii_alphabetic);
@@ -260,11 +180,24 @@ impl TraceReader {
     }
 }
 
-/// A whole number without a sign.
-fn number(digits: &[u8]) -> Option<u64> {
-    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    let text = std::str::from_utf8(digits).ok().filter(|_| is_number)?;
-    text.parse().ok()
+/// Parses a whole number without a sign, also as pandas and R write one: `10.0`, `1e+05`.
+fn whole_number(field: &[u8]) -> Option<u64> {
+    /// Floating point numbers below this are exact.
+    const EXACT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let text = str::from_utf8(field).ok()?;
+    // `1.000` may mean a thousand.
+    if !field.first()?.is_ascii_digit() || text.ends_with(".000") {
+        return None;
+    }
+    text.parse().ok().or_else(|| {
+        let number: f64 = text.parse().ok()?;
+        (number.fract() == 0.0 && number < EXACT).then_some(number as u64)
+    })
+}
+
+fn size(field: &[u8]) -> Option<u64> {
+    let with_unit = || Some(str::from_utf8(field).ok()?.parse::<ByteSize>().ok()?.0);
+    whole_number(field).or_else(with_unit)
 }
 
 #[cfg(test)]

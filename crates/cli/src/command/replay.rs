@@ -2,7 +2,6 @@
 
 use std::{
     fs::File,
-    io::BufReader,
     net::{SocketAddr, ToSocketAddrs},
     path::PathBuf,
     time::Duration,
@@ -36,7 +35,7 @@ const METRICS: Duration = Duration::from_secs(10);
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Replay {
-    /// The trace: a CSV file with the header timestamp_ms,op,key,bytes
+    /// The trace: a CSV file with the columns timestamp_ms, op, key and bytes, in any order
     trace: PathBuf,
 
     #[command(flatten)]
@@ -104,7 +103,7 @@ impl Replay {
         };
         let read = || format!("cannot read {}", self.trace.display());
         let file = File::open(&self.trace).with_context(read)?;
-        let trace = Trace::read(BufReader::new(file), limits).with_context(read)?;
+        let trace = Trace::read(file, limits).with_context(read)?;
 
         let before = self.node_time()?;
         let played = self

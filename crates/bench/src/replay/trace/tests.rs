@@ -1,3 +1,5 @@
+use std::io;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -45,6 +47,45 @@ fn requests_are_read_with_their_times_from_the_first_on() {
 }
 
 #[test]
+fn every_dialect_gives_the_same_trace() {
+    let expected = [
+        entry(0, Operation::Set, 0, 100_000),
+        entry(7, Operation::Get, 0, 10),
+    ];
+    for text in [
+        "\u{FEFF}timestamp_ms,op,key,bytes\r\n0,SET,a,100000\r\n7,GET,\"a\",10\r\n",
+        "timestamp_ms,op,key,bytes\r0,SET,a,100000\r\r7,GET,a,10",
+        "\"\",\"timestamp_ms\",\"op\",\"key\",\"bytes\"\n\"1\",0,\"SET\",\"a,b\",1e+05\n\"2\",7,\"GET\",\"a,b\",10",
+        "sep=;\nTimestamp MS;Op;Key;Bytes;;\n0;SET;a,b;100000;;\n;;;;;\n7;GET;a,b;10.0;;",
+        "key\tnote\tbytes\top\ttimestamp_ms\n#a\t\"two\nlines\"\t100 K\tset\t0\n# note\n#a\t\t10\tget\t7",
+        "timestamp_ms, op, key, bytes\n0, SET, a  , 100000\n7, \"GET\", \"a\", 10",
+        "# a, trace\n\ntimestamp_ms|op|key|bytes # columns\n0|SET|a #b|100000 # x|y\n#3|GET|c|1\n7|GET|a #b|10",
+    ] {
+        let utf16 = format!("\u{FEFF}{}", text.trim_start_matches('\u{FEFF}'));
+        let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf16] {
+            let trace = read(bytes).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+            assert_eq!(trace.entries, expected, "{text:?}");
+        }
+    }
+}
+
+#[test]
+fn spaces_and_inner_quotes_distinguish_keys() {
+    let trace = read(with_head(
+        "0,GET,a,1\n0,GET, a,1\n0,GET,a\"b,1\n0,GET,\"a\"\"b\",1",
+    ))
+    .unwrap();
+    assert_eq!(trace.keys, 3);
+}
+
+#[test]
+fn line_numbers_count_titles_blank_lines_and_quoted_newlines() {
+    let text = "title\r\rtimestamp_ms,op,key,bytes\r0,GET,\"a\rb\",1\r\r\r1,GET,a,x";
+    assert!(matches!(read(text), Err(TraceError::Line { line: 8, .. })));
+}
+
+#[test]
 fn what_is_not_replayed_is_counted() {
     let trace = read(with_head("0,HEAD,a,1\n1,COPY,b,1\n2,HEAD,a,1\n3,GET,a,1\n")).unwrap();
     assert_eq!(
@@ -58,9 +99,10 @@ fn what_is_not_replayed_is_counted() {
 fn the_error_names_the_first_wrong_line() {
     for (line, expected) in [
         ("x,GET,a,1", Wrong::Timestamp),
+        ("#N/A,GET,a,1", Wrong::Timestamp),
         ("-1,GET,a,1", Wrong::Timestamp),
         ("+7,GET,a,1", Wrong::Timestamp),
-        ("1e3,GET,a,1", Wrong::Timestamp),
+        ("5.5,GET,a,1", Wrong::Timestamp),
         ("99999999999999999999,GET,a,1", Wrong::Timestamp),
         (",GET,a,1", Wrong::Timestamp),
         ("4,GET,a,1", Wrong::Backwards),
@@ -72,7 +114,10 @@ fn the_error_names_the_first_wrong_line() {
         ("5,GET,a,1.5", Wrong::Bytes),
         ("5,GET,a", Wrong::Fields),
         ("5,GET,a,1,2", Wrong::Fields),
-        ("\"5\",GET,a,1", Wrong::Timestamp),
+        ("5,GET,a,1.000", Wrong::Bytes),
+        ("5,GET,a,\"1,000\"", Wrong::Bytes),
+        ("5,GET,\"a\nb\",x", Wrong::Bytes),
+        ("5,GET,a,\"1\n6,GET,a,1", Wrong::Quote),
     ] {
         let text = with_head(&format!("5,GET,a,1\n{line}\n"));
         match read(&text) {
@@ -80,7 +125,7 @@ fn the_error_names_the_first_wrong_line() {
             other => panic!("{line}: {other:?}"),
         }
     }
-    let long_key = with_head(&format!("5,GET,{},1\n", "k".repeat(KEY + 1)));
+    let long_key = with_head(&format!("5,GET,{},1\n", "k".repeat(MAX_KEY_BYTES + 1)));
     assert!(matches!(
         read(long_key),
         Err(TraceError::Line {
@@ -135,6 +180,8 @@ fn no_more_is_read_than_is_replayed() {
 fn what_is_no_trace_is_refused() {
     assert!(matches!(read(""), Err(TraceError::Head)));
     assert!(matches!(read("0,GET,a,1\n"), Err(TraceError::Head)));
+    let twice = "timestamp_ms,op,key,key,bytes\n0,GET,a,b,1";
+    assert!(matches!(read(twice), Err(TraceError::Head)));
     assert!(matches!(read(with_head("")), Err(TraceError::Empty)));
     assert!(matches!(
         read(with_head("0,HEAD,a,1")),
