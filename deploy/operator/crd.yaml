@@ -258,8 +258,13 @@ spec:
                   properties:
                     disk:
                       description: What a node holds on its host's disk instead of in memory, such as 100Gi
-                      pattern: ^[1-9][0-9]{0,5}(Mi|Gi|Ti)$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "disk: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                     max:
                       description: Most nodes of the class
                       format: int32
@@ -268,8 +273,13 @@ spec:
                       type: integer
                     memory:
                       description: In the place of nodes.memory; 1Gi is enough for a disk of 200Gi
-                      pattern: ^([1-9][0-9]{2,5}Mi|[1-9][0-9]{0,3}Gi)$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "memory: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                     name:
                       description: "Their class: disk comes after memory, then the others in the order of their names"
                       maxLength: 10
@@ -328,8 +338,8 @@ spec:
                     maxLength: 20
                     type: string
                     x-kubernetes-validations:
-                    - message: "idle.hibernateAfter: a duration such as 90s or 24h, at least 1m"
-                      rule: self.matches('^([0-9]+(ms|s|m|h))+$') && duration(self) >= duration('1m')
+                    - message: "idle.hibernateAfter: a duration such as 90s, 1h30m or 7d, at least 1m"
+                      rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) >= duration('1m') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
                 type: object
               images:
                 default: {}
@@ -407,10 +417,8 @@ spec:
                     maxLength: 20
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: "nodes.memory: a quantity of at least 64Mi"
-                      rule: >-
-                        isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('64Mi'))
-                        >= 0
+                    - message: "nodes.memory: a size such as 512MiB, 1.5Gi or 1G, at least 64Mi"
+                      rule: "isQuantity(string(self)) && !string(self).endsWith('m') ? quantity(string(self)).compareTo(quantity('64Mi')) >= 0 : string(self).matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+) *([kmgtp]i?b?|e[+]?[0-9]+))$')"
                   min:
                     default: 0
                     description: Nodes that have a pod though they hold nothing
@@ -430,8 +438,8 @@ spec:
                     maxLength: 20
                     type: string
                     x-kubernetes-validations:
-                    - message: "nodes.surviveOutage: a duration such as 90s or 24h, at most 1h"
-                      rule: self.matches('^([0-9]+(ms|s|m|h))+$') && duration(self) <= duration('1h')
+                    - message: "nodes.surviveOutage: a duration such as 90s, 1h30m or 7d, at most 1h"
+                      rule: "self.matches('^([0-9]+(ms|s|m|h))+$') ? duration(self) <= duration('1h') : self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+ *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')"
                 type: object
                 x-kubernetes-validations:
                 - message: "nodes.min: at most nodes.max"
@@ -443,8 +451,13 @@ spec:
                   properties:
                     backupAfter:
                       description: In the place of store.backupAfter
-                      pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "backupAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     class:
                       description: The class of nodes that values go to first
                       pattern: ^[a-z0-9]{1,10}$
@@ -460,8 +473,13 @@ spec:
                       type: string
                     parkAfter:
                       description: In the place of store.parkAfter
-                      pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "parkAfter: a duration such as 90s, 1h30m or 7d, or never"
+                        rule: >-
+                          self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                     prefix:
                       description: What the keys begin with; the longest prefix counts
                       maxLength: 256
@@ -469,24 +487,49 @@ spec:
                       type: string
                     quota:
                       description: Bytes of values that all keys with the prefix may have on nodes, such as 10Gi
-                      pattern: ^([0-9]{1,18}|[0-9]{1,7}[KMGT]iB?)$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "quota: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                     ttl:
                       description: The time to live of a value that is stored without one
-                      pattern: ^[1-9][0-9]{0,7}(s|m|h)$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "ttl: a duration such as 90s, 1h30m or 7d, greater than 0"
+                        rule: >-
+                          self.matches('(?i)^([0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                          *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$') && self.matches('[1-9]')
                     unitMin:
-                      description: "A value gets a data chunk for each so many bytes, a power of two from 16Ki to 256Ki: more takes less CPU and more memory"
-                      pattern: ^(16|32|64|128|256)KiB?$
+                      description: "A value gets a data chunk for each so many bytes, from 16Ki to 256Ki: more takes less CPU and more memory"
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "unitMin: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                     until:
                       description: When all values with the prefix are dropped, such as 2027-01-31T12:00:00Z
-                      pattern: ^[0-9]{4}(-[0-9]{2}){2}T[0-9]{2}(:[0-9]{2}){2}Z$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "until: a date such as 2027-01-31T12:00:00Z or 2027-01-31T14:00:00+02:00"
+                        rule: >-
+                          self.matches('(?i)^[0-9]{4}(-[0-9]{2}){2}[t
+                          ][0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]+)?)? *(z|utc|[+-][0-9]{2}(:?[0-9]{2})?)$')
                     warm:
                       description: For so many bytes of values nodes are woken ahead, once
-                      pattern: ^([0-9]{1,18}|[0-9]{1,7}[KMGT]iB?)$
+                      maxLength: 40
                       type: string
+                      x-kubernetes-validations:
+                      - message: "warm: a size such as 512MiB, 1.5Gi or 1G"
+                        rule: >-
+                          self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                          *([kmgtp]i?b?|e[+]?[0-9]+))$')
                   required:
                   - prefix
                   type: object
@@ -518,10 +561,8 @@ spec:
                     maxLength: 20
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: "proxies.memory: a quantity of at least 128Mi"
-                      rule: >-
-                        isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('128Mi'))
-                        >= 0
+                    - message: "proxies.memory: a size such as 512MiB, 1.5Gi or 1G, at least 128Mi"
+                      rule: "isQuantity(string(self)) && !string(self).endsWith('m') ? quantity(string(self)).compareTo(quantity('128Mi')) >= 0 : string(self).matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+) *([kmgtp]i?b?|e[+]?[0-9]+))$')"
                   otlpEndpoint:
                     description: |-
                       A collector of OpenTelemetry that takes traces by OTLP over plain HTTP, as a URL. None are sent
@@ -565,16 +606,31 @@ spec:
                 properties:
                   backupAfter:
                     description: A value of this age is copied to the store; 60s, if not given
-                    pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                    maxLength: 40
                     type: string
+                    x-kubernetes-validations:
+                    - message: "store.backupAfter: a duration such as 90s, 1h30m or 7d, or never"
+                      rule: >-
+                        self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                        *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                   capacity:
                     description: Most bytes of values in the store, such as 500Gi; 1Ti, if not given
-                    pattern: ^[0-9]{1,6}(Mi|Gi|Ti)$
+                    maxLength: 40
                     type: string
+                    x-kubernetes-validations:
+                    - message: "store.capacity: a size such as 512MiB, 1.5Gi or 1G"
+                      rule: >-
+                        self.matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+)
+                        *([kmgtp]i?b?|e[+]?[0-9]+))$')
                   parkAfter:
                     description: A value that was not read for so long leaves the nodes; never, if not given
-                    pattern: ^(never|[0-9]{1,5}(s|m|h))$
+                    maxLength: 40
                     type: string
+                    x-kubernetes-validations:
+                    - message: "store.parkAfter: a duration such as 90s, 1h30m or 7d, or never"
+                      rule: >-
+                        self.matches('(?i)^(never|[0-9]*[.]?[0-9]+|([0-9]*[.]?[0-9]+
+                        *(ms|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?) *)+)$')
                   secretRef:
                     description: A Secret whose keys become variables of the proxies, such as AWS_ACCESS_KEY_ID
                     properties:

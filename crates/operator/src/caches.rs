@@ -152,14 +152,16 @@ pub async fn edit_policies<T>(
 ) -> anyhow::Result<T> {
     for attempt in 0..8 {
         let cache = get(client, name).await?;
-        let lines = cache
-            .spec
-            .policies
-            .into_iter()
-            .flatten()
-            .map(PrefixPolicy::into_line);
-        let (text, outcome) = edit(&lines.collect::<String>())?;
-        let policies: Vec<_> = text.lines().map(PrefixPolicy::of_line).collect();
+        let before = cache.spec.policies.unwrap_or_default();
+        let lines = before.iter().map(PrefixPolicy::line);
+        let lines = lines.collect::<Result<Vec<_>, _>>()?;
+        let (text, outcome) = edit(&lines.concat())?;
+        // A policy that was not edited keeps the spelling that its author chose.
+        let policy = |line: &str| match lines.iter().position(|it| it.trim_end() == line) {
+            Some(index) => before[index].clone(),
+            None => PrefixPolicy::of_line(line),
+        };
+        let policies: Vec<_> = text.lines().map(policy).collect();
         let patch = Patch::Merge(json!({
             "metadata": { "resourceVersion": cache.metadata.resource_version },
             "spec": { "policies": policies },

@@ -28,16 +28,26 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
 pub use self::part::CachePart;
+use self::tiers::TierSettings;
 use crate::{
     kinds::Kind,
     names::{Names, ROTATE},
-    quantity,
-    resource::{Cache, access::Policies},
+    quantity::MIN_MEMORY,
+    resource::{
+        Cache,
+        access::Policies,
+        units::{self, InvalidField, size_at_least},
+    },
     settings::OperatorSettings,
 };
 
 /// For how long a wake keeps a node.
 const IDLE_WINDOW: Duration = Duration::from_secs(60);
+
+// The schema has the same limits, but cannot check them for every spelling.
+const MAX_OUTAGE: Duration = Duration::from_hours(1);
+const MIN_HIBERNATE_AFTER: Duration = Duration::from_mins(1);
+const MIN_PROXY_MEMORY: u64 = 128 << 20;
 
 /// The ClusterRole with which proxies look at nodes and pods of their namespace.
 pub const PROXY_ROLE: &str = "infinicache-proxy";
@@ -59,12 +69,28 @@ pub struct Desired<'a> {
     pub rotation: Option<&'a str>,
     node_memory: u64,
     proxy_memory: u64,
+    tiers: TierSettings,
 }
 
 /// Something in a spec that no rule of the schema can say.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unusable(String);
+
+impl From<InvalidField> for Unusable {
+    fn from(error: InvalidField) -> Self {
+        Self(error.to_string())
+    }
+}
+
+fn parse_hibernate_after(value: &str) -> Result<Duration, InvalidField> {
+    const FIELD: &str = "idle.hibernateAfter";
+    let duration = units::duration(FIELD, value)?;
+    if duration < MIN_HIBERNATE_AFTER {
+        return Err(InvalidField::new(FIELD, value, "must be at least 1m"));
+    }
+    Ok(duration)
+}
 
 impl<'a> Desired<'a> {
     /// Reads a resource.
@@ -74,15 +100,26 @@ impl<'a> Desired<'a> {
     /// If there can be no such cache.
     pub fn new(cache: &'a Cache, settings: &'a OperatorSettings) -> Result<Self, Unusable> {
         let spec = &cache.spec;
-        let no = |what: &str, text: &str| Unusable(format!("{what}: {text:?} cannot be read"));
-        let outage = quantity::duration(&spec.nodes.survive_outage)
-            .ok_or_else(|| no("nodes.surviveOutage", &spec.nodes.survive_outage))?;
+        let outage = units::duration("nodes.surviveOutage", &spec.nodes.survive_outage)?;
+        if outage > MAX_OUTAGE {
+            let value = &spec.nodes.survive_outage;
+            return Err(
+                InvalidField::new("nodes.surviveOutage", value, "must be at most 1h").into(),
+            );
+        }
         let life = PodLifetime::surviving(outage, IDLE_WINDOW)
             .map_err(|error| Unusable(format!("nodes.surviveOutage: {error}")))?;
-        let memory = |what, text: &str| quantity::bytes(text).ok_or_else(|| no(what, text));
-        let idle = spec.idle.hibernate_after.as_ref();
-        let hibernate_after = idle
-            .map(|text| quantity::duration(text).ok_or_else(|| no("idle.hibernateAfter", text)));
+        for class in spec.classes.iter().flatten() {
+            for (name, value, least) in [
+                ("disk", &class.disk, 1 << 20),
+                ("memory", &class.memory, MIN_MEMORY),
+            ] {
+                if let Some(value) = value {
+                    size_at_least(&format!("classes: {}: {name}", class.name), value, least)?;
+                }
+            }
+        }
+        let idle = spec.idle.hibernate_after.as_deref();
         let owner = cache.controller_owner_ref(&());
         let desired = Self {
             cache,
@@ -90,10 +127,11 @@ impl<'a> Desired<'a> {
             names: Names::of(cache),
             owner: owner.ok_or_else(|| Unusable("it has no uid".into()))?,
             life,
-            hibernate_after: hibernate_after.transpose()?,
+            hibernate_after: idle.map(parse_hibernate_after).transpose()?,
             rotation: cache.annotations().get(ROTATE).map(String::as_str),
-            node_memory: memory("nodes.memory", &spec.nodes.memory)?,
-            proxy_memory: memory("proxies.memory", &spec.proxies.memory)?,
+            node_memory: size_at_least("nodes.memory", &spec.nodes.memory, MIN_MEMORY)?,
+            proxy_memory: size_at_least("proxies.memory", &spec.proxies.memory, MIN_PROXY_MEMORY)?,
+            tiers: TierSettings::new(spec)?,
         };
         for class in desired.classes() {
             desired

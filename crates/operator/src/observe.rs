@@ -16,7 +16,7 @@ use crate::{
     desired::{
         Desired,
         doorman::{DOOR_LABEL, DOORMAN},
-        secrets::entry,
+        secrets::password_entry,
     },
     kinds::Kind,
     observed::{Observed, PodSeen, condition, doormen::Doormen},
@@ -160,7 +160,7 @@ async fn secrets(
             continue;
         };
         if let Some(it) = password.filter(|it| it.name == name) {
-            observed.own_password = entry(&secret, &it.key);
+            observed.own_password = password_entry(&secret, &it.key);
         }
     }
     Ok(())

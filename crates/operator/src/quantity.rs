@@ -1,64 +1,79 @@
-//! Quantities and durations, as Kubernetes writes them.
+//! Quantities as Kubernetes writes them, and memory in a `Cache`, which may also be any size.
 
-use std::time::Duration;
-
+use infinicache_daemon::{ByteSize, ParseUnitError};
 use serde_json::Value;
 
-/// A quantity such as `1.5Gi`, `100m` or `2`, in thousandths.
+/// The least memory of any pod, in bytes.
+pub const MIN_MEMORY: u64 = 64 << 20;
+
+/// A quantity such as `1.5Gi`, `100m`, `1e9` or `2`, in thousandths.
 pub fn thousandths(text: &str) -> Option<i128> {
+    let text = text.strip_prefix('+').unwrap_or(text);
     let end = text
         .find(|char: char| !(char.is_ascii_digit() || char == '.'))
         .unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
-    let (factor, divisor): (i128, i128) = match unit {
-        "" => (1, 1),
-        "m" => (1, 1_000),
-        "k" => (1_000, 1),
-        "M" => (1_000_000, 1),
-        "G" => (1_000_000_000, 1),
-        "T" => (1_000_000_000_000, 1),
-        "Ki" => (1 << 10, 1),
-        "Mi" => (1 << 20, 1),
-        "Gi" => (1 << 30, 1),
-        "Ti" => (1 << 40, 1),
-        _ => return None,
+    let (factor, exponent): (i128, i8) = match unit {
+        "" => (1, 0),
+        "n" => (1, -9),
+        "u" => (1, -6),
+        "m" => (1, -3),
+        "k" => (1, 3),
+        "M" => (1, 6),
+        "G" => (1, 9),
+        "T" => (1, 12),
+        "P" => (1, 15),
+        "E" => (1, 18),
+        "Ki" => (1 << 10, 0),
+        "Mi" => (1 << 20, 0),
+        "Gi" => (1 << 30, 0),
+        "Ti" => (1 << 40, 0),
+        "Pi" => (1 << 50, 0),
+        "Ei" => (1 << 60, 0),
+        _ => (1, unit.strip_prefix(['e', 'E'])?.parse().ok()?),
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() || fraction.len() > 9 {
-        return None;
-    }
-    let scale = 10_i128.pow(fraction.len() as u32);
     let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let scaled = digits.checked_mul(1_000)?.checked_mul(factor)?;
-    Some(scaled / scale / divisor)
-}
-
-/// A quantity of memory, in bytes.
-pub fn bytes(text: &str) -> Option<u64> {
-    u64::try_from(thousandths(text)? / 1_000).ok()
-}
-
-/// A duration such as `10m` or `1h30m`, which is how Go writes it.
-pub fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|char: char| !char.is_ascii_digit())?;
-        let number: u64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let end = rest.find(|char: char| char.is_ascii_digit());
-        let (unit, others) = rest.split_at(end.unwrap_or(rest.len()));
-        let milliseconds = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            _ => return None,
-        };
-        total += Duration::from_millis(number.checked_mul(milliseconds)?);
-        rest = others;
+    let exponent = i32::from(exponent) + 3 - i32::try_from(fraction.len()).ok()?;
+    let (scaled, power) = (
+        digits.checked_mul(factor)?,
+        10_i128.checked_pow(exponent.unsigned_abs())?,
+    );
+    match exponent {
+        0.. => scaled.checked_mul(power),
+        _ => Some(scaled / power),
     }
-    (!text.is_empty()).then_some(total)
+}
+
+/// Returns the bytes of a size or of a quantity of memory.
+///
+/// # Errors
+///
+/// If the text is neither.
+pub fn memory(text: &str) -> Result<u64, ParseUnitError> {
+    native_memory(text).map_or_else(|| text.parse().map(|ByteSize(bytes)| bytes), Ok)
+}
+
+/// Like [`memory`], for a caller that does not report errors.
+pub fn bytes(text: &str) -> Option<u64> {
+    memory(text).ok()
+}
+
+/// Returns memory as a pod's resources must have it: unchanged, if Kubernetes reads it correctly.
+pub fn for_pod(text: &str) -> String {
+    match (native_memory(text), text.parse::<ByteSize>()) {
+        (None, Ok(size)) => size.to_string().trim_end_matches('B').to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
+/// Returns the bytes that Kubernetes reads, if that is enough for a pod.
+///
+/// So `512m` is 512 MB as in every other size, while `1181116006400m`, which is how Kubernetes
+/// prints `1.1Gi`, stays in thousandths.
+fn native_memory(text: &str) -> Option<u64> {
+    let bytes = u64::try_from(thousandths(text)? / 1_000).ok();
+    bytes.filter(|bytes| *bytes >= MIN_MEMORY)
 }
 
 /// Whether two values mean the same, though an API server may have written one of them anew: `0.1`
@@ -86,6 +101,9 @@ mod tests {
             ("100m", Some(100)),
             ("1.5Gi", Some(1_610_612_736_000)),
             ("1G", Some(1_000_000_000_000)),
+            ("1e9", Some(1_000_000_000_000)),
+            ("+.5E-1", Some(50)),
+            ("1e99", None),
             ("", None),
             ("Gi", None),
             ("1gb", None),
@@ -98,13 +116,17 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_go_writes_them() {
-        let seconds = |seconds| Some(Duration::from_secs(seconds));
-        assert_eq!(duration("10m"), seconds(600));
-        assert_eq!(duration("1h0m30s"), seconds(3630));
-        assert_eq!(duration("1500ms"), Some(Duration::from_millis(1500)));
-        for bad in ["", "10", "m", "1d", "1h 2m"] {
-            assert_eq!(duration(bad), None, "{bad}");
+    fn memory_is_a_quantity_or_a_size() {
+        for (text, expected, in_pod) in [
+            ("1.5Gi", 3 << 29, "1.5Gi"),
+            ("1e9", 1_000_000_000, "1e9"),
+            ("1181116006400m", 1_181_116_006, "1181116006400m"),
+            ("500m", 500_000_000, "500000000"),
+            ("1gb", 1 << 30, "1Gi"),
+            ("300 mib", 300 << 20, "300Mi"),
+        ] {
+            assert_eq!(memory(text), Ok(expected), "{text}");
+            assert_eq!(for_pod(text), in_pod);
         }
     }
 

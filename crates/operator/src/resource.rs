@@ -3,6 +3,7 @@
 //! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: parts of the spec;
 //! - [`status`]: what the operator tells of a cache;
 //! - [`schema`]: what an API server checks before the operator sees a document;
+//! - [`units`]: sizes, durations and dates;
 //! - [`crd`]: the definition that a cluster is given.
 //!
 //! A field is here once something follows it: one that was accepted and ignored would be a lie.
@@ -20,6 +21,7 @@ pub mod proxies;
 pub mod schema;
 pub mod status;
 pub mod tiers;
+pub mod units;
 
 use kube::CustomResource;
 use schemars::JsonSchema;

@@ -9,7 +9,7 @@ use infinicache_node::config::capacity_within;
 use serde_json::json;
 
 use super::{CachePart, Desired, IDLE_WINDOW, merge::merge_fields, tiers};
-use crate::{kinds::Kind, resource::access::ServiceKind};
+use crate::{kinds::Kind, quantity, resource::access::ServiceKind};
 
 /// The label that tells with which version a proxy was made.
 pub const VERSION: &str = "app.kubernetes.io/version";
@@ -32,7 +32,7 @@ impl Desired<'_> {
         };
         let mut variables = settings.variables();
         variables.extend(access.variables);
-        variables.extend(tiers::variables(spec));
+        variables.extend(self.tiers.variables.clone());
         let collector = spec.proxies.otlp_endpoint.clone();
         variables.extend(collector.map(|url| ("INFINICACHE_OTLP_ENDPOINT".into(), url)));
         let image = spec.images.proxy.clone();
@@ -48,7 +48,7 @@ impl Desired<'_> {
             image: image.unwrap_or_else(|| self.settings.proxy_image.clone()),
             pull_secrets: self.pull_secrets(),
             cpu: spec.proxies.cpu.clone(),
-            memory: spec.proxies.memory.clone(),
+            memory: quantity::for_pod(&spec.proxies.memory),
             configuration: Configuration::Variables(variables),
             secrets: access.volume,
         }
@@ -63,7 +63,7 @@ impl Desired<'_> {
         fields.remove("replicas");
         spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
             json!(self.client_port());
-        tiers::equip(&self.cache.spec, &mut spec["template"]);
+        tiers::equip(&self.cache.spec, &self.tiers, &mut spec["template"]);
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             merge_fields(&mut spec["template"], patch);
         }

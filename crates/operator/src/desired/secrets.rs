@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use infinicache_manifests::proxy::REDIS_PORT;
+use infinicache_text::secret::{decode, password};
 use k8s_openapi::ByteString;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
@@ -46,9 +47,19 @@ impl Fresh {
 
 /// What is in a Secret under a key.
 pub fn entry(secret: &DynamicObject, key: &str) -> Option<String> {
+    String::from_utf8(entry_bytes(secret, key)?).ok()
+}
+
+/// Returns the password in a Secret as a proxy reads it from the mounted file.
+pub fn password_entry(secret: &DynamicObject, key: &str) -> Option<String> {
+    let text = decode(&entry_bytes(secret, key)?);
+    String::from_utf8(password(&text).to_vec()).ok()
+}
+
+fn entry_bytes(secret: &DynamicObject, key: &str) -> Option<Vec<u8>> {
     let value = secret.data.pointer("/data")?.get(key)?;
     let ByteString(bytes) = serde_json::from_value(value.clone()).ok()?;
-    String::from_utf8(bytes).ok()
+    Some(bytes)
 }
 
 impl Desired<'_> {

@@ -6,42 +6,46 @@
 use infinicache_manifests::proxy::SECRETS;
 use serde_json::{Value, json};
 
-use crate::resource::{CacheSpec, tiers::PrefixPolicy};
+use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
 const POLICIES: &str = "infinicache.io/policies";
 
-pub(super) fn variables(spec: &CacheSpec) -> impl Iterator<Item = (String, String)> {
-    let store = spec.store.clone().into_iter().flat_map(|store| {
-        [
-            ("INFINICACHE_STORE", Some(store.url)),
-            ("INFINICACHE_BACKUP_AFTER", store.backup_after),
-            ("INFINICACHE_PARK_AFTER", store.park_after),
-            ("INFINICACHE_STORE_MAX_BYTES", store.capacity),
-        ]
-    });
-    let file = spec
-        .policies
-        .as_ref()
-        .map(|_| format!("{SECRETS}/policies"));
-    let all = store.chain([("INFINICACHE_POLICY_FILE", file)]);
-    all.filter_map(|(name, value)| Some((name.to_owned(), value?)))
+/// The store and the policies of a spec, as proxies read them.
+#[derive(Clone, Debug)]
+pub(super) struct TierSettings {
+    pub(super) variables: Vec<(String, String)>,
+    /// The text of the policy file, if the spec has a list of policies.
+    policies: Option<String>,
+}
+
+impl TierSettings {
+    pub(super) fn new(spec: &CacheSpec) -> Result<Self, InvalidField> {
+        let store = spec.store.as_ref().map(|it| it.variables()).transpose()?;
+        let mut variables = store.unwrap_or_default();
+        let lines = |all: &Vec<PrefixPolicy>| all.iter().map(PrefixPolicy::line).collect();
+        let policies: Option<Result<String, _>> = spec.policies.as_ref().map(lines);
+        if policies.is_some() {
+            variables.push((
+                "INFINICACHE_POLICY_FILE".into(),
+                format!("{SECRETS}/policies"),
+            ));
+        }
+        Ok(Self {
+            variables,
+            policies: policies.transpose()?,
+        })
+    }
 }
 
 /// Adds credentials and policies to the template of the proxies' pods.
-pub(super) fn equip(spec: &CacheSpec, pod: &mut Value) {
+pub(super) fn equip(spec: &CacheSpec, settings: &TierSettings, pod: &mut Value) {
     if let Some(secret) = spec.store.as_ref().and_then(|it| it.secret_ref.as_ref()) {
         pod["spec"]["containers"][0]["envFrom"] = json!([{ "secretRef": secret }]);
     }
-    let Some(policies) = &spec.policies else {
+    let Some(policies) = &settings.policies else {
         return;
     };
-    pod["metadata"]["annotations"][POLICIES] = json!(
-        policies
-            .iter()
-            .cloned()
-            .map(PrefixPolicy::into_line)
-            .collect::<String>()
-    );
+    pod["metadata"]["annotations"][POLICIES] = json!(policies);
     let field =
         json!({ "apiVersion": "v1", "fieldPath": format!("metadata.annotations['{POLICIES}']") });
     let file = json!({ "downwardAPI": { "items": [{ "path": "policies", "fieldRef": field }] } });

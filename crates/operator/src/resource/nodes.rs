@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::schema::{at_least, duration, quantity, rules};
+use super::schema::{at_least, duration, memory, quantity, rules, size};
 
 /// Into how many chunks a large value is cut.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -62,7 +62,7 @@ pub struct Nodes {
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
-        "x-kubernetes-validations" = at_least("nodes.memory", "64Mi"),
+        "x-kubernetes-validations" = memory("nodes.memory", "64Mi"),
     ))]
     pub memory: String,
 
@@ -118,12 +118,12 @@ pub struct ClassNodes {
 
     /// What a node holds on its host's disk instead of in memory, such as 100Gi
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,5}(Mi|Gi|Ti)$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("disk")))]
     pub disk: Option<String>,
 
     /// In the place of nodes.memory; 1Gi is enough for a disk of 200Gi
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^([1-9][0-9]{2,5}Mi|[1-9][0-9]{0,3}Gi)$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("memory")))]
     pub memory: Option<String>,
 
     /// Merged into the template after nodes.podTemplate

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::{
     access::SecretName,
-    schema::{at_least, quantity},
+    schema::{at_least, memory, quantity},
 };
 
 /// The proxies of a cache: one leads, the others serve clients as well and take over.
@@ -29,7 +29,7 @@ pub struct Proxies {
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
-        "x-kubernetes-validations" = at_least("proxies.memory", "128Mi"),
+        "x-kubernetes-validations" = memory("proxies.memory", "128Mi"),
     ))]
     pub memory: String,
 

@@ -3,13 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::SecretName;
-
-/// What a proxy reads as a duration, or as none.
-const DELAY: &str = r"^(never|[0-9]{1,5}(s|m|h))$";
-
-/// What a proxy reads as bytes.
-const SIZE: &str = r"^([0-9]{1,18}|[0-9]{1,7}[KMGT]iB?)$";
+use super::{
+    access::SecretName,
+    schema::{date, delay, lifetime, size},
+    units::{FieldKind, InvalidField},
+};
 
 /// Where values outlive the nodes.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -25,18 +23,55 @@ pub struct BackingStore {
 
     /// A value of this age is copied to the store; 60s, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = DELAY))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("store.backupAfter")))]
     pub backup_after: Option<String>,
 
     /// A value that was not read for so long leaves the nodes; never, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = DELAY))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("store.parkAfter")))]
     pub park_after: Option<String>,
 
     /// Most bytes of values in the store, such as 500Gi; 1Ti, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[0-9]{1,6}(Mi|Gi|Ti)$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("store.capacity")))]
     pub capacity: Option<String>,
+}
+
+impl BackingStore {
+    /// Returns the variables that configure a proxy for this store.
+    ///
+    /// # Errors
+    ///
+    /// If a field is invalid.
+    pub fn variables(&self) -> Result<Vec<(String, String)>, InvalidField> {
+        use FieldKind::{Delay, Size};
+        let mut variables = vec![("INFINICACHE_STORE".to_owned(), self.url.clone())];
+        for (variable, field, kind, value) in [
+            (
+                "INFINICACHE_BACKUP_AFTER",
+                "store.backupAfter",
+                Delay,
+                &self.backup_after,
+            ),
+            (
+                "INFINICACHE_PARK_AFTER",
+                "store.parkAfter",
+                Delay,
+                &self.park_after,
+            ),
+            (
+                "INFINICACHE_STORE_MAX_BYTES",
+                "store.capacity",
+                Size,
+                &self.capacity,
+            ),
+        ] {
+            if let Some(value) = value {
+                variables.push((variable.to_owned(), kind.for_proxy(field, value)?));
+            }
+        }
+        Ok(variables)
+    }
 }
 
 /// What becomes of the values of some keys.
@@ -49,17 +84,17 @@ pub struct PrefixPolicy {
 
     /// The time to live of a value that is stored without one
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,7}(s|m|h)$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = lifetime("ttl")))]
     pub ttl: Option<String>,
 
     /// In the place of store.backupAfter
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = DELAY))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("backupAfter")))]
     pub backup_after: Option<String>,
 
     /// In the place of store.parkAfter
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = DELAY))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("parkAfter")))]
     pub park_after: Option<String>,
 
     /// Where a key that misses is fetched, such as s3://BUCKET/{key}: {key} is what follows the prefix
@@ -80,36 +115,42 @@ pub struct PrefixPolicy {
     #[schemars(regex(pattern = r"^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$"))]
     pub code: Option<String>,
 
-    /// A value gets a data chunk for each so many bytes, a power of two from 16Ki to 256Ki: more takes less CPU and more memory
+    /// A value gets a data chunk for each so many bytes, from 16Ki to 256Ki: more takes less CPU and more memory
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^(16|32|64|128|256)KiB?$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("unitMin")))]
     pub unit_min: Option<String>,
 
     /// Bytes of values that all keys with the prefix may have on nodes, such as 10Gi
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = SIZE))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("quota")))]
     pub quota: Option<String>,
 
     /// For so many bytes of values nodes are woken ahead, once
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = SIZE))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("warm")))]
     pub warm: Option<String>,
 
     /// When all values with the prefix are dropped, such as 2027-01-31T12:00:00Z
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[0-9]{4}(-[0-9]{2}){2}T[0-9]{2}(:[0-9]{2}){2}Z$"))]
+    #[schemars(length(max = 40), extend("x-kubernetes-validations" = date("until")))]
     pub until: Option<String>,
 }
 
 impl PrefixPolicy {
-    /// Its line in a file of policies.
-    pub fn into_line(mut self) -> String {
-        let keys = format!("{}*", self.prefix);
-        let set = self
-            .settings()
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!(" {name}={}", value.as_ref()?)));
-        format!("{keys}{}\n", set.collect::<String>())
+    /// Returns its line in a policy file, in a form that every proxy reads.
+    ///
+    /// # Errors
+    ///
+    /// If a setting is invalid.
+    pub fn line(&self) -> Result<String, InvalidField> {
+        let mut line = format!("{}*", self.prefix);
+        for (name, kind, value) in self.clone().settings() {
+            if let Some(value) = value {
+                let field = format!("policies: {}*: {name}", self.prefix);
+                line += &format!(" {name}={}", kind.for_proxy(&field, value)?);
+            }
+        }
+        Ok(line + "\n")
     }
 
     /// The policy of such a line.
@@ -124,7 +165,7 @@ impl PrefixPolicy {
             prefix,
             ..Self::default()
         };
-        for (name, value) in policy.settings() {
+        for (name, _, value) in policy.settings() {
             *value = words
                 .clone()
                 .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.into()));
@@ -132,18 +173,19 @@ impl PrefixPolicy {
         policy
     }
 
-    fn settings(&mut self) -> [(&'static str, &mut Option<String>); 10] {
+    fn settings(&mut self) -> [(&'static str, FieldKind, &mut Option<String>); 10] {
+        use FieldKind::{Date, Delay, Lifetime, Size, Text, UnitSize};
         [
-            ("ttl", &mut self.ttl),
-            ("backup-after", &mut self.backup_after),
-            ("park-after", &mut self.park_after),
-            ("origin", &mut self.origin),
-            ("class", &mut self.class),
-            ("code", &mut self.code),
-            ("unit-min", &mut self.unit_min),
-            ("quota", &mut self.quota),
-            ("warm", &mut self.warm),
-            ("until", &mut self.until),
+            ("ttl", Lifetime, &mut self.ttl),
+            ("backup-after", Delay, &mut self.backup_after),
+            ("park-after", Delay, &mut self.park_after),
+            ("origin", Text, &mut self.origin),
+            ("class", Text, &mut self.class),
+            ("code", Text, &mut self.code),
+            ("unit-min", UnitSize, &mut self.unit_min),
+            ("quota", Size, &mut self.quota),
+            ("warm", Size, &mut self.warm),
+            ("until", Date, &mut self.until),
         ]
     }
 }

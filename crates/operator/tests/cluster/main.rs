@@ -6,6 +6,7 @@
 //! And the tests:
 //!
 //! - `creation`, `changes`, `trouble`: what becomes of a cache, and what its status says;
+//! - `units`: sizes, durations, dates and passwords as people write them;
 //! - `convergence`: from whatever state, whatever goes wrong on the way;
 //! - `hibernation`: its proxies go, and come back; `doorman`: who has them started;
 //! - `rights`: what is done is what may be done;
@@ -26,3 +27,4 @@ mod scenarios;
 mod script;
 mod trouble;
 mod truth;
+mod units;

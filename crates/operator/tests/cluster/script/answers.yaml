@@ -179,27 +179,41 @@
 - what: nodes that are too small
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.memory: Invalid value: \"\": nodes.memory: a quantity of at least 64Mi"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.memory: Invalid value: \"\": nodes.memory: a size such as 512MiB, 1.5Gi or 1G, at least 64Mi"
     /reason: Invalid
 - what: a memory that is none
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.memory: Invalid value: \"\": nodes.memory: a quantity of at least 64Mi"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.memory: Invalid value: \"\": nodes.memory: a size such as 512MiB, 1.5Gi or 1G, at least 64Mi"
     /reason: Invalid
 - what: a duration that is too long
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.surviveOutage: Invalid value: \"string\": nodes.surviveOutage: a duration such as 90s or 24h, at most 1h"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes.surviveOutage: Invalid value: \"string\": nodes.surviveOutage: a duration such as 90s, 1h30m or 7d, at most 1h"
     /reason: Invalid
 - what: a duration that is none
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.idle.hibernateAfter: Invalid value: \"string\": idle.hibernateAfter: a duration such as 90s or 24h, at least 1m"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.idle.hibernateAfter: Invalid value: \"string\": idle.hibernateAfter: a duration such as 90s, 1h30m or 7d, at least 1m"
     /reason: Invalid
 - what: a duration that is too short
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.idle.hibernateAfter: Invalid value: \"string\": idle.hibernateAfter: a duration such as 90s or 24h, at least 1m"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.idle.hibernateAfter: Invalid value: \"string\": idle.hibernateAfter: a duration such as 90s, 1h30m or 7d, at least 1m"
+    /reason: Invalid
+- what: sizes, durations and dates in other spellings
+  status: 201
+  tells:
+    /spec/nodes/memory: 300 mib
+    /spec/policies:
+    - prefix: a/
+      quota: 1gb
+      ttl: 7 days
+      until: "2027-01-31T14:00:00+02:00"
+- what: a quota with an unknown unit
+  status: 422
+  tells:
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.policies[0].quota: Invalid value: \"string\": quota: a size such as 512MiB, 1.5Gi or 1G"
     /reason: Invalid
 - what: too many chunks
   status: 422

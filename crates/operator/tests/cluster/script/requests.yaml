@@ -192,7 +192,7 @@
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
-    spec: {idle: {hibernateAfter: 1d}}
+    spec: {idle: {hibernateAfter: soon}}
 - what: a duration that is too short
   ask: create infinicache.io/v1alpha1/caches
   body:
@@ -200,6 +200,27 @@
     kind: Cache
     metadata: {name: media2}
     spec: {idle: {hibernateAfter: 1s}}
+- what: sizes, durations and dates in other spellings
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: dry}
+    spec:
+      nodes: {memory: 300 mib, surviveOutage: 0.5h}
+      proxies: {memory: 1000000000}
+      idle: {hibernateAfter: 1d}
+      classes: [{name: disk, max: 3, disk: 1.5Gi, memory: 1G}]
+      store: {url: "s3://b", backupAfter: 1h30m, parkAfter: Never, capacity: "1e12"}
+      policies: [{prefix: a/, ttl: 7 days, quota: 1gb, until: "2027-01-31T14:00:00+02:00"}]
+  tells: [/spec/nodes/memory, /spec/policies]
+- what: a quota with an unknown unit
+  ask: create infinicache.io/v1alpha1/caches
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: media2}
+    spec: {policies: [{prefix: a/, quota: 1 gig}]}
 - what: too many chunks
   ask: create infinicache.io/v1alpha1/caches
   body:
