@@ -5,7 +5,9 @@
 
 use std::{fmt::Display, str::FromStr, time::Instant};
 
-use infinicache_daemon::units::{ByteSize, parse_duration};
+use infinicache_daemon::units::{
+    ByteSize, format_date, format_duration, parse_date, parse_duration,
+};
 use infinicache_erasure::Code;
 use infinicache_wire::{InstanceId, Version, WriteId, write_reference::WriteReference};
 use libfuzzer_sys::fuzz_target;
@@ -25,6 +27,10 @@ fuzz_target!(|text: &str| {
     // Deadlines are made of it.
     if let Ok(duration) = parse_duration(text) {
         let _ = Instant::now() + duration;
+        assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
+    }
+    if let Ok(date) = parse_date(text) {
+        assert_eq!(parse_date(&format_date(date)), Ok(date));
     }
 });
 
