@@ -25,6 +25,7 @@
 //!
 //! - `redis_*`: what a Redis client sees;
 //! - `tenants`: those who share it, and see nothing of each other;
+//! - `files`: users, passwords, secrets and policies as people save them, and their reloads;
 //! - `clients`: the Rust client beside it; `fronts`: clients of a front; `failover`: what they see
 //!   when the proxy is lost; `replicas`: several proxies that take over from each other;
 //! - `connections`: more of them than there may be, and those whose client vanishes;
@@ -71,6 +72,7 @@ mod direct;
 mod evacuation;
 mod failover;
 mod faults;
+mod files;
 mod fronts;
 mod frozen;
 mod half_written;
