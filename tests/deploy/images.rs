@@ -71,6 +71,7 @@ fn no_code_of_the_proxy_is_in_the_image_of_a_node() {
         "infinicache-node",
         "infinicache-outbox",
         "infinicache-socket",
+        "infinicache-text",
         "infinicache-wire",
     ];
     assert_eq!(ours.into_iter().collect::<Vec<_>>(), expected);

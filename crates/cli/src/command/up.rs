@@ -333,7 +333,7 @@ mod tests {
         assert!(said.contains("254") && said.contains("255"), "{said}");
         assert!(refusal("--nodes 1000").contains("at most 512"));
         assert!(refusal("--memory 1KiB").contains("at least 1MiB"));
-        assert!(refusal("--memory lots").contains("a whole number is expected first"));
+        assert!(refusal("--memory lots").contains("expected a size such as"));
         assert!(refusal("--idle-window 0").contains("idle-window"));
         assert!(refusal("--port 6380").contains("both 6380"));
         assert!(refusal("--secret short").contains("INFINICACHE_SECRET"));
