@@ -27,6 +27,7 @@
 //! - `pieces`: uploads by `APPEND` and `SETRANGE`; `flush`: `FLUSHALL ASYNC`; `scripts`: their atomicity;
 //! - `leader_change`: settings, users and scripts after a failover or hibernation;
 //! - `tenants`: those who share it, and see nothing of each other;
+//! - `files`: users, passwords, secrets and policies as people save them, and their reloads;
 //! - `clients`: the Rust client beside it; `fronts`: clients of a front; `failover`: what they see
 //!   when the proxy is lost; `replicas`: several proxies that take over from each other;
 //! - `connections`: more of them than there may be, and those whose client vanishes;
@@ -73,6 +74,7 @@ mod direct;
 mod evacuation;
 mod failover;
 mod faults;
+mod files;
 mod flush;
 mod fronts;
 mod frozen;
