@@ -1,8 +1,8 @@
 //! The `bit` library: numbers as 32 bits.
 
-use mlua::{Lua, Result, Table, Variadic};
+use mlua::{Lua, MultiValue, Result, Table};
 
-use crate::fallible;
+use crate::{fallible, stop::Stop};
 
 /// A number as its lowest 32 bits.
 fn bits(number: f64) -> i32 {
@@ -21,8 +21,13 @@ pub(crate) fn library(lua: &Lua) -> Result<Table> {
     one("bswap", i32::swap_bytes)?;
 
     let many = |name, join: fn(i32, i32) -> i32| {
-        let function = fallible::function(lua, move |_, (first, rest): (f64, Variadic<f64>)| {
-            Ok(rest.iter().map(|&it| bits(it)).fold(bits(first), join))
+        let function = fallible::function(lua, move |lua, (first, rest): (f64, MultiValue)| {
+            // Each argument may be a long string that has to be parsed.
+            let stop = Stop::of(lua);
+            rest.into_iter().try_fold(bits(first), |joined, value| {
+                stop.check()?;
+                Ok(join(joined, bits(lua.unpack(value)?)))
+            })
         })?;
         library.raw_set(name, function)
     };

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use mlua::{Lua, LuaString, Result, Table, Value};
 use redis_protocol::resp2::types::BytesFrame;
 
+use crate::{limits, stop::Stop};
+
 /// How deep the tables may be that a script answers with.
 const DEEPEST: usize = 100;
 
@@ -14,20 +16,28 @@ const LONGEST: usize = 64 << 20;
 /// What a string or a number takes besides its bytes.
 const ITEM_COST: usize = 64;
 
-/// How much may still leave a script.
-pub(crate) struct Room(usize);
-
-impl Default for Room {
-    fn default() -> Self {
-        Self(LONGEST)
-    }
+/// How much may still leave a script. Taking from it also fails once the script must end.
+pub(crate) struct Room {
+    bytes: usize,
+    stop: Stop,
 }
 
 impl Room {
+    pub(crate) fn new(stop: Stop) -> Self {
+        let bytes = LONGEST;
+        Self { bytes, stop }
+    }
+
     /// Takes so many bytes, and what a value costs besides.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<()> {
-        let left = self.0.checked_sub(bytes.saturating_add(ITEM_COST));
-        self.0 = left.ok_or_else(|| mlua::Error::runtime("a script gives 64 MiB at most"))?;
+        self.extend(bytes.saturating_add(ITEM_COST))
+    }
+
+    /// Takes more bytes for a value that is already counted.
+    pub(crate) fn extend(&mut self, bytes: usize) -> Result<()> {
+        self.stop.check()?;
+        let left = self.bytes.checked_sub(bytes);
+        self.bytes = left.ok_or_else(|| mlua::Error::runtime("a script gives 64 MiB at most"))?;
         Ok(())
     }
 }
@@ -56,13 +66,13 @@ pub(crate) fn to_lua(lua: &Lua, reply: &BytesFrame) -> Result<Value> {
 }
 
 /// What a script answers with. Numbers lose their fraction, and a table ends at its first `nil`.
-pub(crate) fn from_lua(value: &Value) -> Result<BytesFrame> {
-    reply(value, DEEPEST, &mut Room::default())
+pub(crate) fn from_lua(value: &Value, stop: &Stop) -> Result<BytesFrame> {
+    reply(value, DEEPEST, &mut Room::new(stop.clone()))
 }
 
 /// The arguments of a command that a script calls.
-pub(crate) fn arguments(args: &Table) -> Result<Vec<Bytes>> {
-    let mut room = Room::default();
+pub(crate) fn arguments(args: &Table, stop: &Stop) -> Result<Vec<Bytes>> {
+    let mut room = Room::new(stop.clone());
     let args = args.sequence_values::<LuaString>();
     args.map(|arg| {
         let arg = arg?;
@@ -86,7 +96,7 @@ fn reply(value: &Value, deeper: usize, room: &mut Room) -> Result<BytesFrame> {
         Value::Integer(number) => BytesFrame::Integer(*number),
         Value::Number(number) => BytesFrame::Integer(*number as i64),
         Value::String(text) => BytesFrame::BulkString(text.as_bytes().to_vec().into()),
-        Value::Table(table) => return of_table(table, deeper, room),
+        Value::Table(table) => return limits::with_level_stack(|| of_table(table, deeper, room)),
         _ => BytesFrame::Null,
     })
 }
@@ -96,13 +106,17 @@ fn of_table(table: &Table, deeper: usize, room: &mut Room) -> Result<BytesFrame>
         return Ok(error(b"ERR reached lua stack limit"));
     };
     if let Value::String(text) = table.raw_get("err")? {
+        room.take(text.as_bytes().len())?;
         return Ok(error(&text.as_bytes()));
     }
     if let Value::String(text) = table.raw_get("ok")? {
+        room.take(text.as_bytes().len())?;
         return Ok(BytesFrame::SimpleString(one_line(&text.as_bytes()).into()));
     }
     if let Value::Number(number) = table.raw_get("double")? {
-        return Ok(BytesFrame::BulkString(number.to_string().into()));
+        let text = number.to_string();
+        room.take(text.len())?;
+        return Ok(BytesFrame::BulkString(text.into()));
     }
     let mut items = Vec::new();
     loop {

@@ -1,25 +1,34 @@
-//! Functions of ours that can fail: a script catches their errors as texts.
+//! Host functions that can fail. A script catches their errors as strings.
+//!
+//! mlua would raise a userdata with a traceback, whose memory the interpreter does not count.
 
 use mlua::{Error, FromLuaMulti, Function, IntoLuaMulti, Lua, MultiValue, Result, Value};
 
-/// A function that gives `true` and what `run` gives, or `false` and why that failed. The prelude makes
-/// an error of it, which tells the line of the script.
+use crate::{limits, position};
+
+/// Creates a function that returns `true` and the results of `run`, or `false` and its error
+/// message with the position in the script. `results` in `standard.lua` raises that message.
 pub(crate) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     run: impl Fn(&Lua, A) -> Result<R> + 'static,
 ) -> Result<Function> {
     lua.create_function(move |lua, args: MultiValue| {
-        let given = A::from_lua_multi(args, lua).and_then(|args| run(lua, args));
-        let why = match given.and_then(|given| given.into_lua_multi(lua)) {
-            Ok(mut given) => {
-                given.push_front(Value::Boolean(true));
-                return Ok(given);
-            }
-            // There is none for a text.
-            Err(Error::MemoryError(why)) => return Err(Error::MemoryError(why)),
-            Err(Error::RuntimeError(why)) => why,
-            Err(other) => other.to_string(),
-        };
-        (false, why).into_lua_multi(lua)
+        let result = A::from_lua_multi(args, lua).and_then(|args| run(lua, args));
+        outcome(lua, result)
     })
+}
+
+/// Converts the result of a host function as [`function`] does.
+pub(crate) fn outcome(lua: &Lua, result: Result<impl IntoLuaMulti>) -> Result<MultiValue> {
+    let why = match result.and_then(|values| values.into_lua_multi(lua)) {
+        Ok(mut values) => {
+            values.push_front(Value::Boolean(true));
+            return Ok(values);
+        }
+        // The interpreter always holds this string, so returning it allocates nothing.
+        Err(Error::MemoryError(_)) => return (false, limits::OUT_OF_MEMORY).into_lua_multi(lua),
+        Err(Error::RuntimeError(why)) => why,
+        Err(other) => other.to_string(),
+    };
+    (false, position::locate(lua, &why, None)).into_lua_multi(lua)
 }

@@ -11,7 +11,8 @@ use crate::{
     convert::Room,
     fallible,
     json_settings::{FUNCTIONS, InvalidNumbers, JsonSettings},
-    number,
+    limits, number,
+    stop::Stop,
 };
 
 fn refuse<T>(why: impl ToString) -> Result<T> {
@@ -21,7 +22,7 @@ fn refuse<T>(why: impl ToString) -> Result<T> {
 fn encode(lua: &Lua, value: &Value, settings: JsonSettings) -> Result<LuaString> {
     let mut writer = JsonWriter {
         text: Vec::new(),
-        room: Room::default(),
+        room: Room::new(Stop::of(lua)),
         settings,
     };
     writer.put(value, 0)?;
@@ -51,7 +52,7 @@ impl JsonWriter {
                 Some(length) => {
                     for place in 1..=length {
                         self.text.push(if place == 1 { b'[' } else { b',' });
-                        self.put(&table.raw_get(place)?, depth + 1)?;
+                        self.put_nested(&table.raw_get(place)?, depth + 1)?;
                     }
                     self.text.push(b']');
                 }
@@ -66,10 +67,15 @@ impl JsonWriter {
         Ok(())
     }
 
+    fn put_nested(&mut self, value: &Value, depth: usize) -> Result<()> {
+        limits::with_level_stack(|| self.put(value, depth))
+    }
+
     /// How many places a table has, if it becomes an array.
-    fn length(&self, table: &Table) -> Result<Option<i64>> {
+    fn length(&mut self, table: &Table) -> Result<Option<i64>> {
         let (mut highest, mut count) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
+            self.room.extend(0)?;
             let (Value::Integer(place @ 1..), _) = pair? else {
                 return Ok(None);
             };
@@ -102,7 +108,7 @@ impl JsonWriter {
                 }
             }
             self.text.push(b':');
-            self.put(&value, depth)?;
+            self.put_nested(&value, depth)?;
         }
         self.text.push(b'}');
         Ok(())
@@ -122,7 +128,6 @@ impl JsonWriter {
     }
 
     fn put_string(&mut self, string: &[u8]) -> Result<()> {
-        // Of some bytes there are six in the text.
         self.room.take(string.len())?;
         self.text.push(b'"');
         for &byte in string {
@@ -134,6 +139,7 @@ impl JsonWriter {
                 0x0c => b'f',
                 b'\r' => b'r',
                 0..0x20 | 0x7f => {
+                    self.room.extend(5)?;
                     self.text.extend(format!("\\u{byte:04x}").into_bytes());
                     continue;
                 }
@@ -142,6 +148,7 @@ impl JsonWriter {
                     continue;
                 }
             };
+            self.room.extend(1)?;
             self.text.extend([b'\\', letter]);
         }
         self.text.push(b'"');
@@ -156,6 +163,7 @@ fn decode(lua: &Lua, text: &LuaString, settings: JsonSettings) -> Result<Value> 
     }
     let mut reader = JsonReader {
         lua,
+        stop: Stop::of(lua),
         text: &text,
         at: 0,
         begun: 0,
@@ -180,6 +188,7 @@ enum Token {
 
 struct JsonReader<'a> {
     lua: &'a Lua,
+    stop: Stop,
     text: &'a [u8],
     at: usize,
     /// Where the last token began, and what it was to be.
@@ -190,6 +199,7 @@ struct JsonReader<'a> {
 
 impl JsonReader<'_> {
     fn next(&mut self, wanted: &'static str) -> Result<Token> {
+        self.stop.check()?;
         self.wanted = wanted;
         let rest = &self.text[self.at..];
         let blank = rest.iter().take_while(|it| b" \t\n\r".contains(it)).count();
@@ -230,8 +240,8 @@ impl JsonReader<'_> {
                 let text = format!("Found too many nested data structures ({depth})");
                 refuse(format!("{text} at character {}", self.at))
             }
-            Token::Mark(b'{') => self.object(depth + 1),
-            Token::Mark(b'[') => self.array(depth + 1),
+            Token::Mark(b'{') => limits::with_level_stack(|| self.object(depth + 1)),
+            Token::Mark(b'[') => limits::with_level_stack(|| self.array(depth + 1)),
             other => self.unexpected(&other),
         }
     }

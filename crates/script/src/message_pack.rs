@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut};
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
-use crate::{convert::Room, fallible};
+use crate::{convert::Room, fallible, limits, stop::Stop};
 
 /// Tables within tables from here on are written as `nil`, as by Redis.
 const DEEPEST_PACKED: usize = 16;
@@ -16,7 +16,7 @@ fn pack(lua: &Lua, (values, count): (Table, usize)) -> Result<LuaString> {
     if count == 0 {
         return Err(Error::runtime("MessagePack pack needs input."));
     }
-    let (mut packed, mut room) = (Vec::new(), Room::default());
+    let (mut packed, mut room) = (Vec::new(), Room::new(Stop::of(lua)));
     for place in 1..=count {
         put(&mut packed, &values.raw_get(place)?, 0, &mut room)?;
     }
@@ -111,6 +111,7 @@ fn put_length(packed: &mut Vec<u8>, kind: u8, length: usize) {
 fn put_table(packed: &mut Vec<u8>, table: &Table, depth: usize, room: &mut Room) -> Result<()> {
     let (mut count, mut highest) = (0, Some(0));
     for pair in table.pairs::<Value, Value>() {
+        room.extend(0)?;
         let (key, _) = pair?;
         count += 1;
         highest = match key {
@@ -155,10 +156,10 @@ fn unpack(
     let Some(mut rest) = text.get(offset..) else {
         return Err(Error::runtime("Start offset greater than input length."));
     };
-    let (values, mut count) = (lua.create_table()?, 0);
+    let (stop, values, mut count) = (Stop::of(lua), lua.create_table()?, 0);
     while !rest.is_empty() && count < limit {
         count += 1;
-        values.raw_set(count, read(lua, &mut rest, DEEPEST_READ)?)?;
+        values.raw_set(count, read(lua, &stop, &mut rest, DEEPEST_READ)?)?;
     }
     let next = match rest.len() {
         0 => -1,
@@ -167,7 +168,8 @@ fn unpack(
     Ok((values, count, next))
 }
 
-fn read(lua: &Lua, rest: &mut &[u8], deeper: usize) -> Result<Value> {
+fn read(lua: &Lua, stop: &Stop, rest: &mut &[u8], deeper: usize) -> Result<Value> {
+    stop.check()?;
     let missing = || Error::runtime("Missing bytes in input.");
     let cut = |_| missing();
     let kind = rest.try_get_u8().map_err(cut)?;
@@ -196,8 +198,8 @@ fn read(lua: &Lua, rest: &mut &[u8], deeper: usize) -> Result<Value> {
                 _ => return Err(Error::runtime("Bad data format in input.")),
             };
             return match kind {
-                0x80..0x90 | 0xde | 0xdf => read_table(lua, rest, length, true, deeper),
-                0x90..0xa0 | 0xdc | 0xdd => read_table(lua, rest, length, false, deeper),
+                0x80..0x90 | 0xde | 0xdf => read_table(lua, stop, rest, length, true, deeper),
+                0x90..0xa0 | 0xdc | 0xdd => read_table(lua, stop, rest, length, false, deeper),
                 _ => {
                     let (text, after) = rest.split_at_checked(length).ok_or_else(missing)?;
                     *rest = after;
@@ -211,6 +213,7 @@ fn read(lua: &Lua, rest: &mut &[u8], deeper: usize) -> Result<Value> {
 
 fn read_table(
     lua: &Lua,
+    stop: &Stop,
     rest: &mut &[u8],
     length: usize,
     has_keys: bool,
@@ -220,13 +223,14 @@ fn read_table(
         return Err(Error::runtime("reached lua stack limit"));
     };
     let table = lua.create_table()?;
+    let mut read_nested = || limits::with_level_stack(|| read(lua, stop, rest, deeper));
     for place in 1..=length {
         let key = if has_keys {
-            read(lua, rest, deeper)?
+            read_nested()?
         } else {
             Value::Integer(place as i64)
         };
-        table.raw_set(key, read(lua, rest, deeper)?)?;
+        table.raw_set(key, read_nested()?)?;
     }
     Ok(Value::Table(table))
 }

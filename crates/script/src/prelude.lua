@@ -1,21 +1,21 @@
 -- What a script of a Redis client sees, and nothing that reaches further.
 --
 -- The host gives what Lua has not; the answer is a function that runs a script.
-local host = ...
+local host, install_standard_library = ...
 
 local error, getmetatable, select, setmetatable, tostring, type, xpcall =
   error, getmetatable, select, setmetatable, tostring, type, xpcall
-local byte, format, load_text, setfenv = string.byte, string.format, loadstring, setfenv
+local byte, format, pcall, setfenv = string.byte, string.format, pcall, setfenv
+local major, minor, patch = host.version:match('(%d+)%.(%d+)%.(%d+)')
+
+-- The locals above stay the C functions.
+local results = install_standard_library(host)
 
 local redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_SLAVE = 1, REPL_REPLICA = 1, REPL_AOF = 2, REPL_ALL = 3,
-  log = host.log, REDIS_VERSION = host.version,
+  REDIS_VERSION = host.version, REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
 }
-do
-  local major, minor, patch = host.version:match('(%d+)%.(%d+)%.(%d+)')
-  redis.REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch
-end
 
 local function failure(text)
   return { err = text }
@@ -36,7 +36,7 @@ local function ask(is_call, ...)
       return failure('ERR Lua redis lib command arguments must be strings or integers')
     end
   end
-  return host.ask(args, is_call)
+  return results(pcall(host.ask, args, is_call))
 end
 
 local function unless_failed(reply)
@@ -76,7 +76,7 @@ function redis.sha1hex(...)
   if select('#', ...) ~= 1 then
     error('wrong number of arguments', 0)
   end
-  return host.sha1hex(tostring((...)))
+  return results(pcall(host.sha1hex, tostring((...))))
 end
 
 function redis.setresp(version)
@@ -90,50 +90,41 @@ function redis.replicate_commands() return true end
 function redis.set_repl() end
 function redis.breakpoint() return false end
 function redis.debug() end
-
--- What a function of the host gives after `true`, or an error where the script calls it.
-local function given(is_done, ...)
-  if is_done then return ... end
-  error((...), 3)
-end
+function redis.log() end
 
 local function library(functions)
   local all = {}
-  for name, ask in pairs(functions) do
-    all[name] = type(ask) == 'function' and function(...) return given(ask(...)) end or ask
+  for name, run in pairs(functions) do
+    all[name] = type(run) == 'function' and function(...) return results(pcall(run, ...)) end or run
   end
   return all
 end
 
 -- The host takes and gives many values as a table.
 local message_pack, structs, unpack = host.message_pack, host.structs, unpack
-local function values(is_done, found, count)
-  if is_done then return unpack(found, 1, count) end
-  error(found, 3)
-end
-local function place_and_values(is_done, found, count, place)
-  if is_done then return place, unpack(found, 1, count) end
-  error(found, 3)
-end
+local function values(found, count) return unpack(found, 1, count) end
+local function place_and_values(found, count, place) return place, unpack(found, 1, count) end
 local cmsgpack = {
-  pack = function(...) return given(message_pack.pack({ ... }, select('#', ...))) end,
-  unpack = function(text) return values(message_pack.unpack(text)) end,
+  pack = function(...) return results(pcall(message_pack.pack, { ... }, select('#', ...))) end,
+  unpack = function(text) return values(results(pcall(message_pack.unpack, text))) end,
   unpack_one = function(text, offset)
-    return place_and_values(message_pack.unpack(text, 1, offset))
+    return place_and_values(results(pcall(message_pack.unpack, text, 1, offset)))
   end,
   unpack_limit = function(text, limit, offset)
-    return place_and_values(message_pack.unpack(text, limit, offset))
+    return place_and_values(results(pcall(message_pack.unpack, text, limit, offset)))
   end,
 }
 local struct = {
-  pack = function(format, ...) return given(structs.pack(format, { ... })) end,
-  unpack = function(format, data, place) return values(structs.unpack(format, data, place)) end,
-  size = function(format) return given(structs.size(format)) end,
+  pack = function(format, ...) return results(pcall(structs.pack, format, { ... })) end,
+  unpack = function(format, data, place)
+    return values(results(pcall(structs.unpack, format, data, place)))
+  end,
+  size = function(format) return results(pcall(structs.size, format)) end,
 }
 
 -- Each has settings of its own.
 local function cjson()
-  local made = library(host.cjson())
+  local made = library(results(pcall(host.cjson)))
   made.new = cjson
   return made
 end
@@ -171,7 +162,7 @@ function seen.loadstring(text, name)
   if type(text) ~= 'string' or byte(text) == 27 then
     error('only text can be loaded', 2)
   end
-  local loaded, why = load_text(text, name)
+  local loaded, why = results(pcall(host.compile, text, name))
   return loaded and setfenv(loaded, globals), why
 end
 

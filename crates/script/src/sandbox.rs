@@ -1,35 +1,65 @@
 //! One run of a script, in an interpreter of its own.
 
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
+
 use bytes::Bytes;
 use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, LuaString, Result, StdLib, Table, Value, VmState,
+    Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, StdLib, Table, Value,
     chunk::ChunkMode,
 };
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
-    bits, convert, json, message_pack,
+    arguments::{self, Arguments},
+    bits,
+    compile::{Compiled, compile},
+    convert, fallible, json, limits, message_pack,
+    position::{self, SingleLine},
     script::{Digest, Script},
     shebang,
     stop::Stop,
-    structs,
+    strings, structs,
 };
 
 /// The version of Redis whose commands and texts all clients find, and scripts among them; they
 /// decide by it what they may send.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// What the interpreter runs before a script: it makes the world that the script sees.
-const PRELUDE: &str = include_str!("prelude.lua");
+/// Builds the environment that a script sees.
+static PRELUDE: OwnChunk = OwnChunk::new(include_str!("prelude.lua"));
 
-/// How errors call a script.
-const NAME: &str = "user_script";
+/// Guards the standard library. The prelude calls it.
+static STANDARD: OwnChunk = OwnChunk::new(include_str!("standard.lua"));
 
-/// After so many instructions it is looked whether the script is to end.
-const LOOK: u32 = 10_000;
+/// How long [`check`] may compile. An ordinary script of a megabyte takes milliseconds.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes that the interpreter may take.
-const MEMORY: usize = 64 << 20;
+/// Lua code of the sandbox itself, which is compiled once for all runs.
+struct OwnChunk {
+    source: &'static str,
+    bytecode: OnceLock<Vec<u8>>,
+}
+
+impl OwnChunk {
+    const fn new(source: &'static str) -> Self {
+        let bytecode = OnceLock::new();
+        Self { source, bytecode }
+    }
+
+    fn load(&self, lua: &Lua) -> Result<Function> {
+        if let Some(bytecode) = self.bytecode.get() {
+            let chunk = lua.load(&bytecode[..]).set_mode(ChunkMode::Binary);
+            return chunk.into_function();
+        }
+        let name = format!("={}", position::PRELUDE);
+        let function = lua.load(self.source).set_name(name).into_function()?;
+        self.bytecode.get_or_init(|| function.dump(false));
+        Ok(function)
+    }
+}
 
 /// What a script asks of who runs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +81,8 @@ pub fn run(
     stop: &Stop,
     ask: impl FnMut(Question) -> BytesFrame,
 ) -> BytesFrame {
-    evaluate(script, keys, args, stop, ask).unwrap_or_else(|failed| {
+    let reply = limits::with_interpreter_stack(|| evaluate(script, keys, args, stop, ask));
+    reply.unwrap_or_else(|failed| {
         let why = match stop.why() {
             Some(why) => why.to_owned(),
             None => format!("ERR {failed}"),
@@ -60,31 +91,39 @@ pub fn run(
     })
 }
 
-/// Whether a script can be compiled.
+/// Checks that a script compiles within the memory limit and within a second.
 ///
 /// # Errors
 ///
 /// The error that its client gets if not.
 pub fn check(script: &Script) -> std::result::Result<(), String> {
     script.flags()?;
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::new());
-    let compiled = lua.and_then(|lua| compile(&lua, script).map(drop));
-    compiled.map_err(|failed| uncompiled(&failed))
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    let is_in_time = || {
+        if Instant::now() < deadline {
+            return Ok(());
+        }
+        Err(mlua::Error::runtime("it took longer than 1 second"))
+    };
+    let why = limits::with_interpreter_stack(|| {
+        let lua = limits::interpreter(StdLib::NONE, &Stop::default())?;
+        let compiled = compile_script(&lua, script, is_in_time)?;
+        Ok(compiled.err().map(|why| why.to_string_lossy()))
+    });
+    match why {
+        Ok(None) => Ok(()),
+        Ok(Some(why)) | Err(mlua::Error::RuntimeError(why)) => Err(uncompiled(&why)),
+        Err(other) => Err(uncompiled(&other.to_string())),
+    }
 }
 
-fn compile(lua: &Lua, script: &Script) -> Result<Function> {
-    let chunk = lua
-        .load(shebang::code(&script.text))
-        .set_name(format!("={NAME}"));
-    chunk.set_mode(ChunkMode::Text).into_function()
+fn compile_script(lua: &Lua, script: &Script, check: impl Fn() -> Result<()>) -> Result<Compiled> {
+    let name = format!("={}", position::SCRIPT);
+    compile(lua, shebang::code(&script.text), name.as_bytes(), check)
 }
 
 /// The error that a client gets whose script cannot be compiled.
-fn uncompiled(failed: &mlua::Error) -> String {
-    let why = match failed {
-        mlua::Error::SyntaxError { message, .. } => message.clone(),
-        other => other.to_string(),
-    };
+fn uncompiled(why: &str) -> String {
     format!("ERR Error compiling script (new function): {why}")
 }
 
@@ -96,36 +135,44 @@ fn evaluate(
     mut ask: impl FnMut(Question) -> BytesFrame,
 ) -> Result<BytesFrame> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
-    let lua = Lua::new_with(libraries, LuaOptions::new())?;
-    lua.set_memory_limit(MEMORY)?;
-    let compiled = match compile(&lua, script) {
+    let lua = limits::interpreter(libraries, stop)?;
+    if !script.text.contains(&b'\n') {
+        lua.set_app_data(SingleLine);
+    }
+    let compiled = match compile_script(&lua, script, || stop.check())? {
         Ok(compiled) => compiled,
-        Err(failed) => return Ok(convert::error(uncompiled(&failed).as_bytes())),
+        Err(why) => {
+            return Ok(convert::error(
+                uncompiled(&why.to_string_lossy()).as_bytes(),
+            ));
+        }
     };
-    end_at(&lua, stop, LOOK)?;
+    let mut answer = |lua: &Lua, args: Table, is_call: bool| {
+        stop.check()?;
+        let args = convert::arguments(&args, stop)?;
+        let question = if is_call {
+            Question::Call(args)
+        } else {
+            Question::MayCall(args)
+        };
+        convert::to_lua(lua, &ask(question))
+    };
     lua.scope(|scope| {
         let host = host(&lua)?;
-        let ask = scope.create_function_mut(|lua, (args, is_call): (Table, bool)| {
-            if let Some(why) = stop.why() {
-                return Err(mlua::Error::runtime(why));
-            }
-            let args = convert::arguments(&args)?;
-            let question = if is_call {
-                Question::Call(args)
-            } else {
-                Question::MayCall(args)
-            };
-            convert::to_lua(lua, &ask(question))
+        let ask = scope.create_function_mut(|lua, (args, is_call)| {
+            fallible::outcome(lua, answer(lua, args, is_call))
         })?;
         host.raw_set("ask", ask)?;
-        let enter: Function = lua.load(PRELUDE).set_name("=prelude").call(host)?;
+        let enter: Function = PRELUDE.load(&lua)?.call((host, STANDARD.load(&lua)?))?;
         let strings = |of: &[Bytes]| lua.create_sequence_from(of.iter().map(|it| Text(it)));
-        let (is_done, value): (bool, Value) =
-            enter.call((compiled, strings(keys)?, strings(args)?))?;
-        if is_done {
-            return convert::from_lua(&value);
+        let (keys, args) = (strings(keys)?, strings(args)?);
+        limits::enforce(&lua, stop)?;
+        let ended: Result<(bool, Value)> = enter.call((compiled, keys, args));
+        lua.remove_global_hook();
+        match ended? {
+            (true, value) => convert::from_lua(&value, stop),
+            (false, error) => Ok(failure(script, &error, stop)),
         }
-        Ok(failure(script, &value, stop))
     })
 }
 
@@ -138,48 +185,40 @@ impl mlua::IntoLua for Text<'_> {
     }
 }
 
-/// Ends the script when it is to end: then each instruction fails, or it could catch the error and
-/// go on.
-fn end_at(lua: &Lua, stop: &Stop, every: u32) -> Result<()> {
-    let stop = stop.clone();
-    let triggers = HookTriggers::new().every_nth_instruction(every);
-    lua.set_global_hook(triggers, move |lua, _| match stop.why() {
-        None => Ok(VmState::Continue),
-        Some(why) => {
-            if every > 1 {
-                end_at(lua, &stop, 1)?;
-            }
-            Err(mlua::Error::runtime(why))
-        }
-    })
-}
-
-/// What the prelude needs, but for `call`.
+/// Returns what the prelude needs, except `ask`.
 fn host(lua: &Lua) -> Result<Table> {
     let host = lua.create_table()?;
     host.raw_set("version", REDIS_VERSION)?;
-    host.raw_set("cjson", lua.create_function(|lua, ()| json::library(lua))?)?;
+    host.raw_set("memory", limits::MEMORY)?;
     host.raw_set("bit", bits::library(lua)?)?;
     host.raw_set("message_pack", message_pack::library(lua)?)?;
+    host.raw_set("strings", strings::library(lua)?)?;
     host.raw_set("structs", structs::library(lua)?)?;
+    let cjson = |lua: &Lua, ()| json::library(lua);
+    host.raw_set("cjson", fallible::function(lua, cjson)?)?;
+    host.raw_set("compile", fallible::function(lua, load_string)?)?;
     let sha1hex = |_: &Lua, text: LuaString| Ok(Digest::of(&text.as_bytes()).to_string());
-    host.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    host.raw_set("log", lua.create_function(|_, ()| Ok(()))?)?;
-    host.raw_set("line", lua.create_function(|lua, ()| Ok(line(lua)))?)?;
+    host.raw_set("sha1hex", fallible::function(lua, sha1hex)?)?;
+    let to_int = |_: &Lua, number: f64| Ok(arguments::truncate(number) as i32);
+    host.raw_set("to_int", fallible::function(lua, to_int)?)?;
+    let locate = |lua: &Lua, (why, name): (LuaString, String)| {
+        Ok(position::locate(lua, &why.to_string_lossy(), Some(&name)))
+    };
+    host.raw_set("locate", fallible::function(lua, locate)?)?;
+    let line = lua.create_function(|lua, ()| Ok(position::line(lua)))?;
+    host.raw_set("line", line)?;
     Ok(host)
 }
 
-/// The line of the script that is being run.
-fn line(lua: &Lua) -> Option<usize> {
-    (0..)
-        .map_while(|level| {
-            lua.inspect_stack(level, |debug| {
-                let is_script = debug.source().short_src.as_deref() == Some(NAME);
-                is_script.then(|| debug.current_line()).flatten()
-            })
-        })
-        .flatten()
-        .next()
+/// `loadstring(text, name)`.
+fn load_string(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+    let (stop, args) = (Stop::of(lua), Arguments::new(lua, "loadstring", args));
+    let text = args.string(1)?.as_bytes();
+    let name = args.string(if args.get(2).is_nil() { 1 } else { 2 })?;
+    match compile(lua, &text, &name.as_bytes(), || stop.check())? {
+        Ok(function) => function.into_lua_multi(lua),
+        Err(why) => (Value::Nil, why).into_lua_multi(lua),
+    }
 }
 
 /// What is replied if a script ends with an error.
@@ -197,11 +236,8 @@ fn failure(script: &Script, failed: &Value, stop: &Stop) -> BytesFrame {
         .map(|it| it.as_bytes().to_vec());
     let mut text = text.unwrap_or_default();
     text.extend_from_slice(format!(" script: {}", script.digest).as_bytes());
-    // What was called last by a `return` has taken the place of the script.
-    let only_line = (!script.text.contains(&b'\n')).then_some(1);
-    let line = failed.raw_get::<Option<usize>>("line").ok().flatten();
-    if let Some(line) = line.or(only_line) {
-        text.extend_from_slice(format!(", on @{NAME}:{line}").as_bytes());
+    if let Ok(Some(line)) = failed.raw_get::<Option<usize>>("line") {
+        text.extend_from_slice(format!(", on @{}:{line}", position::SCRIPT).as_bytes());
     }
     text.push(b'.');
     convert::error(&text)
@@ -209,7 +245,7 @@ fn failure(script: &Script, failed: &Value, stop: &Stop) -> BytesFrame {
 
 #[cfg(test)]
 mod tests {
-    use std::{thread, time::Duration};
+    use std::thread;
 
     use super::*;
 

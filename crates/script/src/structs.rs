@@ -12,7 +12,7 @@
 
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
-use crate::{convert::Room, fallible};
+use crate::{convert::Room, fallible, stop::Stop};
 
 /// Most bytes of an integer.
 const LONGEST_INTEGER: usize = 32;
@@ -23,6 +23,7 @@ const ALIGNMENT: usize = 8;
 /// What is left of a format, and what it has said so far of how items are laid out.
 struct Format<'a> {
     rest: &'a [u8],
+    stop: Stop,
     is_big_endian: bool,
     alignment: usize,
 }
@@ -35,10 +36,11 @@ struct FormatItem {
 }
 
 impl<'a> Format<'a> {
-    fn new(format: &'a [u8]) -> Self {
+    fn new(lua: &Lua, format: &'a [u8]) -> Self {
         let end = format.iter().position(|&byte| byte == 0);
         Self {
             rest: &format[..end.unwrap_or(format.len())],
+            stop: Stop::of(lua),
             is_big_endian: false,
             alignment: 1,
         }
@@ -47,6 +49,7 @@ impl<'a> Format<'a> {
     /// The next item, which comes after `at` bytes.
     fn next(&mut self, at: usize) -> Result<Option<FormatItem>> {
         while let [letter, rest @ ..] = self.rest {
+            self.stop.check()?;
             self.rest = rest;
             let size = match letter {
                 b'b' | b'B' | b'x' => 1,
@@ -115,8 +118,8 @@ fn refuse<T>(why: impl ToString) -> Result<T> {
 /// The values of a table one after the other, as `format` has them.
 fn pack(lua: &Lua, (format, values): (LuaString, Table)) -> Result<LuaString> {
     let format = format.as_bytes();
-    let (mut format, mut packed) = (Format::new(&format), Vec::new());
-    let (mut room, mut place) = (Room::default(), 0);
+    let (mut format, mut packed) = (Format::new(lua, &format), Vec::new());
+    let (mut room, mut place) = (Room::new(Stop::of(lua)), 0);
     let mut next = || {
         place += 1;
         values.raw_get::<Value>(place)
@@ -173,7 +176,7 @@ fn unpack(
     (format, data, place): (LuaString, LuaString, Option<i64>),
 ) -> Result<(Table, usize)> {
     let (format, data) = (format.as_bytes(), data.as_bytes());
-    let mut format = Format::new(&format);
+    let mut format = Format::new(lua, &format);
     let Some(mut at) = usize::try_from(place.unwrap_or(1))
         .unwrap_or(0)
         .checked_sub(1)
@@ -250,9 +253,9 @@ fn number(letter: u8, mut bytes: Vec<u8>) -> f64 {
 }
 
 /// The bytes of all items together.
-fn size(_: &Lua, format: LuaString) -> Result<usize> {
+fn size(lua: &Lua, format: LuaString) -> Result<usize> {
     let format = format.as_bytes();
-    let (mut format, mut size) = (Format::new(&format), 0);
+    let (mut format, mut size) = (Format::new(lua, &format), 0);
     while let Some(item) = format.next(size)? {
         if matches!(item.letter, b's' | b'c') && item.size == 0 {
             return refuse("variable-length string");

@@ -1,0 +1,4 @@
+//! Tests of whole scripts.
+
+mod against_c;
+mod hostile;
