@@ -1,5 +1,7 @@
 //! The libraries of scripts: what they read of any bytes, they write as bytes that read the same.
 //!
+//! The bytes are also a pattern and its subject.
+//!
 //! The order of a table's keys may change, so that only lengths are compared.
 #![no_main]
 
@@ -25,6 +27,12 @@ end
 check(cjson.encode, cjson.decode)
 check(cmsgpack.pack, cmsgpack.unpack)
 pcall(struct.unpack, ARGV[1], ARGV[1])
+-- Short enough that backtracking ends quickly.
+local pattern, subject = ARGV[1]:sub(1, 14), ARGV[1]:sub(15, 28)
+pcall(string.find, subject, pattern)
+pcall(string.gsub, subject, pattern, ARGV[1]:sub(29, 34))
+local is_valid, copy = pcall(string.gsub, subject, pattern, '%0')
+assert(not is_valid or copy == subject, 'replacing each match by itself changes the subject')
 return 'fine'";
 
 fuzz_target!(|bytes: &[u8]| {
