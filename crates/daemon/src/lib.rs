@@ -8,11 +8,12 @@
 //! - [`signals`]: what asks a process to stop;
 //! - [`memory`]: how much memory the process has;
 //! - [`files`]: how many files it may have open;
-//! - [`exposition`]: what its metrics look like;
+//! - [`exposition`]: what its metrics look like; [`deprecated`]: their former names;
 //! - [`process_metrics`]: those of any process.
 #![forbid(unsafe_code)]
 
 mod chain;
+pub mod deprecated;
 pub mod exposition;
 pub mod files;
 mod follow;

@@ -1,6 +1,7 @@
 //! Logs: to standard error, as text or JSON, filtered by a directive.
 //!
-//! `INFINICACHE_LOG` is a filter such as `info` or `infinicache_node=debug`,
+//! `INFINICACHE_LOG` is a filter such as `info` or `infinicache_node=debug`. It may name spans
+//! and their fields, as in `[connection{peer=127.0.0.1:5000}]=debug`.
 //! `INFINICACHE_LOG_FORMAT` is `text` or `json`.
 
 use std::{
@@ -9,7 +10,9 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use tracing_subscriber::{filter::Targets, prelude::*, registry};
+use tracing_subscriber::{
+    EnvFilter, Registry, filter::Targets, layer::Filter, prelude::*, registry,
+};
 
 use crate::traces::{self, TraceExporter, TraceOptions};
 
@@ -34,9 +37,7 @@ pub fn filter_from_env() -> String {
 ///
 /// If the filter, the format or the collector means nothing, or logs go somewhere already.
 pub fn init(filter: &str, traces: &TraceOptions) -> anyhow::Result<Option<TraceExporter>> {
-    let filter: Targets = filter
-        .parse()
-        .with_context(|| format!("unusable log filter {filter:?}"))?;
+    let filter = parse_filter(filter).with_context(|| format!("unusable log filter {filter:?}"))?;
     let events = tracing_subscriber::fmt::layer()
         .with_writer(stderr)
         // Where there is no place for an event there is none to say so either.
@@ -54,4 +55,13 @@ pub fn init(filter: &str, traces: &TraceOptions) -> anyhow::Result<Option<TraceE
     layers.extend(spans);
     registry().with(layers).try_init()?;
     Ok(exporter)
+}
+
+/// Parses a log filter. Only one that names spans or fields pays for tracking them.
+fn parse_filter(filter: &str) -> anyhow::Result<Box<dyn Filter<Registry> + Send + Sync>> {
+    Ok(if filter.contains('[') {
+        Box::new(EnvFilter::builder().parse(filter)?)
+    } else {
+        Box::new(filter.parse::<Targets>()?)
+    })
 }
