@@ -48,12 +48,13 @@
 //! - `closed_chunks`: chunks of which no unit is wanted any more;
 //! - [`store`]: the chunks;
 //! - `disk`: a file for their units, if they are not to be in memory; `spill`: requests that wait for it;
-//! - `metrics`: what the node reports to operators.
+//! - `metrics`: what the node reports to operators; `deprecated`: the former names of that.
 #![forbid(unsafe_code)]
 
 pub mod acceptor;
 mod closed_chunks;
 pub mod config;
+mod deprecated;
 mod dial;
 mod direct;
 mod disk;

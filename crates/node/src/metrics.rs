@@ -12,6 +12,8 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
+use crate::deprecated;
+
 /// Everything that only grows.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
@@ -109,7 +111,7 @@ impl Counters {
         ] {
             registry.register(name, help, counter.clone());
         }
-        exposition::text(&registry)
+        deprecated::METRICS.add_to(&exposition::text(&registry))
     }
 }
 
