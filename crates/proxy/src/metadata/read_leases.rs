@@ -78,6 +78,12 @@ impl ReadLeases {
         self.by_write.get(&write).map_or(0, |leases| leases.len())
     }
 
+    /// Returns the leases on what `write` stored, oldest first.
+    pub(crate) fn of_write(&self, write: WriteId) -> Vec<u64> {
+        let leases = self.by_write.get(&write);
+        leases.map(|leases| leases.clone()).unwrap_or_default()
+    }
+
     /// Ends the leases of what `write` stored, because its memory is needed.
     pub(crate) fn revoke(&self, write: WriteId) {
         let leases = self.by_write.remove(&write);
