@@ -1,21 +1,25 @@
 //! How a proxy is configured: each flag is an environment variable too.
 
-use std::{net::SocketAddr, str::FromStr, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum, builder::TypedValueParser};
+use futures_util::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
 use hyper::Uri;
 use infinicache_daemon::{ByteSize, SecretSource, parse_duration};
 use infinicache_erasure::Code;
 
 pub use crate::{
-    access_options::AccessOptions, session_options::SessionOptions, tier_options::TierOptions,
-    tls_options::TlsOptions,
+    access_options::AccessOptions, deprecated::DeprecatedOptions, session_options::SessionOptions,
+    tier_options::TierOptions, tls_options::TlsOptions,
 };
 use infinicache_discovery::Discovery;
 
 use infinicache_tiers::TierMetrics;
 
-use crate::{policies::Policies, pool::NodeAddress};
+use crate::{optional_password, policies::Policies, pool::NodeAddress};
 
 /// A backup holds a whole part of a value, and clients need memory beside it.
 const LEAST_BESIDE_STORE: ByteSize = ByteSize(64 << 20);
@@ -180,6 +184,11 @@ pub struct Config {
     )]
     pub evacuation_bytes_per_second: ByteSize,
 
+    /// Flags that were renamed.
+    // This must precede `reencode_after`: parsing a field removes the record of where it came from.
+    #[command(flatten)]
+    pub deprecated: DeprecatedOptions,
+
     /// An object that there are too few nodes for is written anew with a narrower code after this long
     #[arg(long, env = "INFINICACHE_REENCODE_AFTER", default_value = "60s", value_parser = parse_duration)]
     pub reencode_after: Duration,
@@ -218,6 +227,11 @@ pub struct Config {
     #[command(flatten)]
     pub access: AccessOptions,
 
+    /// Password file to use if it exists and no other password file or ACL file is set. If it is
+    /// created later, the proxy exits so that it can be restarted with it
+    #[arg(long, env = "INFINICACHE_OPTIONAL_PASSWORD_FILE", value_name = "FILE")]
+    pub optional_password_file: Option<PathBuf>,
+
     /// TLS on the Redis port.
     #[command(flatten)]
     pub tls: TlsOptions,
@@ -235,6 +249,22 @@ pub enum Predecessor {
 }
 
 impl Config {
+    /// Applies the flags that stand for others: deprecated ones, and `--optional-password-file`.
+    /// Returns a future that completes when the process has to be restarted to apply them again.
+    ///
+    /// # Errors
+    ///
+    /// If it is unknown whether the optional password file exists.
+    pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
+        self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
+        if let Some(file) = &self.optional_password_file
+            && optional_password::apply(file, &mut self.access)?
+        {
+            return Ok(optional_password::until_created(file.clone()).boxed());
+        }
+        Ok(future::pending().boxed())
+    }
+
     /// Finds out whether a proxy can start with this.
     ///
     /// # Errors

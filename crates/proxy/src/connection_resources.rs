@@ -46,6 +46,19 @@ impl ConnectionResources {
         self.sift_if_many();
     }
 
+    /// Ends one lease on what `write` stored, for a client that does not know the lease's number.
+    ///
+    /// Such a client may release over another connection than the one that located the value. All
+    /// leases of a write keep the same bytes, so then the oldest one ends.
+    pub(crate) fn release_one_of(&self, write: WriteId) {
+        let leases = &self.cache.metadata().read_leases;
+        let all = leases.of_write(write);
+        let own = all.iter().find(|lease| self.leases.contains(lease));
+        if let Some(&lease) = own.or(all.first()) {
+            leases.release(lease);
+        }
+    }
+
     /// Whether all has ended that the connection has owned.
     pub(crate) fn is_nothing(&mut self) -> bool {
         self.sift();
@@ -139,6 +152,21 @@ mod tests {
         drop(others);
         assert_eq!(used(), 0);
         assert_eq!(one.cache.writes().open().len(), 0);
+    }
+
+    #[tokio::test]
+    async fn release_by_write_ends_one_lease_and_prefers_the_connections_own() {
+        let one = OneNode::new().await;
+        let found = ObjectRef(one.object(1_000));
+        let leases = &one.cache.metadata().read_leases;
+        let [oldest, own, newest] = [(); 3].map(|()| leases.grant(&found, Instant::now()).unwrap());
+        let mut connection = ConnectionResources::nothing(one.cache.clone());
+        connection.granted(own);
+        let write = found.0.write();
+        for left in [&[oldest, newest][..], &[newest], &[], &[]] {
+            connection.release_one_of(write);
+            assert_eq!(leases.of_write(write), left);
+        }
     }
 
     #[tokio::test]

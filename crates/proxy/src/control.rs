@@ -22,6 +22,7 @@ use crate::{
     capacity::open_writes::RoomFor,
     command::Answer,
     connection_resources::ConnectionResources,
+    deprecated::LocatedWithExpiry,
     metadata::catalog::ObjectRef,
     tiers::{Tiers, check_writable},
 };
@@ -73,7 +74,7 @@ pub(crate) async fn run(
             let found = cache.metadata().peek(&key);
             cache.metadata().until_logged(&key).await?;
             found.map_or(Ok(BytesFrame::Null), |found| {
-                document(&located(cache, &found, None, false))
+                locate_reply(cache, &found, None, false)
             })
         }
         ControlCommand::Locate { key, direct, .. } => {
@@ -81,6 +82,10 @@ pub(crate) async fn run(
         }
         ControlCommand::Release { lease } => {
             cache.metadata().read_leases.release(lease);
+            ok()
+        }
+        ControlCommand::ReleaseWrite { write } => {
+            owned.release_one_of(write);
             ok()
         }
         // What follows is the relay's.
@@ -159,7 +164,14 @@ async fn locate(
         _ => cache.metadata().read_leases.grant(&found, clock::now()),
     };
     lease.into_iter().for_each(|lease| owned.granted(lease));
-    document(&located(cache, &found, lease, direct))
+    locate_reply(cache, &found, lease, direct)
+}
+
+fn locate_reply(cache: &Cache, found: &ObjectRef, lease: Option<u64>, direct: bool) -> Answer {
+    document(&LocatedWithExpiry {
+        located: located(cache, found, lease, direct),
+        expires_at: found.0.expiration().at_ms(),
+    })
 }
 
 /// A part of a value that was found, as a front reads it; none, if it has to be read here.

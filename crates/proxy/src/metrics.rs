@@ -27,6 +27,8 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
+use crate::deprecated;
+
 /// The counters of the proxy.
 #[derive(Debug)]
 pub(crate) struct Metrics {
@@ -354,10 +356,10 @@ impl Metrics {
         self.removals.get_or_create(&ByReason { reason }).get()
     }
 
-    /// All of it as text, followed by `rest`.
+    /// All of it as text, followed by `rest` and the deprecated names of both.
     pub(crate) fn render(&self, rest: impl FnOnce(&mut String)) -> String {
         let mut text = exposition::text(&self.registry);
         rest(&mut text);
-        text
+        deprecated::METRICS.add_to(&text)
     }
 }

@@ -70,7 +70,7 @@ impl Control {
 /// one twice does no harm.
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
-        ControlCommand::Commit { .. } => Never,
+        ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
         | ControlCommand::Reserve { .. }

@@ -16,6 +16,7 @@
 //! IC.ABORT write                                  -> OK
 //! IC.LOCATE key [DIRECT] [PEEK]                   -> Located, or nil
 //! IC.RELEASE lease                                -> OK            the read that began at LOCATE ended
+//! IC.RELEASE write                                -> OK            deprecated form of the same
 //! IC.LINK                                         -> OK, then frames both ways
 //! ```
 //!

@@ -69,6 +69,11 @@ pub enum ControlCommand {
         /// The lease that was granted then.
         lease: u64,
     },
+    /// `IC.RELEASE` in its deprecated form, which names the write that was located.
+    ReleaseWrite {
+        /// The write, one of whose leases ends.
+        write: WriteId,
+    },
     /// `IC.LINK`: the connection carries frames from here on.
     Link,
 }
@@ -168,7 +173,7 @@ impl ControlCommand {
             Self::Commit { .. } => Verb::Commit,
             Self::Abort { .. } => Verb::Abort,
             Self::Locate { .. } => Verb::Locate,
-            Self::Release { .. } => Verb::Release,
+            Self::Release { .. } | Self::ReleaseWrite { .. } => Verb::Release,
             Self::Link => Verb::Link,
         }
     }
@@ -211,7 +216,7 @@ impl ControlCommand {
                 }
                 words.extend(terms.options());
             }
-            Self::Abort { write } => words.push(text(write)),
+            Self::Abort { write } | Self::ReleaseWrite { write } => words.push(text(write)),
             Self::Locate { key, direct, peek } => {
                 words.push(key.clone());
                 words.extend(direct.then(|| word(DIRECT)));
@@ -291,10 +296,10 @@ impl ControlCommand {
                 };
                 (locate, rest)
             }
-            (Verb::Release, [lease, rest @ ..]) => {
-                let lease = number(lease)?;
-                (Self::Release { lease }, rest)
-            }
+            (Verb::Release, [id, rest @ ..]) => match write_id(id) {
+                Ok(write) => (Self::ReleaseWrite { write }, rest),
+                Err(_) => (Self::Release { lease: number(id)? }, rest),
+            },
             (Verb::Link, rest) => (Self::Link, rest),
             _ => return Err(CommandError::Arity),
         };
@@ -414,6 +419,7 @@ mod tests {
                 peek
             }),
             any::<u64>().prop_map(|lease| ControlCommand::Release { lease }),
+            writes().prop_map(|write| ControlCommand::ReleaseWrite { write }),
         ]
     }
 
@@ -499,6 +505,7 @@ mod tests {
             ("IC.NODES now", CommandError::Arity),
             ("IC.RESERVE 1-1", CommandError::Arity),
             ("IC.RESERVE 1-1 1 1", CommandError::Arity),
+            ("IC.RELEASE 1-", CommandError::NOT_AN_INTEGER),
             ("IC.ABORT 1", CommandError::NotAWrite),
             ("IC.OPEN k ? 4294967296", CommandError::NOT_AN_INTEGER),
             ("IC.OPEN k ? - BLIND DIRECT", CommandError::SYNTAX),
