@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::Context;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, select},
+};
 use infinicache_connection::Timeouts;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
@@ -44,9 +47,13 @@ const COUNTS_EVERY: Duration = Duration::from_secs(1);
 ///
 /// If the configuration makes no sense or a port cannot be bound; nothing has been started then.
 pub fn run(
-    options: ReplicaOptions,
+    mut options: ReplicaOptions,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
+    let shutdown = match options.proxy.resolve() {
+        Ok(restart) => select(shutdown, restart).map(drop).boxed(),
+        Err(error) => return future::ready(Err(error)).boxed(),
+    };
     if options.peers.is_empty() {
         return infinicache_proxy::run(options.proxy, shutdown);
     }
