@@ -25,8 +25,11 @@ data:
   INFINICACHE_RECOVERY_DEADLINE: 60s
   # Pods that start all at once on one host take their time.
   INFINICACHE_WAKE_DEADLINE: 15s
-  # Clients need no password, until you give the proxy one (docs/access.md):
-  # INFINICACHE_PASSWORD_FILE: /etc/infinicache/secret/password
+  # Clients need a password if the Secret has the key `password` (docs/access.md). The first variable
+  # keeps a pod of an earlier release closed too. The file is optional only while both are the same
+  # text, and the `./` keeps a path that you set yourself required.
+  INFINICACHE_PASSWORD_FILE: /etc/infinicache/secret/./password
+  INFINICACHE_OPTIONAL_PASSWORD_FILE: /etc/infinicache/secret/./password
   # The proxy itself reports what goes wrong with the API.
   INFINICACHE_LOG: info,kube_client=off
   INFINICACHE_LOG_FORMAT: json

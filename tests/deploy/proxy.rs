@@ -6,7 +6,7 @@ use std::time::Duration;
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{
     Map, ProxyManifest, budget, map,
-    proxy::{Configuration, ProxySettings},
+    proxy::{Configuration, ProxySettings, SECRETS},
 };
 use infinicache_node::config::capacity_within;
 use serde_json::{Value, json};
@@ -72,7 +72,12 @@ fn the_checked_in_configuration_is_what_the_operator_gives_a_proxy() {
         buffers: ByteSize(512 << 20),
     };
     let configuration = checked_in("configuration.yaml", "ConfigMap", "infinicache");
-    assert_eq!(configuration["data"], json!(settings.variables()));
+    let mut expected = json!(settings.variables());
+    // The operator knows whether a cache has a password. The checked-in manifests do not.
+    let password = format!("{SECRETS}/./password");
+    expected["INFINICACHE_PASSWORD_FILE"] = json!(password);
+    expected["INFINICACHE_OPTIONAL_PASSWORD_FILE"] = json!(password);
+    assert_eq!(configuration["data"], expected);
 }
 
 #[test]
