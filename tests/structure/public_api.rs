@@ -42,7 +42,7 @@ fn items(source: &str) -> BTreeSet<String> {
         // That of a function may have commas in it.
         let is_finished = |item: &str| {
             let is_field = !item.contains("fn ") && item.ends_with(',');
-            is_field || item.ends_with(['{', ';'])
+            is_field || item.ends_with(['{', '}', ';'])
         };
         while !is_finished(&item) {
             let Some(next) = lines.next() else { break };
@@ -67,7 +67,7 @@ fn items(source: &str) -> BTreeSet<String> {
 
 /// An item without what callers do not see of it.
 fn plain(item: &str) -> String {
-    let item = item.trim_end_matches([' ', '{', ';', ',']);
+    let item = item.trim_end_matches([' ', '{', '}', ';', ',']);
     let item = item.replace("( ", "(").replace(", )", ")");
     match item.split_once('(') {
         Some((name, fields)) if name.contains("struct ") && !fields.starts_with("pub ") => {
