@@ -27,8 +27,8 @@ use self::{
     upload::CacheUpload,
 };
 use crate::{
-    client::Client,
     error::{Error, ErrorKind},
+    handle::Client,
     metadata::{Metadata, Version},
     options::PutOptions,
 };

@@ -31,8 +31,14 @@ use crate::{error::Error, metadata::Metadata};
 pub struct Download {
     metadata: Metadata,
     range: Range<u64>,
+    pub(crate) pieces: DownloadPieces,
+}
+
+/// The pieces that a [`Download`] has not returned yet. Public only for its deprecated `next`.
+#[doc(hidden)]
+pub struct DownloadPieces {
     /// Never empty ones.
-    pieces: BoxStream<'static, Result<Bytes, Error>>,
+    stream: BoxStream<'static, Result<Bytes, Error>>,
     /// Of the piece that a reader has begun.
     rest: Bytes,
 }
@@ -57,8 +63,10 @@ impl Download {
         Ok(Self {
             metadata,
             range: start..end,
-            pieces: stream::try_unfold(reading, StripeReading::next).boxed(),
-            rest: Bytes::new(),
+            pieces: DownloadPieces {
+                stream: stream::try_unfold(reading, StripeReading::next).boxed(),
+                rest: Bytes::new(),
+            },
         })
     }
 
@@ -141,22 +149,30 @@ impl StripeReading {
     }
 }
 
-impl Stream for Download {
+impl Stream for DownloadPieces {
     type Item = Result<Bytes, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if !self.rest.is_empty() {
             return Poll::Ready(Some(Ok(mem::take(&mut self.rest))));
         }
+        self.stream.poll_next_unpin(context)
+    }
+}
+
+impl Stream for Download {
+    type Item = Result<Bytes, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.pieces.poll_next_unpin(context)
     }
 }
 
 impl AsyncBufRead for Download {
     fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        let this = self.get_mut();
+        let this = &mut self.get_mut().pieces;
         if this.rest.is_empty()
-            && let Some(piece) = ready!(this.pieces.poll_next_unpin(context))
+            && let Some(piece) = ready!(this.stream.poll_next_unpin(context))
         {
             this.rest = piece?;
         }
@@ -164,7 +180,7 @@ impl AsyncBufRead for Download {
     }
 
     fn consume(mut self: Pin<&mut Self>, amount: usize) {
-        self.rest.advance(amount);
+        self.pieces.rest.advance(amount);
     }
 }
 

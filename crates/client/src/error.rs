@@ -8,10 +8,37 @@ use infinicache_engine::Error as EngineError;
 ///
 /// [`Error::kind`] says what can be done about it, and its text why it happened. What the system or
 /// the value's source had to say is its [`source`](error::Error::source).
+// The derived `PartialEq` lets constants such as `Error::Miss` be patterns.
+#[derive(PartialEq)]
 pub struct Error {
     kind: ErrorKind,
-    text: Cow<'static, str>,
-    source: Option<io::Error>,
+    text: Message,
+    source: Option<Cause>,
+}
+
+/// The text of an error. A `Cow` cannot be part of a pattern.
+#[derive(PartialEq)]
+enum Message {
+    Constant(&'static str),
+    Formatted(String),
+}
+
+impl Message {
+    fn as_str(&self) -> &str {
+        match self {
+            Self::Constant(text) => text,
+            Self::Formatted(text) => text,
+        }
+    }
+}
+
+/// The source of an error. Two are equal if they have the same kind.
+struct Cause(io::Error);
+
+impl PartialEq for Cause {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.kind() == other.0.kind()
+    }
 }
 
 /// What can be done about an [`Error`].
@@ -46,6 +73,12 @@ pub enum ErrorKind {
 }
 
 impl Error {
+    /// The only error of the kind [`ErrorKind::NotFound`].
+    pub(crate) const NOT_FOUND: Self = Self::constant(ErrorKind::NotFound, "no such key");
+
+    pub(crate) const WRITE_GIVEN_UP: Self =
+        Self::constant(ErrorKind::Unreachable, "write given up");
+
     /// What can be done about it.
     pub fn kind(&self) -> ErrorKind {
         self.kind
@@ -80,9 +113,18 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, text: impl Into<Cow<'static, str>>) -> Self {
+        let text = match text.into() {
+            Cow::Borrowed(text) => Message::Constant(text),
+            Cow::Owned(text) => Message::Formatted(text),
+        };
+        let source = None;
+        Self { kind, text, source }
+    }
+
+    const fn constant(kind: ErrorKind, text: &'static str) -> Self {
         Self {
             kind,
-            text: text.into(),
+            text: Message::Constant(text),
             source: None,
         }
     }
@@ -91,7 +133,9 @@ impl Error {
     pub(crate) fn of(error: EngineError) -> Self {
         let (kind, text) = (kind(&error), error.to_string());
         let source = match error {
-            EngineError::Io(source) | EngineError::Connection { source, .. } => Some(source),
+            EngineError::Miss => return Self::NOT_FOUND,
+            EngineError::NoWrite => return Self::WRITE_GIVEN_UP,
+            EngineError::Io(source) | EngineError::Connection { source, .. } => Some(Cause(source)),
             _ => None,
         };
         Self {
@@ -122,7 +166,7 @@ impl Error {
     }
 
     fn in_doubt(self) -> Self {
-        let text = format!("the outcome is unknown: {}", self.text).into();
+        let text = Message::Formatted(format!("the outcome is unknown: {self}"));
         let kind = ErrorKind::OutcomeUnknown;
         Self { kind, text, ..self }
     }
@@ -152,8 +196,10 @@ fn kind(error: &EngineError) -> ErrorKind {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut error = f.debug_struct("Error");
-        error.field("kind", &self.kind).field("text", &self.text);
-        if let Some(source) = &self.source {
+        error
+            .field("kind", &self.kind)
+            .field("text", &self.text.as_str());
+        if let Some(Cause(source)) = &self.source {
             error.field("source", source);
         }
         error.finish()
@@ -162,13 +208,13 @@ impl fmt::Debug for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(self.text.as_str())
     }
 }
 
 impl error::Error for Error {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        self.source.as_ref().map(|source| source as _)
+        self.source.as_ref().map(|Cause(source)| source as _)
     }
 }
 

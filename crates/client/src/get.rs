@@ -21,9 +21,9 @@ use infinicache_wire::control::Located;
 use tokio::time;
 
 use crate::{
-    client::{Client, no_value},
     download::{Download, buffer},
     error::{Error, ErrorKind},
+    handle::{Client, no_value},
     metadata::Metadata,
 };
 

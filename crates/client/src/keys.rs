@@ -16,8 +16,8 @@ use futures_util::{
 use infinicache_remote::{Proxy, ProxySet};
 
 use crate::{
-    client::{Client, no_value},
     error::Error,
+    handle::{Client, no_value},
     metadata::Metadata,
 };
 

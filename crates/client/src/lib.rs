@@ -3,21 +3,26 @@
 
 #[cfg(feature = "object_store")]
 mod cache_store;
-mod client;
+mod deprecated;
 mod download;
-mod error;
+// Public only because it was in the first release.
+#[doc(hidden)]
+pub mod error;
 mod get;
+mod handle;
 mod keys;
 mod metadata;
 mod options;
 mod put;
-mod source;
+mod value_source;
 
 #[cfg(feature = "object_store")]
 pub use cache_store::CacheStore;
-pub use client::Client;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use download::Download;
 pub use error::{Error, ErrorKind};
+pub use handle::Client;
 pub use keys::KeyStream;
 pub use metadata::{Metadata, Version};
 pub use options::{ClientOptions, PutOptions};

@@ -104,20 +104,23 @@ impl ClientOptions {
 /// [`ErrorKind::PreconditionFailed`](crate::ErrorKind::PreconditionFailed).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PutOptions {
-    pub(crate) size: Option<u64>,
-    ttl: Option<Duration>,
-    keep_ttl: bool,
-    only: Option<Only>,
+    /// How long the value lives.
+    #[deprecated(note = "use the method `ttl`")]
+    pub ttl: Option<Duration>,
+    /// Whether the value takes over the time to live of the one it replaces.
+    #[deprecated(note = "use the method `keep_ttl`")]
+    pub keep_ttl: bool,
+    /// What must hold of the key.
+    #[deprecated(note = "use `if_absent` or `if_present`")]
+    pub condition: Option<Condition>,
+    // `PutOptions { ttl, ..Default::default() }` compiles only if all fields are public.
+    #[doc(hidden)]
+    pub size: Option<u64>,
+    #[doc(hidden)]
+    pub replaces: Option<Version>,
 }
 
-/// What must hold of the key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Only {
-    Absent,
-    Present,
-    Replaces(Version),
-}
-
+#[expect(deprecated, reason = "the fields are deprecated only for applications")]
 impl PutOptions {
     /// The value lives for so long from when it is stored, and for ever unless told. Counted in
     /// milliseconds, at least one.
@@ -137,13 +140,13 @@ impl PutOptions {
     /// The value is stored only if the key has none.
     #[must_use]
     pub fn if_absent(self) -> Self {
-        self.only(Only::Absent)
+        self.only(Some(Condition::Absent), None)
     }
 
     /// The value is stored only if the key has one.
     #[must_use]
     pub fn if_present(self) -> Self {
-        self.only(Only::Present)
+        self.only(Some(Condition::Present), None)
     }
 
     /// The value is stored only in the place of this version: compare and set.
@@ -152,7 +155,7 @@ impl PutOptions {
     /// So after a refusal the caller reads the value again before anything else.
     #[must_use]
     pub fn if_version(self, version: Version) -> Self {
-        self.only(Only::Replaces(version))
+        self.only(None, Some(version))
     }
 
     /// How long the value of a reader or a stream is, if that is known.
@@ -164,8 +167,8 @@ impl PutOptions {
         self
     }
 
-    fn only(mut self, only: Only) -> Self {
-        self.only = Some(only);
+    fn only(mut self, condition: Option<Condition>, replaces: Option<Version>) -> Self {
+        (self.condition, self.replaces) = (condition, replaces);
         self
     }
 
@@ -176,15 +179,9 @@ impl PutOptions {
             None if self.keep_ttl => Expiry::Keep,
             None => Expiry::Never,
         };
-        let (condition, replaces) = match self.only {
-            None => (None, None),
-            Some(Only::Absent) => (Some(Condition::Absent), None),
-            Some(Only::Present) => (Some(Condition::Present), None),
-            Some(Only::Replaces(Version(version))) => (None, Some(version)),
-        };
         Terms {
-            condition,
-            replaces,
+            condition: self.condition,
+            replaces: self.replaces.map(Version::to_wire),
             expiry,
             previous: false,
         }

@@ -8,11 +8,11 @@ use infinicache_engine::{CommitOutcome, Source, overwrite, upload};
 use tokio::io::AsyncRead;
 
 use crate::{
-    client::Client,
     error::{Error, ErrorKind},
+    handle::Client,
     metadata::Version,
     options::PutOptions,
-    source::{Stapled, Watched},
+    value_source::{Stapled, Watched},
 };
 
 impl Client {
@@ -144,7 +144,7 @@ impl Client {
         };
         let committed = sent.map_err(Error::of)?.commit(&terms).await;
         match committed.map_err(Error::of_commit)? {
-            CommitOutcome::Stored { version, .. } => Ok(Version(version)),
+            CommitOutcome::Stored { version, .. } => Ok(Version::from_wire(version)),
             CommitOutcome::ConditionFailed { .. } => {
                 let text = "the key is not as the put asks for";
                 Err(Error::new(ErrorKind::PreconditionFailed, text))

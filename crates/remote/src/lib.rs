@@ -38,6 +38,7 @@ pub use control::Control;
 pub use direct::Routed;
 pub use error_reply::{redirection, refusal_text};
 pub use front::{SentValues, Spoken};
+pub use hash_ring::HashRing;
 pub use key_command::Overwrite;
 pub use proxies::ProxySet;
 pub use proxy::{LocatedValue, Proxy, ProxyOptions};

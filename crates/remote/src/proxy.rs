@@ -164,7 +164,7 @@ impl Proxy {
     }
 
     /// The view of the pool, as far as it is known; fetched again beside, if it is old.
-    fn view(&self) -> Option<Arc<PoolStatus>> {
+    pub(crate) fn view(&self) -> Option<Arc<PoolStatus>> {
         let now = clock::now();
         if self.0.view.must_fetch(now) {
             let proxy = self.clone();

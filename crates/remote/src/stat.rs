@@ -6,10 +6,13 @@ use infinicache_engine::{Error, Holders};
 use infinicache_erasure::Code;
 use infinicache_wire::{
     MemberId, Version, WriteId,
-    control::{Located, NodeState, PoolStatus},
+    control::{Located, NodeState, NodeStatus, PoolStatus},
 };
 
-use crate::proxies::ProxySet;
+use crate::{
+    proxies::ProxySet,
+    proxy::{LocatedValue, Proxy},
+};
 
 /// A value, as its proxy knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,16 +73,34 @@ impl ProxySet {
         let expires_at = found.expires_at();
         Ok(Stat {
             expires_at,
-            ..stat(&found, found.located(), &view)
+            ..stat(&found, found.located(), &view.nodes)
         })
     }
 }
 
-fn stat(found: &impl Holders, located: &Located, view: &PoolStatus) -> Stat {
+impl Proxy {
+    /// Describes the chunks of `found`, using the cached pool status if it has all their members.
+    ///
+    /// The nodes' names and states are left out if the status cannot be fetched.
+    pub async fn chunks(&self, found: &LocatedValue) -> Vec<ChunkStat> {
+        let located = found.located();
+        let has_members = |view: &PoolStatus| {
+            let mut members = located.members.iter().filter(|member| member.is_some());
+            members.all(|member| view.nodes.iter().any(|node| node.member == *member))
+        };
+        let view = match self.view() {
+            Some(view) if has_members(&view) => Some(view),
+            _ => self.fetch_status().await.ok(),
+        };
+        let nodes = view.as_ref().map_or(&[][..], |view| &view.nodes);
+        stat(found, located, nodes).chunks
+    }
+}
+
+fn stat(found: &impl Holders, located: &Located, nodes: &[NodeStatus]) -> Stat {
     let geometry = found.geometry();
     let chunk = |(index, member): (usize, &Option<MemberId>)| {
-        let node = view
-            .nodes
+        let node = nodes
             .iter()
             .find(|node| member.is_some() && node.member == *member);
         ChunkStat {

@@ -6,8 +6,8 @@ use infinicache_host::clock;
 use infinicache_remote::Overwrite;
 
 use crate::{
-    client::{Client, no_value},
     error::{Error, ErrorKind},
+    handle::{Client, no_value},
     options::PutOptions,
 };
 

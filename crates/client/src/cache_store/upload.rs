@@ -20,7 +20,7 @@ use tokio::sync::{
 };
 
 use super::{error::generic, object::put_result};
-use crate::{client::Client, error::Error, metadata::Version, options::PutOptions};
+use crate::{error::Error, handle::Client, metadata::Version, options::PutOptions};
 
 /// What the task is sent.
 enum Message {

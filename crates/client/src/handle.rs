@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use infinicache_remote::{Address, Proxy, ProxySet};
 
-use crate::{
-    error::{Error, ErrorKind},
-    metadata::Metadata,
-    options::ClientOptions,
-};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::{error::Error, metadata::Metadata, options::ClientOptions};
 
 /// A client of a cache, or of several. Clones are handles to the same one, and any
 /// number of tasks may use them at once.
@@ -60,9 +58,10 @@ impl Client {
     /// [`ErrorKind::NotFound`] if there is none.
     pub async fn stat(&self, key: impl AsRef<[u8]>) -> Result<Metadata, Error> {
         let key = key.as_ref();
-        let found = self.proxy(key).peek(key).await.map_err(Error::of)?;
+        let proxy = self.proxy(key);
+        let found = proxy.peek(key).await.map_err(Error::of)?;
         let found = found.ok_or_else(no_value)?;
-        Ok(Metadata::of(&found))
+        Ok(Metadata::with_chunks(&found, proxy.chunks(&found).await))
     }
 
     /// Whether `key` has a value.
@@ -159,7 +158,7 @@ impl Client {
 
 /// There is nothing under a key.
 pub(crate) fn no_value() -> Error {
-    Error::new(ErrorKind::NotFound, "no such key")
+    Error::NOT_FOUND
 }
 
 impl ClientOptions {
