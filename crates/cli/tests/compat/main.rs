@@ -9,8 +9,10 @@
 mod processes;
 
 mod command_line;
+mod deprecated;
 mod harness;
 mod kubernetes;
+mod password;
 mod release;
 mod servers;
 mod store;
@@ -19,3 +21,5 @@ mod variables;
 // The compiler checks these: one module for each release.
 #[path = "0.1.0/client_api.rs"]
 mod client_api_0_1_0;
+#[path = "ef2c92a/client_api.rs"]
+mod client_api_ef2c92a;

@@ -7,7 +7,16 @@ use std::{
 };
 
 /// Every release, oldest first. Each has a directory of this name.
-const VERSIONS: &[&str] = &["0.1.0"];
+const VERSIONS: &[&str] = &["ef2c92a", "0.1.0"];
+
+/// The lists that a release does not have. `ef2c92a` had no operator, chart or backing store, and
+/// the syntax of its values is in the command lines of 0.1.0.
+const WITHOUT: &[(&str, &str)] = &[
+    ("ef2c92a", "cache-fields.txt"),
+    ("ef2c92a", "command-lines.txt"),
+    ("ef2c92a", "helm-values.txt"),
+    ("ef2c92a", "store.txt"),
+];
 
 /// Set to a version to write its generated lists and its store before they are checked.
 const RECORD: &str = "INFINICACHE_COMPAT_RECORD";
@@ -23,8 +32,13 @@ pub(crate) type Items = BTreeSet<String>;
 pub(crate) struct Release(&'static str);
 
 impl Release {
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    fn all() -> impl Iterator<Item = Self> {
         VERSIONS.iter().copied().map(Self)
+    }
+
+    /// Returns the releases that have `list`.
+    pub(crate) fn with(list: &str) -> impl Iterator<Item = Self> {
+        Self::all().filter(move |release| !WITHOUT.contains(&(release.0, list)))
     }
 
     /// Returns the release that this run records, if any.
@@ -60,7 +74,7 @@ impl Release {
 
 /// Returns the items that `list` has in any release.
 pub(crate) fn released(list: &str) -> Items {
-    Release::all().flat_map(|it| it.read(list)).collect()
+    Release::with(list).flat_map(|it| it.read(list)).collect()
 }
 
 /// Returns the item that marks `subject` as required.
@@ -89,7 +103,7 @@ pub(crate) fn assert_nothing_newly_required(
     current: &Items,
     parent: impl Fn(&str) -> String,
 ) {
-    for release in Release::all() {
+    for release in Release::with(list) {
         let items = release.read(list);
         let added = current.difference(&items).filter(|item| {
             let subject = item.strip_suffix(REQUIRED);

@@ -122,7 +122,7 @@ async fn released_stores_open_with_exactly_their_data() {
     if let Some(release) = Release::being_recorded() {
         record::record(release).await;
     }
-    for release in Release::all() {
+    for release in Release::with(LIST) {
         let expected = release.read(LIST);
         let store = TempDir::new().unwrap();
         copy_directory(&release.path("store"), store.path());
