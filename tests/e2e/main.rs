@@ -35,7 +35,7 @@
 //! - `shrunken`: nodes that are gone for good;
 //! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
 //! - `hibernation`: proxies that end while the cache is idle;
-//! - `scale_to_zero`, `bounded`, `resident`, `room`: what may run and what may be held;
+//! - `scale_to_zero`, `bounded`, `resident`, `room`, `script_limits`: what may run and what may be held;
 //! - `mixing`, `model`: never a wrong byte;
 //! - [`faults`]: never a wrong answer, whatever goes wrong under load;
 //! - `pages`, `status_page`: what operators see; `monitoring`: what they are called for; `traces`: what their
@@ -99,6 +99,7 @@ mod restart;
 mod room;
 mod rust_clients;
 mod scale_to_zero;
+mod script_limits;
 mod sessions;
 mod shrunken;
 mod status_page;
