@@ -73,7 +73,7 @@ impl<S: Store> Call<'_, S> {
                 reset::run(state, store, client).into()
             }
             Verb::Role => role::run().into(),
-            Verb::Script => script::run(state, client, args)?.into(),
+            Verb::Script => script::run(state, client, args).await?.into(),
             Verb::Select => select::run(store, args)?.into(),
             Verb::SlowLog => slow_log::run(&state.slow_log, args)?.into(),
             Verb::Smart(_) => {

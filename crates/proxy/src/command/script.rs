@@ -8,9 +8,12 @@ pub(super) mod library;
 mod preserved;
 
 use bytes::Bytes;
+use infinicache_host::task;
 use infinicache_script::{Digest, Script};
 use redis_protocol::resp2::types::BytesFrame;
+use tokio::time;
 
+use self::library::{BUSY, LONGEST_WAIT, Scripts};
 use super::{
     arguments::{excerpt, word},
     error_reply::{Answer, ErrorReply},
@@ -36,7 +39,7 @@ pub(super) fn preserve<S>(state: &ServerContext<S>, client: &Client, script: &Sc
     }
 }
 
-pub(super) fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) -> Answer {
+pub(super) async fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) -> Answer {
     let scripts = &state.scripts;
     const SUBCOMMANDS: [subcommand::Subcommand<ScriptSubcommand>; 6] = [
         ("LOAD", 3, ScriptSubcommand::Load),
@@ -49,7 +52,7 @@ pub(super) fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) 
     match subcommand::find("script", &SUBCOMMANDS, args)? {
         ScriptSubcommand::Load => {
             let script = Script::new(args[2].clone());
-            infinicache_script::check(&script).map_err(ErrorReply::quoting)?;
+            compile(scripts, script.clone()).await?;
             scripts.keep(&script);
             preserve(state, client, &script);
             let digest = Bytes::copy_from_slice(script.digest.as_str().as_bytes());
@@ -85,6 +88,19 @@ pub(super) fn run<S>(state: &ServerContext<S>, client: &Client, args: &[Bytes]) 
         ScriptSubcommand::Help => return Ok(subcommand::help("SCRIPT", HELP)),
     }
     Ok(ok())
+}
+
+/// Checks the syntax of a script on a thread of its own, because that can take a second.
+async fn compile(scripts: &Scripts, script: Script) -> Result<(), ErrorReply> {
+    let slot = time::timeout(LONGEST_WAIT, scripts.slots.clone().acquire_owned()).await;
+    let slot = slot.map_err(|_| BUSY)?;
+    let check = move || {
+        let _slot = slot;
+        infinicache_script::check(&script)
+    };
+    let checked = task::spawn_blocking(check).await;
+    let checked = checked.map_err(|_| ErrorReply::text("ERR the script failed"))?;
+    checked.map_err(ErrorReply::quoting)
 }
 
 const HELP: &[&str] = &[

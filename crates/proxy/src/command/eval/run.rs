@@ -34,7 +34,7 @@ use super::super::{
     presence::Presence,
     read::{self, Reading},
     reply::Reply,
-    script::library::{KeyUse, Running},
+    script::library::{BUSY, KeyUse, LONGEST_WAIT, Running},
     session::{Client, ServerContext},
     spec::{Spec, Verb, admits},
     store::{ScriptTurn, Store, StoredValue, ValueStream},
@@ -47,9 +47,6 @@ use crate::{database::Database, metadata::key_changes};
 const LONGEST: Duration = Duration::from_secs(5);
 
 const TOO_LONG: &str = "ERR Error running script: it took longer than 5 seconds.";
-
-/// How long a script waits for its turn, its declared keys and a thread.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
 /// Bytes that the locks of a script's undeclared keys may take, and what one takes besides its key.
 const LOCK_MEMORY: usize = 64 << 20;
@@ -95,7 +92,7 @@ impl Invocation<'_> {
             (store, state.scripts.slots.clone().acquire_owned().await)
         };
         let Ok((mut store, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
-            return Err(ErrorReply::text("BUSY too many scripts are running"));
+            return Err(BUSY);
         };
         let deadline = clock::now() + LONGEST;
         let running = state.scripts.begin();

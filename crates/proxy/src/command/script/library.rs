@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -27,6 +28,11 @@ const OVERHEAD: u64 = 200;
 
 /// Scripts that run at once: each may take 64 MiB, and a thread.
 const AT_ONCE: usize = 8;
+
+/// How long a script waits for its turn, its declared keys and a thread, and its error after that.
+pub(in crate::command) const LONGEST_WAIT: Duration = Duration::from_secs(30);
+pub(in crate::command) const BUSY: ErrorReply =
+    ErrorReply::text("BUSY too many scripts are running");
 
 /// For how many scripts the [`KeyUse`] is remembered.
 const KEY_USES: usize = 10_000;
