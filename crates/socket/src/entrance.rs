@@ -1,7 +1,8 @@
 //! Where clients come in: a port for plain connections, one for TLS, or both.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use infinicache_host::watch;
 use tokio::time;
 
 use crate::{
@@ -22,6 +23,45 @@ pub struct Entrance {
     pub tls: Option<Arc<TlsServer>>,
     /// Whether only other processes of the pool may come in here.
     pub is_for_peers: bool,
+    /// Whether this process may accept connections now, if the port is [shared](crate::shared).
+    pub is_accepting: Option<watch::Receiver<bool>>,
+}
+
+impl Entrance {
+    /// Waits for the next connection that this process may accept.
+    ///
+    /// # Cancellation
+    ///
+    /// Safe.
+    pub async fn accept(&self) -> (Stream, SocketAddr) {
+        match &self.is_accepting {
+            Some(is_accepting) => while_true(is_accepting, || crate::accept(&self.listener)).await,
+            None => crate::accept(&self.listener).await,
+        }
+    }
+}
+
+/// Runs `work` only while `condition` is true: it is cancelled when the condition becomes false, and
+/// started again when it becomes true. A condition whose sender is gone keeps its last value.
+pub async fn while_true<F: Future>(
+    condition: &watch::Receiver<bool>,
+    work: impl Fn() -> F,
+) -> F::Output {
+    let mut condition = condition.clone();
+    loop {
+        until(&mut condition, true).await;
+        tokio::select! {
+            biased;
+            () = until(&mut condition, false) => {}
+            output = work() => return output,
+        }
+    }
+}
+
+async fn until(condition: &mut watch::Receiver<bool>, value: bool) {
+    if condition.wait_for(|it| *it == value).await.is_err() {
+        pending::<()>().await;
+    }
 }
 
 /// A connection that commands can come over.
@@ -41,6 +81,7 @@ impl From<Arc<Listener>> for Entrance {
             listener,
             tls: None,
             is_for_peers: false,
+            is_accepting: None,
         }
     }
 }

@@ -19,9 +19,11 @@ mod either;
 pub mod entrance;
 mod keepalive;
 pub mod maybe_tls;
+pub mod shared;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod tls;
+mod validity;
 
 use std::{io, net::SocketAddr, os::fd::AsFd, time::Duration};
 
@@ -38,6 +40,10 @@ pub use keepalive::Keepalive;
 
 /// How long a listener that failed is left alone.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The accept queue length of a listener that changes hands between processes. With the default of
+/// 128, part of a burst of clients would have to retransmit.
+const BACKLOG: i32 = 1024;
 
 /// A listener for TCP connections.
 #[cfg(not(feature = "simulation"))]
@@ -96,6 +102,7 @@ pub fn inherit(keepalive: Keepalive) -> io::Result<Listener> {
 )]
 pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Result<Listener> {
     listener.set_nonblocking(true)?;
+    rustix::net::listen(&listener, BACKLOG)?;
     let listener = TcpListener::from_std(listener)?;
     congestion::avoid_pacing(&listener);
     keepalive.apply(&listener);

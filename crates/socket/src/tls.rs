@@ -1,9 +1,10 @@
 //! TLS: what each side proves itself with, read from files in the PEM format.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
 };
 
 use tokio_rustls::{
@@ -16,11 +17,15 @@ use tokio_rustls::{
     },
 };
 
+pub use crate::validity::Validity;
 use crate::{
     Stream,
     common_name::common_name,
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter, encrypted},
 };
+
+/// The largest PEM file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// What a server proves itself with, and asks of its clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +55,14 @@ pub struct TlsServer {
     identity: ServerIdentity,
     /// The files as they were used last.
     seen: Mutex<Vec<Vec<u8>>>,
-    config: RwLock<Arc<ServerConfig>>,
+    loaded: RwLock<Loaded>,
+}
+
+/// What is in use of a server's files.
+#[derive(Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    validity: Option<Validity>,
 }
 
 impl TlsServer {
@@ -61,12 +73,27 @@ impl TlsServer {
     /// If one cannot be read, or is not what it should be.
     pub fn new(identity: ServerIdentity) -> io::Result<Self> {
         let files = identity.read()?;
-        let config = identity.config(&files)?;
+        let loaded = identity.load(&files)?;
         Ok(Self {
             identity,
             seen: Mutex::new(files),
-            config: RwLock::new(Arc::new(config)),
+            loaded: RwLock::new(loaded),
         })
+    }
+
+    /// Makes [`Self::refresh`] read the files of `identity` from now on.
+    #[must_use]
+    pub fn reloading_from(self, identity: ServerIdentity) -> Self {
+        Self { identity, ..self }
+    }
+
+    /// Returns the validity period of the certificate chain in use, if its dates can be parsed.
+    pub fn validity(&self) -> Option<Validity> {
+        self.loaded().validity
+    }
+
+    fn loaded(&self) -> RwLockReadGuard<'_, Loaded> {
+        self.loaded.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes over what is in the files, for connections that come from now on; whether it has
@@ -81,9 +108,9 @@ impl TlsServer {
         if *seen == files {
             return Ok(false);
         }
-        let config = Arc::new(self.identity.config(&files)?);
+        let loaded = self.identity.load(&files)?;
         *seen = files;
-        *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(true)
     }
 
@@ -97,11 +124,7 @@ impl TlsServer {
         &self,
         stream: Stream,
     ) -> io::Result<(MaybeTlsReader, MaybeTlsWriter, Option<String>)> {
-        let config = self
-            .config
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let config = self.loaded().config.clone();
         let accepted = TlsAcceptor::from(config).accept(stream).await?;
         let clients = self.identity.clients.as_ref();
         let certificates = accepted.get_ref().1.peer_certificates();
@@ -114,13 +137,17 @@ impl TlsServer {
 }
 
 impl ServerIdentity {
-    fn read(&self) -> io::Result<Vec<Vec<u8>>> {
+    /// Returns the files: certificates, key, and the authorities of clients if there are any.
+    pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let clients = self.clients.iter().map(|clients| &clients.file);
-        let files = [&self.certificates, &self.key].into_iter().chain(clients);
-        files.map(|file| read(file)).collect()
+        [&self.certificates, &self.key].into_iter().chain(clients)
     }
 
-    fn config(&self, files: &[Vec<u8>]) -> io::Result<ServerConfig> {
+    fn read(&self) -> io::Result<Vec<Vec<u8>>> {
+        self.files().map(|file| read(file)).collect()
+    }
+
+    fn load(&self, files: &[Vec<u8>]) -> io::Result<Loaded> {
         let provider = Arc::new(ring::default_provider());
         let chain = certificates(&self.certificates, &files[0])?;
         let key = PrivateKeyDer::from_pem_slice(&files[1]);
@@ -142,8 +169,10 @@ impl ServerIdentity {
                 builder.with_client_cert_verifier(verifier)
             }
         };
+        let validity = Validity::of_chain(&chain);
         let config = builder.with_single_cert(chain, key);
-        config.map_err(|error| unusable(&self.certificates, error))
+        let config = Arc::new(config.map_err(|error| unusable(&self.certificates, error))?);
+        Ok(Loaded { config, validity })
     }
 }
 
@@ -211,11 +240,22 @@ fn server_builder(
     builder.map_err(io::Error::other)
 }
 
+/// Reads a PEM file, without its byte order mark.
 fn read(file: &Path) -> io::Result<Vec<u8>> {
-    fs::read(file).map_err(|error| {
+    let mut pem = Vec::new();
+    let read =
+        fs::File::open(file).and_then(|it| it.take(MAX_FILE_BYTES + 1).read_to_end(&mut pem));
+    let length = read.map_err(|error| {
         let text = format!("cannot read {}: {error}", file.display());
         io::Error::new(error.kind(), text)
-    })
+    })?;
+    if length as u64 > MAX_FILE_BYTES {
+        return Err(unusable(file, "larger than 16 MiB"));
+    }
+    // Files that were concatenated can have one before each section.
+    let lines = pem.split_inclusive(|byte| *byte == b'\n');
+    let lines = lines.map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line));
+    Ok(lines.collect::<Vec<_>>().concat())
 }
 
 fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
@@ -382,6 +422,17 @@ mod tests {
         files.write("tls.crt", "nothing");
         assert!(server.refresh().is_err() && server.refresh().is_err());
         assert!(shake_hands(&server, &now, "localhost").await.1.is_ok());
+    }
+
+    #[tokio::test]
+    async fn pem_files_may_have_a_byte_order_mark_and_crlf() {
+        let files = Files::new("bom");
+        for name in ["ca.crt", "tls.crt", "tls.key"] {
+            let text = fs::read_to_string(files.0.join(name)).unwrap();
+            files.write(name, &format!("\u{feff}{}", text.replace('\n', "\r\n")));
+        }
+        let (server, client) = shake_hands(&files.server(), &files.client(), "localhost").await;
+        assert!(server.is_ok() && client.is_ok());
     }
 
     #[test]
