@@ -2,33 +2,35 @@
 
 use std::{fmt, sync::Arc};
 
-use infinicache_host::task;
+use infinicache_host::{task, watch};
 use infinicache_socket::{Listener, Stream, accept};
-use tokio::{io::AsyncWriteExt, sync::Semaphore};
+use tokio::{
+    io::AsyncWriteExt,
+    sync::{OwnedSemaphorePermit, Semaphore},
+};
 use tracing::debug;
 
 use crate::{
     login::Login,
     metrics::DoormanMetrics,
     sleeper::{Sleeper, Waking},
-    visit::Host,
+    visit::{CONCURRENT_JOINS, FULL, Host},
 };
 
-/// Most connections of all caches together: each is some KiB.
-const ALL: usize = 4096;
+/// The default connection limit of all doors together.
+const ALL: u32 = 4096;
 
-/// Most connections of one cache, so that there is room for those of others.
-const EACH: usize = 512;
+/// The default connection limit of one door, which leaves room for other caches.
+const EACH: u32 = 2048;
 
 /// How many caches are woken at once: a host that starts all at once starts none in time.
 const WAKES: usize = 8;
 
-const FULL: &[u8] = b"-ERR max number of clients reached\r\n";
-
 /// What the doors of one process share.
 #[derive(Clone, Debug)]
 pub struct Lobby {
-    all: Arc<Semaphore>,
+    all: Room,
+    each: u32,
     wakes: Arc<Semaphore>,
     /// What became of those who came.
     pub metrics: Arc<DoormanMetrics>,
@@ -36,19 +38,47 @@ pub struct Lobby {
 
 impl Default for Lobby {
     fn default() -> Self {
-        Self {
-            all: Arc::new(Semaphore::new(ALL)),
-            wakes: Arc::new(Semaphore::new(WAKES)),
-            metrics: Arc::default(),
-        }
+        Self::new(ALL, EACH)
     }
 }
 
 impl Lobby {
+    /// Creates a lobby for `all` connections in total, of which `each` may be at one door.
+    pub fn new(all: u32, each: u32) -> Self {
+        Self {
+            all: Room::new(all),
+            each,
+            wakes: Arc::new(Semaphore::new(WAKES)),
+            metrics: Arc::default(),
+        }
+    }
+
     /// Completes once all have gone.
     pub async fn emptied(&self) {
         // It is never closed.
-        let _ = self.all.acquire_many(ALL as u32).await;
+        let _ = self.all.free.acquire_many(self.all.limit).await;
+    }
+}
+
+/// A limit on connections.
+#[derive(Clone, Debug)]
+struct Room {
+    limit: u32,
+    free: Arc<Semaphore>,
+}
+
+impl Room {
+    fn new(limit: u32) -> Self {
+        let free = Arc::new(Semaphore::new(limit as usize));
+        Self { limit, free }
+    }
+
+    fn enter(&self) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_owned().ok()
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.free.available_permits() < self.limit as usize / 2
     }
 }
 
@@ -56,7 +86,7 @@ impl Lobby {
 #[derive(Clone)]
 pub struct Door {
     lobby: Lobby,
-    own: Arc<Semaphore>,
+    own: Room,
     host: Arc<Host>,
 }
 
@@ -70,15 +100,21 @@ impl Door {
     /// That of a cache.
     pub fn new(sleeper: Arc<dyn Sleeper>, login: Login, lobby: &Lobby) -> Self {
         let host = Host {
-            login,
+            login: watch::Sender::new(login),
             waking: Waking::new(sleeper, lobby.wakes.clone()),
+            joining: Semaphore::new(CONCURRENT_JOINS),
             metrics: lobby.metrics.clone(),
         };
         Self {
             lobby: lobby.clone(),
-            own: Arc::new(Semaphore::new(EACH)),
+            own: Room::new(lobby.each),
             host: Arc::new(host),
         }
+    }
+
+    /// Changes the login for connections that arrive from now on.
+    pub fn set_login(&self, login: Login) {
+        self.host.login.send_replace(login);
     }
 
     /// Lets clients in, until it is dropped. Those who are in stay until they are served.
@@ -90,21 +126,147 @@ impl Door {
     }
 
     fn let_in(&self, mut stream: Stream) {
-        let room = self.own.clone().try_acquire_owned();
-        let room = room.and_then(|own| Ok((own, self.lobby.all.clone().try_acquire_owned()?)));
+        let (own, all) = (self.own.clone(), self.lobby.all.clone());
+        let room = own.enter().zip(all.enter());
         let host = self.host.clone();
         task::spawn(async move {
-            let Ok(_room) = room else {
+            let Some(_room) = room else {
                 host.metrics.refused.inc();
-                // It fits into the socket's buffer; a client that is gone need not hear it.
-                let _ = stream.write_all(FULL).await;
+                if host.login.borrow() != Login::Tls {
+                    // It fits into the socket's buffer; a client that is gone need not hear it.
+                    let _ = stream.write_all(FULL).await;
+                }
                 return;
             };
             host.metrics.connections.inc();
-            if let Err(error) = host.serve(stream).await {
+            let is_crowded = || own.is_crowded() || all.is_crowded();
+            if let Err(error) = host.serve(stream, is_crowded).await {
                 debug!(%error, "a connection ended");
             }
             host.metrics.connections.dec();
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, net::SocketAddr, time::Duration};
+
+    use futures_util::future::BoxFuture;
+    use infinicache_socket::{Keepalive, listen};
+    use tokio::{io::AsyncReadExt, net::TcpStream, time};
+
+    use super::*;
+    use crate::splice::SILENCE;
+
+    /// A cache whose proxy is at this address, or that never wakes.
+    struct Fixed(Option<SocketAddr>);
+
+    impl Sleeper for Fixed {
+        fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
+            Box::pin(async {
+                match self.0 {
+                    Some(address) => Ok(address),
+                    None => pending().await,
+                }
+            })
+        }
+    }
+
+    async fn bind() -> (Listener, SocketAddr) {
+        let listener = listen(([127, 0, 0, 1], 0).into(), Keepalive::PROMPT).await;
+        let listener = listener.unwrap();
+        let address = listener.local_addr().unwrap();
+        (listener, address)
+    }
+
+    async fn open(proxy: Option<SocketAddr>, login: Login, limit: u32) -> SocketAddr {
+        let (listener, address) = bind().await;
+        let door = Door::new(Arc::new(Fixed(proxy)), login, &Lobby::new(limit, limit));
+        task::spawn(async move { door.open(&listener).await });
+        address
+    }
+
+    async fn send(door: SocketAddr, bytes: &[u8]) -> TcpStream {
+        let mut client = TcpStream::connect(door).await.unwrap();
+        client.write_all(bytes).await.unwrap();
+        client
+    }
+
+    async fn rest(client: &mut TcpStream) -> String {
+        let mut text = String::new();
+        client.read_to_string(&mut text).await.unwrap();
+        text
+    }
+
+    async fn answer_ping(proxy: &Listener) -> Stream {
+        let (mut upstream, _) = accept(proxy).await;
+        upstream.read_exact(&mut [0; 6]).await.unwrap();
+        upstream.write_all(b"+PONG\r\n").await.unwrap();
+        upstream
+    }
+
+    async fn skip(time: Duration) {
+        time::pause();
+        time::sleep(time).await;
+        time::resume();
+    }
+
+    #[tokio::test]
+    async fn clients_are_held_up_to_the_limit_and_until_the_timeout() {
+        let door = open(None, Login::Open, 1).await;
+        let mut held = send(door, b"PING\r\nGET a\r\n").await;
+        held.read_exact(&mut [0; 7]).await.unwrap();
+        assert_eq!(rest(&mut send(door, b"").await).await.as_bytes(), FULL);
+        skip(Duration::from_secs(31)).await;
+        assert!(rest(&mut held).await.starts_with("-LOADING"));
+    }
+
+    #[tokio::test]
+    async fn a_silent_subscriber_stays_connected_unless_room_is_short() {
+        for (limit, expected) in [(100, "message"), (2, "")] {
+            let (proxy, address) = bind().await;
+            let door = open(Some(address), Login::Open, limit).await;
+            let mut joined = Vec::new();
+            for _ in 0..2 {
+                let client = send(door, b"SUBSCRIBE a\r\n").await;
+                let mut upstream = answer_ping(&proxy).await;
+                upstream.read_exact(&mut [0; 13]).await.unwrap();
+                joined.push((client, upstream));
+            }
+            skip(SILENCE * 3).await;
+            let mut received = Vec::new();
+            for (mut client, mut upstream) in joined {
+                // Fails if the doorman has closed the connection.
+                let _ = upstream.write_all(b"message").await;
+                drop(upstream);
+                received.push(rest(&mut client).await);
+            }
+            assert_eq!(received.iter().min().unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn slow_commands_do_not_keep_other_held_clients_waiting() {
+        let (proxy, address) = bind().await;
+        let door = open(Some(address), Login::Open, 1000).await;
+        let (mut clients, mut upstreams) = (Vec::new(), Vec::new());
+        for _ in 0..=CONCURRENT_JOINS {
+            clients.push(send(door, b"GET a\r\n").await);
+            let accepted = time::timeout(SILENCE / 2, answer_ping(&proxy)).await;
+            upstreams.push(accepted.expect("every client gets its turn"));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_tls_door_forwards_a_handshake_and_nothing_else() {
+        let (proxy, address) = bind().await;
+        let door = open(Some(address), Login::Tls, 10).await;
+        assert_eq!(rest(&mut send(door, b"*").await).await, "");
+        let _client = send(door, b"\x16\x03\x01").await;
+        let mut received = [0; 3];
+        let (mut upstream, _) = accept(&proxy).await;
+        upstream.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"\x16\x03\x01");
     }
 }

@@ -72,9 +72,13 @@ impl<'a> Greeting<'a> {
     pub(crate) fn new(login: &'a Login) -> Self {
         Self {
             login,
-            is_known: !matches!(login, Login::Password(_)),
+            is_known: !matches!(login, Login::Password(_) | Login::Required),
             told: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn login(&self) -> &Login {
+        self.login
     }
 
     /// What a proxy has to be told before anything else.
@@ -99,7 +103,10 @@ impl<'a> Greeting<'a> {
             ("auth", [password]) => self.log_in(None, password, bytes),
             ("auth", [user, password]) => self.log_in(Some(user), password, bytes),
             ("hello", rest) => self.hello(rest, bytes),
-            _ if !self.is_known => NOAUTH,
+            // A front or a proxy authenticates with the pool's secret, which only the cache can check.
+            ("ic.peer", _) => Reaction::Wake,
+            ("ping" | "echo" | "select" | "client" | "info", _) if !self.is_known => NOAUTH,
+            _ if !self.is_known && matches!(self.login, Login::Password(_)) => NOAUTH,
             ("ping", []) => Reaction::Say(BytesFrame::SimpleString("PONG".into())),
             ("ping" | "echo", [text]) => Reaction::Say(bulk(text)),
             ("select", [[b'0'..=b'9']]) => keep(Rank::Rest, name),
@@ -262,6 +269,24 @@ mod tests {
             "SELECT 2\n",
         ];
         assert_eq!(told, expected);
+    }
+
+    #[test]
+    fn probes_get_noauth_if_the_cache_requires_a_password() {
+        let mut greeting = Greeting::new(&Login::Required);
+        for line in ["PING", "INFO", "HELLO 3", "SELECT 1", "CLIENT SETNAME a"] {
+            assert_eq!(ask(&mut greeting, line), NOAUTH, "{line}");
+        }
+        assert_eq!(greeting.told().count(), 0);
+        for line in ["AUTH p", "HELLO 3 AUTH ada p", "GET a"] {
+            assert_eq!(ask(&mut greeting, line), Reaction::Wake, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_front_with_the_pool_secret_wakes_a_cache_that_has_a_password() {
+        let login = Login::password("p");
+        assert_eq!(ask(&mut Greeting::new(&login), "IC.PEER"), Reaction::Wake);
     }
 
     #[test]

@@ -12,6 +12,8 @@
 //! wake nothing, and neither do the commands that clients begin with: commands do that need the cache.
 //! Before the first of them, the doorman sends the proxy the commands that it has answered itself.
 //!
+//! On a TLS port it cannot see commands: a handshake wakes the cache, and is forwarded as it is.
+//!
 //! - `command`: the first command of what was received: pure;
 //! - `greeting`: what is answered here: pure;
 //! - [`login`]: whether a client has proved who it is: pure;

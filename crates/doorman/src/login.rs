@@ -11,6 +11,11 @@ pub enum Login {
     Password([u8; 32]),
     /// What only the cache knows, so it has to be woken for that.
     Elsewhere,
+    /// Like [`Self::Elsewhere`], but the cache is known to answer `NOAUTH` before a client has
+    /// authenticated.
+    Required,
+    /// A TLS handshake, which wakes the cache. The doorman has no key, and forwards the encrypted bytes.
+    Tls,
 }
 
 /// What becomes of a proof.
@@ -35,6 +40,8 @@ impl Login {
         let digest = bytes.and_then(|bytes| bytes.try_into().ok());
         match (text, digest) {
             ("open", _) => Self::Open,
+            ("required", _) => Self::Required,
+            ("tls", _) => Self::Tls,
             (_, Some(digest)) if text.len() == 64 => Self::Password(digest),
             _ => Self::Elsewhere,
         }
@@ -51,7 +58,7 @@ impl Login {
                 }
             }
             Self::Password(_) => Proof::Refused,
-            Self::Open | Self::Elsewhere => Proof::Unknown,
+            Self::Open | Self::Elsewhere | Self::Required | Self::Tls => Proof::Unknown,
         }
     }
 }
@@ -61,6 +68,8 @@ impl std::fmt::Display for Login {
         match self {
             Self::Open => f.write_str("open"),
             Self::Elsewhere => f.write_str("elsewhere"),
+            Self::Required => f.write_str("required"),
+            Self::Tls => f.write_str("tls"),
             Self::Password(digest) => digest.iter().try_for_each(|byte| write!(f, "{byte:02x}")),
         }
     }
@@ -76,7 +85,13 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_again() {
-        for login in [Login::Open, Login::password("a"), Login::Elsewhere] {
+        for login in [
+            Login::Open,
+            Login::password("a"),
+            Login::Elsewhere,
+            Login::Required,
+            Login::Tls,
+        ] {
             assert_eq!(Login::read(&login.to_string()), login);
         }
         for odd in ["", "OPEN", "ab", &"é".repeat(32), &"0".repeat(65)] {

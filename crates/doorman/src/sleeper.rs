@@ -11,6 +11,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use infinicache_host::task;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
@@ -78,7 +79,10 @@ impl Waking {
                 }
             }
         };
-        attempt.boxed().shared()
+        let attempt = attempt.boxed().shared();
+        // Otherwise an attempt whose clients have all timed out would keep its turn for ever.
+        task::spawn(attempt.clone());
+        attempt
     }
 }
 
@@ -112,5 +116,16 @@ mod tests {
         assert_eq!(sleeper.0.load(Relaxed), 1);
         assert!(waking.wake().await.is_ok());
         assert_eq!(sleeper.0.load(Relaxed), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_no_client_waits_for_gives_its_turn_back() {
+        let turns = Arc::new(Semaphore::new(1));
+        let waking = || Waking::new(Arc::new(Counted(AtomicU32::new(1))), turns.clone());
+        let (abandoned, other) = (waking(), waking());
+        let gave_up = time::timeout(Duration::from_secs(1), abandoned.wake()).await;
+        assert!(gave_up.is_err());
+        let woken = time::timeout(DEADLINE, other.wake()).await;
+        assert!(woken.unwrap().is_ok());
     }
 }

@@ -1,37 +1,67 @@
 //! The rest of a connection that was held: bytes go from client to proxy and back, as they come.
 //!
-//! That costs a copy more than a connection to the proxy, so it is not for ever: one that is silent for
-//! long ends, and its client connects anew.
+//! A silent connection may belong to a subscriber, so it stays open unless the doorman is running out
+//! of room. Its client then reconnects, directly to a proxy.
 
 use std::{
     io,
+    pin::pin,
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use futures_util::future::{Either, select};
 use infinicache_host::clock;
 use infinicache_socket::Stream;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    sync::SemaphorePermit,
     time,
 };
 
-/// How long both sides may be silent, or one may take nothing.
+/// How long both sides may be silent in a crowded doorman, or one may take nothing.
 pub(crate) const SILENCE: Duration = Duration::from_mins(1);
+
+/// How long a client may take to read its last reply and close the connection.
+pub(crate) const LINGER: Duration = Duration::from_secs(1);
+
+/// How long a TLS handshake keeps other held clients waiting.
+const TURN: Duration = Duration::from_secs(1);
+
+/// The buffer size for the first reply. Larger reads bypass the buffer.
+const FIRST_REPLY: usize = 512;
 
 /// Bytes that are on their way at a time, in each direction.
 const PIECE: usize = 16 << 10;
 
-/// Joins two connections until both sides have said all, neither says anything, or one fails.
-pub(crate) async fn splice(client: Stream, proxy: Stream) -> io::Result<()> {
+/// Forwards bytes both ways until the proxy closes its connection, either side fails, or both are
+/// silent while the doorman `is_crowded`. Releases `turn` at the first reply, or after [`TURN`].
+pub(crate) async fn splice(
+    client: Stream,
+    proxy: Stream,
+    turn: Option<SemaphorePermit<'_>>,
+    is_crowded: impl Fn() -> bool,
+) -> io::Result<()> {
+    client.set_nodelay(true)?;
     let (from_client, to_client) = client.into_split();
     let (from_proxy, to_proxy) = proxy.into_split();
     let last = LastByte(Mutex::new(clock::now()));
-    tokio::try_join!(
-        pass_on(from_client, to_proxy, &last),
-        pass_on(from_proxy, to_client, &last),
-    )?;
-    Ok(())
+    let requests = pin!(pass_on(from_client, to_proxy, &last, &is_crowded));
+    let replies = pin!(async {
+        let mut from_proxy = BufReader::with_capacity(FIRST_REPLY, from_proxy);
+        if let Ok(first) = time::timeout(TURN, from_proxy.fill_buf()).await {
+            first?;
+        }
+        drop(turn);
+        pass_on(from_proxy, to_client, &last, &is_crowded).await
+    });
+    match select(replies, requests).await {
+        // A pooled client may not notice the end for a long time, and would keep its slot.
+        Either::Left((Ok(()), requests)) => time::timeout(LINGER, requests).await?,
+        // A client that has only closed its sending side still gets its replies.
+        Either::Right((Ok(()), replies)) => replies.await,
+        Either::Left((failed, _)) | Either::Right((failed, _)) => failed,
+    }
 }
 
 /// When a byte came last, on either side.
@@ -53,6 +83,7 @@ async fn pass_on(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     last: &LastByte,
+    is_crowded: &impl Fn() -> bool,
 ) -> io::Result<()> {
     let mut piece = vec![0; PIECE];
     loop {
@@ -62,7 +93,11 @@ async fn pass_on(
                 // The other side has said something.
                 continue;
             }
-            return to.shutdown().await;
+            if is_crowded() {
+                return to.shutdown().await;
+            }
+            last.is_now();
+            continue;
         };
         last.is_now();
         match read? {

@@ -1,12 +1,18 @@
 //! One connection: it is greeted, held while its cache wakes, and joined to a proxy.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use infinicache_host::clock;
+use infinicache_backoff::Backoff;
+use infinicache_host::{clock, random, watch};
 use infinicache_resp::{Outbox, reply};
 use infinicache_socket::{Keepalive, Stream, connect_to};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    sync::{Semaphore, SemaphorePermit},
     time,
 };
 
@@ -16,16 +22,28 @@ use crate::{
     login::Login,
     metrics::DoormanMetrics,
     sleeper::Waking,
-    splice::{SILENCE, splice},
+    splice::{LINGER, SILENCE, splice},
 };
 
-/// How long a client is held.
+/// How long a client waits for the cache to wake.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long is waited before a proxy that was not reached is asked for again.
-const PAUSE: Duration = Duration::from_millis(50);
+/// How long it may then wait for its turn and for the proxy to accept its greeting.
+const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// How many held clients are passed to a proxy concurrently. Thousands at once would delay the
+/// renewal of its lease, and it would stop answering.
+pub(crate) const CONCURRENT_JOINS: usize = 32;
+
+/// The pauses between attempts to wake the cache and reach a proxy.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+
+/// The first byte that a TLS client sends: the content type of a handshake record.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 const LATE: &[u8] = b"-LOADING the cache was asleep and is being woken: try again\r\n";
+
+pub(crate) const FULL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 const NONSENSE: &[u8] = b"ERR Protocol error: no command";
 
@@ -34,8 +52,10 @@ const LONGEST_REPLY: usize = 4096;
 
 /// Serves the clients of one cache.
 pub(crate) struct Host {
-    pub(crate) login: Login,
+    pub(crate) login: watch::Sender<Login>,
     pub(crate) waking: Waking,
+    /// Has [`CONCURRENT_JOINS`] permits.
+    pub(crate) joining: Semaphore,
     pub(crate) metrics: Arc<DoormanMetrics>,
 }
 
@@ -45,41 +65,88 @@ impl Host {
     /// # Errors
     ///
     /// If its connection, or that to the proxy, fails.
-    pub(crate) async fn serve(&self, mut client: Stream) -> io::Result<()> {
-        let mut greeting = Greeting::new(&self.login);
-        let Some(asked) = greet(&mut client, &mut greeting).await? else {
+    pub(crate) async fn serve(
+        &self,
+        mut client: Stream,
+        is_crowded: impl Fn() -> bool,
+    ) -> io::Result<()> {
+        let login = self.login.borrow();
+        let mut greeting = Greeting::new(&login);
+        let asked = match login {
+            Login::Tls => handshake_start(&mut client).await?,
+            _ => greet(&mut client, &mut greeting).await?,
+        };
+        let Some(asked) = asked else {
             return Ok(());
         };
         let began = clock::now();
-        let mut proxy = match time::timeout(HOLD_TIMEOUT, self.reach(&greeting)).await {
-            Ok(Ok(Reached::Joined(proxy))) => proxy,
-            Ok(Ok(Reached::Refused(why))) => return client.write_all(&why).await,
-            _ => {
+        let (mut proxy, turn) = match self.reach(&greeting, began + HOLD_TIMEOUT).await {
+            Some((Reached::Joined(proxy), turn)) => (proxy, turn),
+            Some((Reached::Refused(why), turn)) => {
+                drop(turn);
+                return refuse(client, &why).await;
+            }
+            None => {
                 self.metrics.late.inc();
-                return client.write_all(LATE).await;
+                // A TLS client could not read the error.
+                return refuse(client, if login == Login::Tls { &[] } else { LATE }).await;
             }
         };
         let held = clock::now() - began;
         self.metrics.held.observe(held.as_secs_f64());
+        // The proxy has answered a plain connection by now. A TLS handshake is still to come.
+        let turn = (login == Login::Tls).then_some(turn);
         proxy.write_all(&asked).await?;
-        splice(client, proxy).await
+        splice(client, proxy, turn, is_crowded).await
     }
 
-    /// Has the cache woken, and tells a proxy what its client has said.
-    async fn reach(&self, greeting: &Greeting<'_>) -> io::Result<Reached> {
-        loop {
-            let address = self.waking.wake().await.map_err(io::Error::other)?;
-            let joined = async {
-                let proxy = connect_to(address, Keepalive::PROMPT, &|_| Ok(())).await?;
-                introduce(proxy, greeting).await
-            };
-            // It may have gone to sleep again at that moment.
-            if let Ok(reached) = joined.await {
-                return Ok(reached);
+    /// Wakes the cache and replays the greeting to a proxy. Returns `None` if the cache is not
+    /// awake by `deadline`, or its proxy does not answer in time.
+    async fn reach(
+        &self,
+        greeting: &Greeting<'_>,
+        deadline: Instant,
+    ) -> Option<(Reached, SemaphorePermit<'_>)> {
+        let mut failures = 0;
+        while clock::now() < deadline {
+            let woken = time::timeout_at(deadline.into(), self.waking.wake()).await;
+            if let Ok(address) = woken.ok()? {
+                let joining = async {
+                    let turn = self.joining.acquire().await.map_err(io::Error::other)?;
+                    let proxy = connect_to(address, Keepalive::PROMPT, &|_| Ok(())).await?;
+                    let reached = match greeting.login() {
+                        Login::Tls => Reached::Joined(proxy),
+                        _ => introduce(proxy, greeting).await?,
+                    };
+                    io::Result::Ok((reached, turn))
+                };
+                if let Ok(joined) = time::timeout(JOIN_TIMEOUT, joining).await.ok()? {
+                    return Some(joined);
+                }
             }
-            time::sleep(PAUSE).await;
+            // The platform may have failed briefly, or the cache may have gone back to sleep.
+            time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(u32::MAX))).await;
+            failures += 1;
         }
+        None
     }
+}
+
+/// Sends an error and closes the connection.
+async fn refuse(mut client: Stream, error: &[u8]) -> io::Result<()> {
+    client.write_all(error).await?;
+    client.shutdown().await?;
+    // Closing with unread requests would reset the connection, and the error could be lost.
+    let mut discarded = tokio::io::sink();
+    time::timeout(LINGER, tokio::io::copy(&mut client, &mut discarded)).await??;
+    Ok(())
+}
+
+/// Waits for the first byte of a TLS handshake. Returns `None` for a port probe or a plain client.
+async fn handshake_start(client: &mut Stream) -> io::Result<Option<Vec<u8>>> {
+    let mut first = vec![0];
+    let count = time::timeout(SILENCE, client.read(&mut first)).await??;
+    Ok((first[..count] == [TLS_HANDSHAKE]).then_some(first))
 }
 
 /// Answers what needs no cache. What the client has sent from the first command on that does; none if it
@@ -130,24 +197,35 @@ enum Reached {
     Refused(Vec<u8>),
 }
 
+/// Replays the greeting, and waits until the proxy serves the connection.
 async fn introduce(mut proxy: Stream, greeting: &Greeting<'_>) -> io::Result<Reached> {
     for told in greeting.told() {
-        proxy.write_all(told).await?;
-        let mut answer = Vec::new();
-        while reply::length(&answer, LONGEST_REPLY)
-            .map_err(io::Error::other)?
-            .is_none()
-        {
-            let mut piece = [0; 512];
-            let count = proxy.read(&mut piece).await?;
-            if count == 0 || answer.len() > LONGEST_REPLY {
-                return Err(io::ErrorKind::InvalidData.into());
-            }
-            answer.extend_from_slice(&piece[..count]);
-        }
+        let answer = ask(&mut proxy, told).await?;
         if answer.first() == Some(&b'-') {
             return Ok(Reached::Refused(answer));
         }
     }
+    // The client's own command may take long or have no reply. NOAUTH is an answer too.
+    let answer = ask(&mut proxy, b"PING\r\n").await?;
+    if answer == FULL {
+        return Ok(Reached::Refused(answer));
+    }
     Ok(Reached::Joined(proxy))
+}
+
+async fn ask(proxy: &mut Stream, request: &[u8]) -> io::Result<Vec<u8>> {
+    proxy.write_all(request).await?;
+    let mut answer = Vec::new();
+    while reply::length(&answer, LONGEST_REPLY)
+        .map_err(io::Error::other)?
+        .is_none()
+    {
+        let mut piece = [0; 512];
+        let count = proxy.read(&mut piece).await?;
+        if count == 0 || answer.len() > LONGEST_REPLY {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        answer.extend_from_slice(&piece[..count]);
+    }
+    Ok(answer)
 }
