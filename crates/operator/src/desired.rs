@@ -10,7 +10,7 @@
 //! - [`part`]: one object, and how it is marked;
 //! - [`merge`]: what users merge into pods.
 
-mod access;
+pub(crate) mod access;
 pub mod doorman;
 pub mod merge;
 mod network;

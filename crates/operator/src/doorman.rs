@@ -30,7 +30,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::{
-    desired::doorman::{DOOR_LABEL, LOGIN},
+    desired::{
+        access::TLS_PORT,
+        doorman::{DOOR_LABEL, LOGIN},
+    },
     kinds::Kind,
     names::{CACHE_LABEL, Names},
     observed::doormen::Doormen,
@@ -139,6 +142,10 @@ async fn follow(
         let sleeper = Arc::new(ClusterCache {
             client: client.clone(),
             names: guarded.names.clone(),
+            port: match guarded.login {
+                Login::Tls => TLS_PORT,
+                _ => REDIS_PORT,
+            },
         });
         let door = Door::new(sleeper, guarded.login.clone(), lobby);
         let opened = task::spawn(async move { door.open(&listener).await });
@@ -159,11 +166,13 @@ pub async fn anywhere(port: u16) -> std::io::Result<Listener> {
 struct ClusterCache {
     client: Client,
     names: Names,
+    /// The port on which its proxies serve clients.
+    port: u16,
 }
 
 impl Sleeper for ClusterCache {
     fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
-        Box::pin(async {
+        Box::pin(async move {
             self.start()
                 .await
                 .context("its Deployment cannot be scaled")?;
@@ -173,7 +182,7 @@ impl Sleeper for ClusterCache {
                     let proxies = &proxies;
                     Box::pin(async move {
                         ensure!(proxies.is_ready(&address).await, "it is not ready");
-                        Ok(SocketAddr::new(address.parse::<IpAddr>()?, REDIS_PORT))
+                        Ok(SocketAddr::new(address.parse::<IpAddr>()?, self.port))
                     })
                 });
                 let asked: Vec<_> = asked.collect();

@@ -102,8 +102,8 @@ use self::{
         "nodes.max: at least code.data + code.parity, for each chunk of a value is on a node of its own",
     ),
     (
-        "!has(self.idle.hibernateAfter) || (!has(self.access.tls) && self.access.authentication == 'Password')",
-        "idle.hibernateAfter: takes a password, and no access.tls: the doorman lets in all pods of the cluster, and speaks no TLS",
+        "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'",
+        "idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman",
     ),
     (
         "has(self.store) || !has(self.policies) || self.policies.all(it, !has(it.backupAfter) && !has(it.parkAfter))",

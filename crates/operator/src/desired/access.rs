@@ -10,7 +10,7 @@ use super::Desired;
 use crate::resource::access::Authentication;
 
 /// Where the proxy listens under TLS; clients connect to the same port of the Service as ever.
-const TLS_PORT: u16 = 6390;
+pub(crate) const TLS_PORT: u16 = 6390;
 
 /// Only the proxy's group may read them: 0440, in decimal.
 const MODE: u32 = 288;

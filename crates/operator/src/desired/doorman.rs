@@ -70,6 +70,7 @@ impl Desired<'_> {
 /// What a client has to know for a doorman to let it in.
 fn login(it: &Desired<'_>, password: Option<&str>) -> Login {
     match password {
+        _ if it.cache.spec.access.tls.is_some() => Login::Tls,
         Some(password) if it.has_generated_password() && password.len() >= DRAWN => {
             Login::password(password)
         }

@@ -55,7 +55,7 @@ fn around_proxy(it: &Desired<'_>) -> Value {
     });
     if it.hibernate_after.is_some() {
         // It asks whether a proxy is ready, and passes on what its clients say.
-        let rule = json!({ "from": [doorman], "ports": ports(&[REDIS_PORT, ADMIN_PORT]) });
+        let rule = json!({ "from": [doorman], "ports": ports(&[it.client_port(), ADMIN_PORT]) });
         let rules = spec["ingress"].as_array_mut().expect("it is a list");
         rules.push(rule);
     }

@@ -22,17 +22,17 @@ use crate::{
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// An address of this machine that other runs of the test do not have: the ports of proxies are fixed.
-fn own_address() -> Ipv4Addr {
+fn own_address(port: u16) -> Ipv4Addr {
     let [.., high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, 77, high, low)
+    Ipv4Addr::new(127, port as u8, high, low)
 }
 
 /// A proxy that is ready, and echoes what its client sends.
-async fn start_proxy(address: Ipv4Addr) {
+async fn start_proxy(address: Ipv4Addr, port: u16) {
     let admin = TcpListener::bind((address, ADMIN_PORT)).await.unwrap();
     let pages = Router::new().route("/readyz", get(async || "ready"));
     tokio::spawn(async { axum::serve(admin, pages).await });
-    let redis = TcpListener::bind((address, REDIS_PORT)).await.unwrap();
+    let redis = TcpListener::bind((address, port)).await.unwrap();
     tokio::spawn(async move {
         let (mut client, _) = redis.accept().await.unwrap();
         let mut told = [0; 100];
@@ -44,10 +44,11 @@ async fn start_proxy(address: Ipv4Addr) {
 }
 
 /// A cache whose proxies have been stopped, with this port at its doormen.
-fn hibernated(port: u16) -> World {
+fn hibernated(port: u16, login: &str) -> World {
     let world = World::new();
     let labels = json!({ "infinicache.io/cache": "media", "infinicache.io/door": "true" });
-    let door = json!({ "metadata": { "labels": labels }, "ports": [{ "port": port }] });
+    let metadata = json!({ "labels": labels, "annotations": { "infinicache.io/login": login } });
+    let door = json!({ "metadata": metadata, "ports": [{ "port": port }] });
     let mut state = world.api.state();
     state.store.add(key(Kind::SLICE, "media-door"), door);
     let template = json!({ "spec": { "containers": [] } });
@@ -69,10 +70,22 @@ async fn ask(client: &mut TcpStream, line: &str) -> String {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_first_command_has_a_proxy_started_and_a_probe_does_not() {
+    wake("elsewhere", REDIS_PORT, "GET a\r\n").await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_tls_handshake_has_a_proxy_started_and_reaches_its_tls_port() {
+    wake("tls", 6390, "\x16").await;
+}
+
+/// Wakes a cache with the bytes `first`, which must reach the proxy at `proxy_port`.
+#[cfg(target_os = "linux")]
+async fn wake(login: &str, proxy_port: u16, first: &str) {
     let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await.unwrap();
     let port = free.local_addr().unwrap().port();
     drop(free);
-    let world = hibernated(port);
+    let world = hibernated(port, login);
     let replicas = || {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
         proxy["spec"]["replicas"].clone()
@@ -88,22 +101,24 @@ async fn the_first_command_has_a_proxy_started_and_a_probe_does_not() {
         }
     };
     let mut client = time::timeout(DEADLINE, connected).await.unwrap();
-    assert_eq!(ask(&mut client, "PING\r\n").await, "+PONG\r\n");
+    if login != "tls" {
+        assert_eq!(ask(&mut client, "PING\r\n").await, "+PONG\r\n");
+    }
     assert_eq!(replicas(), 0);
 
-    let address = own_address();
+    let address = own_address(proxy_port);
     let started = async {
         while replicas() != 1 {
             time::sleep(Duration::from_millis(20)).await;
         }
-        start_proxy(address).await;
+        start_proxy(address, proxy_port).await;
         let labels = json!({ "kubernetes.io/service-name": "media-peers" });
         let endpoints = json!([{ "addresses": [address], "conditions": { "ready": false } }]);
         let slice = json!({ "metadata": { "labels": labels }, "endpoints": endpoints });
         let mut state = world.api.state();
         state.store.add(key(Kind::SLICE, "media-peers-1"), slice);
     };
-    let (answer, ()) = tokio::join!(ask(&mut client, "GET a\r\n"), started);
-    assert_eq!(answer, "+GET a\r\n");
+    let (answer, ()) = tokio::join!(ask(&mut client, first), started);
+    assert_eq!(answer, format!("+{}\r\n", first.trim_end()));
     assert_eq!(ask(&mut client, "GET b\r\n").await, "+GET b\r\n");
 }

@@ -3,7 +3,7 @@
 use infinicache_operator::kinds::Kind;
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::world::{World, key};
 
 fn spec(hibernate_after: Option<&str>) -> Value {
     let mut spec = json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": 5 } });
@@ -78,4 +78,35 @@ async fn each_cache_has_a_port_of_its_own_at_the_doormen() {
         [port("media-door"), port("docs-door")],
         [json!(20_000), json!(20_001)]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_with_tls_sleeps_behind_a_door_that_forwards_to_its_tls_port() {
+    let world = World::new();
+    world.start_doormen(2);
+    let secret = json!({ "data": { "tls.crt": "", "tls.key": "" } });
+    world
+        .api
+        .state()
+        .store
+        .add(key(Kind::SECRET, "tls"), secret);
+    let mut spec = spec(Some("1h"));
+    spec["access"] = json!({ "tls": { "secretRef": { "name": "tls" } } });
+    world.write("media", spec);
+    world.settle("media").await;
+    world.pools().of("media").idle = 3600;
+    world.settle("media").await;
+    assert_eq!(replicas(&world), 0);
+    let door = world.object(Kind::SLICE, "media-door").unwrap();
+    assert_eq!(
+        door["metadata"]["annotations"]["infinicache.io/login"],
+        "tls"
+    );
+    let policy = world.object(Kind::POLICY, "media-proxy").unwrap();
+    let of_doorman = policy["spec"]["ingress"]
+        .as_array()
+        .unwrap()
+        .last()
+        .unwrap();
+    assert_eq!(of_doorman["ports"][0]["port"], 6390);
 }

@@ -221,10 +221,10 @@
   tells:
     /message: "Cache.infinicache.io \"media2\" is invalid: spec.access.clients[0]: Invalid value: \"object\": access.clients: each names pods, namespaces or both"
     /reason: Invalid
-- what: a cache that sleeps behind TLS
+- what: a hibernating cache without a password
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": idle.hibernateAfter: takes a password, and no access.tls: the doorman lets in all pods of the cluster, and speaks no TLS"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman"
     /reason: Invalid
 - what: a name that begins with a digit
   status: 422

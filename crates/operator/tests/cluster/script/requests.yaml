@@ -228,13 +228,13 @@
     kind: Cache
     metadata: {name: media2}
     spec: {access: {clients: [{}]}}
-- what: a cache that sleeps behind TLS
+- what: a hibernating cache without a password
   ask: create infinicache.io/v1alpha1/caches
   body:
     apiVersion: infinicache.io/v1alpha1
     kind: Cache
     metadata: {name: media2}
-    spec: {idle: {hibernateAfter: 1h}, access: {tls: {secretRef: {name: a}}}}
+    spec: {idle: {hibernateAfter: 1h}, access: {authentication: None}}
 - what: a name that begins with a digit
   ask: create infinicache.io/v1alpha1/caches
   body:
