@@ -607,8 +607,8 @@ spec:
             x-kubernetes-validations:
             - message: "nodes.max: at least code.data + code.parity, for each chunk of a value is on a node of its own"
               rule: self.nodes.max >= self.code.data + self.code.parity
-            - message: "idle.hibernateAfter: takes a password, and no access.tls: the doorman lets in all pods of the cluster, and speaks no TLS"
-              rule: "!has(self.idle.hibernateAfter) || (!has(self.access.tls) && self.access.authentication == 'Password')"
+            - message: "idle.hibernateAfter: requires access.authentication Password, because all pods of the cluster can connect to the doorman"
+              rule: "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'"
             - message: "policies: backupAfter and parkAfter take a store"
               rule: >-
                 has(self.store) || !has(self.policies) || self.policies.all(it,
