@@ -1,52 +1,97 @@
-//! When a client has used the cache last: a proxy that is idle for long need not be there.
+//! Measures for how long no client has used the cache, which decides when it may hibernate.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{
+            AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
 use infinicache_wire::cache_report::is_probe;
 
-use crate::command::CommandRecord;
+/// The time at which a client last used the cache. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct LastUse(Arc<State>);
 
-/// When that was.
 #[derive(Debug)]
-pub(crate) struct LastUse {
+struct State {
     began: Instant,
-    /// Seconds after it began, rounded up: it is never said to be longer ago than it is.
+    /// Seconds since `began`, rounded up so that the idle time is never overstated.
     last: AtomicU64,
+    /// The number of [`InUse`] guards.
+    ongoing: AtomicU64,
 }
+
+/// Keeps the idle time at zero until it is dropped.
+#[derive(Debug)]
+pub(crate) struct InUse(LastUse);
 
 impl Default for LastUse {
     fn default() -> Self {
-        Self {
+        Self(Arc::new(State {
             began: clock::now(),
             last: AtomicU64::new(0),
-        }
+            ongoing: AtomicU64::new(0),
+        }))
     }
 }
 
 impl LastUse {
-    /// Commands were answered. Those that only ask whether the cache is there are no use of it.
-    pub(super) fn commands(&self, answered: &[CommandRecord]) {
-        if answered.iter().any(|it| !is_probe(it.name)) {
-            let now = self.seconds() + 1;
-            // Most find it as it is: then no other processor has to hear of it.
-            if self.last.load(Relaxed) < now {
-                self.last.fetch_max(now, Relaxed);
-            }
+    /// Records that commands with these names were answered. Probes do not count.
+    pub(crate) fn answered<'a>(&self, commands: impl IntoIterator<Item = &'a str>) {
+        if commands.into_iter().any(is_use) {
+            self.touch();
         }
     }
 
-    /// For how long there has been none.
+    /// Returns a guard for a running command, unless it is a probe.
+    pub(crate) fn running(&self, command: &str) -> Option<InUse> {
+        is_use(command).then(|| self.hold())
+    }
+
+    /// Returns a guard for a use that lasts, such as a subscription.
+    pub(crate) fn hold(&self) -> InUse {
+        self.0.ongoing.fetch_add(1, Relaxed);
+        InUse(self.clone())
+    }
+
+    /// Returns for how long the cache has been idle.
     pub(crate) fn ago(&self) -> Duration {
-        Duration::from_secs(self.seconds().saturating_sub(self.last.load(Relaxed)))
+        if self.0.ongoing.load(Acquire) > 0 {
+            return Duration::ZERO;
+        }
+        Duration::from_secs(self.seconds().saturating_sub(self.0.last.load(Relaxed)))
+    }
+
+    fn touch(&self) {
+        let now = self.seconds() + 1;
+        // Reading first keeps the cache line shared between cores.
+        if self.0.last.load(Relaxed) < now {
+            self.0.last.fetch_max(now, Relaxed);
+        }
     }
 
     fn seconds(&self) -> u64 {
-        (clock::now() - self.began).as_secs()
+        (clock::now() - self.0.began).as_secs()
     }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        // In this order, so that `ago` never sees the time from before this use.
+        self.0.touch();
+        self.0.0.ongoing.fetch_sub(1, Release);
+    }
+}
+
+/// Returns whether a command, or a subcommand such as `client|setname`, counts as a use.
+fn is_use(command: &str) -> bool {
+    !is_probe(command.split_once('|').map_or(command, |(name, _)| name))
 }
 
 #[cfg(test)]
@@ -54,26 +99,31 @@ mod tests {
     use tokio::time;
 
     use super::*;
-    use crate::command::CommandResult;
 
     #[tokio::test(start_paused = true)]
     async fn a_probe_is_no_use() {
-        let answered = |name| CommandRecord {
-            name,
-            result: CommandResult::Ok,
-            hit: None,
-            bytes: 0,
-            elapsed: Duration::ZERO,
-        };
         let used = LastUse::default();
         time::advance(Duration::from_secs(60)).await;
-        used.commands(&[answered("ping"), answered("info")]);
+        used.answered(["ping", "info", "client|setinfo"]);
+        assert!(used.running("ping").is_none());
         assert_eq!(used.ago(), Duration::from_secs(60));
         time::advance(Duration::from_millis(900)).await;
-        used.commands(&[answered("ping"), answered("get")]);
+        used.answered(["ping", "get"]);
         time::advance(Duration::from_millis(200)).await;
         assert_eq!(used.ago(), Duration::ZERO);
         time::advance(Duration::from_secs(5)).await;
+        assert_eq!(used.ago(), Duration::from_secs(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_time_starts_when_the_last_ongoing_use_ends() {
+        let used = LastUse::default();
+        for guard in [used.hold(), used.running("get").unwrap()] {
+            time::advance(Duration::from_secs(60)).await;
+            assert_eq!(used.ago(), Duration::ZERO);
+            drop(guard);
+        }
+        time::advance(Duration::from_secs(6)).await;
         assert_eq!(used.ago(), Duration::from_secs(5));
     }
 }

@@ -1,40 +1,39 @@
 //! TLS on the Redis port, as it is configured.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{ffi::OsString, path::PathBuf, sync::Arc};
 
 use anyhow::{Context, ensure};
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, builder::PossibleValue};
 use infinicache_socket::tls::{ClientAuthorities, ServerIdentity, TlsServer};
 
 /// The flags about TLS, which are named as Redis's.
 #[derive(Args, Clone, Debug)]
 pub struct TlsOptions {
-    /// Port where Redis clients connect under TLS, on the address of --listen
+    /// Port for TLS clients, on the same address as the plain port
     #[arg(long, env = "INFINICACHE_TLS_PORT", value_name = "PORT")]
     pub tls_port: Option<u16>,
 
-    /// Let Redis clients connect under TLS only: the port of --listen is not served, or to other proxies
-    /// only
+    /// Accept only TLS clients; the plain port is closed, or open to other proxies only
     #[arg(long, env = "INFINICACHE_TLS_ONLY")]
     pub tls_only: bool,
 
-    /// File with the certificate, and those that it was signed with; read anew when it changes
+    /// PEM file with the certificate chain; reloaded when it changes
     #[arg(long, env = "INFINICACHE_TLS_CERT_FILE", value_name = "FILE")]
     pub tls_cert_file: Option<PathBuf>,
 
-    /// File with the private key of the certificate
+    /// PEM file with the private key
     #[arg(long, env = "INFINICACHE_TLS_KEY_FILE", value_name = "FILE")]
     pub tls_key_file: Option<PathBuf>,
 
-    /// File with the authorities that sign the certificates of clients
+    /// PEM file with the CAs that sign client certificates
     #[arg(long, env = "INFINICACHE_TLS_CA_CERT_FILE", value_name = "FILE")]
     pub tls_ca_cert_file: Option<PathBuf>,
 
-    /// Whether clients need a certificate; if not given, they do if there are authorities
+    /// Whether clients need a certificate; by default they do if --tls-ca-cert-file is set
     #[arg(long, env = "INFINICACHE_TLS_AUTH_CLIENTS")]
     pub tls_auth_clients: Option<AuthClients>,
 
-    /// What of a client's certificate names the user that it is, without a password
+    /// Field of a client certificate that names its user, who then needs no password
     #[arg(
         long,
         env = "INFINICACHE_TLS_AUTH_CLIENTS_USER",
@@ -47,9 +46,9 @@ pub struct TlsOptions {
 /// What of a client's certificate names its user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AuthClientsUser {
-    /// Nothing.
+    /// Certificates do not name users.
     Off,
-    /// The common name of its subject.
+    /// The common name of the subject.
     #[value(name = "CN")]
     CommonName,
 }
@@ -57,21 +56,58 @@ pub enum AuthClientsUser {
 /// Whether clients need a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AuthClients {
-    /// Each does.
+    /// Require a certificate.
     Yes,
-    /// One that has none is let in too.
+    /// Verify a certificate if the client sends one.
     Optional,
-    /// None is looked at.
+    /// Do not ask for a certificate.
     No,
 }
 
 impl TlsOptions {
+    /// Checks that the options are consistent and the files usable.
+    ///
+    /// # Errors
+    ///
+    /// If they are not.
+    pub fn check(&self) -> anyhow::Result<()> {
+        self.load().map(drop)
+    }
+
+    /// Returns the variables that pass these options to another process, except for the port.
+    pub fn environment(&self) -> impl Iterator<Item = (&'static str, OsString)> {
+        let path = |file: &Option<PathBuf>| file.clone().map(OsString::from);
+        let name = |value: Option<PossibleValue>| Some(value?.get_name().into());
+        let auth_clients = self.tls_auth_clients.and_then(|it| it.to_possible_value());
+        let user = self.tls_auth_clients_user.to_possible_value();
+        let variables = [
+            (
+                "INFINICACHE_TLS_ONLY",
+                Some(self.tls_only.to_string().into()),
+            ),
+            ("INFINICACHE_TLS_CERT_FILE", path(&self.tls_cert_file)),
+            ("INFINICACHE_TLS_KEY_FILE", path(&self.tls_key_file)),
+            ("INFINICACHE_TLS_CA_CERT_FILE", path(&self.tls_ca_cert_file)),
+            ("INFINICACHE_TLS_AUTH_CLIENTS", name(auth_clients)),
+            ("INFINICACHE_TLS_AUTH_CLIENTS_USER", name(user)),
+        ];
+        variables
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+    }
+
     /// Reads the files; `None` if there is to be no TLS.
     ///
     /// # Errors
     ///
     /// If a file is missing or cannot be used.
     pub(crate) fn load(&self) -> anyhow::Result<Option<Arc<TlsServer>>> {
+        let server = self.identity()?.map(TlsServer::new).transpose()?;
+        Ok(server.map(Arc::new))
+    }
+
+    /// Returns the files that the options name, or `None` without TLS.
+    pub(crate) fn identity(&self) -> anyhow::Result<Option<ServerIdentity>> {
         if self.tls_port.is_none() {
             ensure!(!self.tls_only, "--tls-only needs --tls-port");
             return Ok(None);
@@ -87,7 +123,7 @@ impl TlsOptions {
                 .context("--tls-key-file is missing")?,
             clients: self.clients()?,
         };
-        Ok(Some(Arc::new(TlsServer::new(identity)?)))
+        Ok(Some(identity))
     }
 
     fn clients(&self) -> anyhow::Result<Option<ClientAuthorities>> {
@@ -111,10 +147,4 @@ impl TlsOptions {
             names_users,
         }))
     }
-}
-
-/// Keeps what is served under TLS as its files are, for ever.
-pub(crate) async fn follow(server: Arc<TlsServer>) {
-    let refresh = move || Ok(server.refresh()?);
-    infinicache_daemon::follow("the certificate", refresh, |_| ()).await;
 }

@@ -1,11 +1,11 @@
 //! The ports of the process.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
-use infinicache_socket::{Keepalive, Listener, entrance::Entrance};
+use infinicache_socket::{Keepalive, Listener, entrance::Entrance, shared};
 
-use crate::{config::Config, tls_options};
+use crate::{certificate::Certificate, config::Config};
 
 /// Ports that are bound. They close when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub struct Ports {
     pub redis: Vec<Entrance>,
     /// Where operators look.
     pub admin: Arc<Listener>,
+    /// The certificate of the TLS port, if there is one.
+    pub certificate: Option<Certificate>,
 }
 
 /// Where nodes dial, while a proxy may lead them.
@@ -44,44 +46,61 @@ impl Ports {
     ///
     /// If one cannot be bound, or the certificate of the TLS port cannot be used.
     pub async fn bind(config: &Config, has_peers: bool) -> anyhow::Result<Self> {
-        let tls = config.tls.load()?;
+        let tls = config.last_good.tls(&config.tls)?;
         let keepalive = Keepalive::after(config.tcp_keepalive);
+        // The plain port comes first. With --tls-only it is not shared.
+        let mut shared = Vec::new().into_iter();
+        if config.listen_shared {
+            let stdin = io::stdin().as_fd().try_clone_to_owned()?;
+            let received = shared::receive(stdin, keepalive);
+            shared = received
+                .context("no listeners on standard input")?
+                .into_iter();
+        }
         let mut redis = Vec::new();
         let is_for_peers = config.tls.tls_only;
         if has_peers || !is_for_peers {
-            let listener = if config.listen_inherited {
-                infinicache_socket::inherit(keepalive).context("standard input is no listener")?
+            let entrance = if !is_for_peers && let Some(entrance) = shared.next() {
+                entrance
+            } else if config.listen_inherited {
+                let inherited = infinicache_socket::inherit(keepalive);
+                Arc::new(inherited.context("standard input is no listener")?).into()
             } else {
-                bind(config.listen, keepalive).await?
+                Arc::new(bind(config.listen, keepalive).await?).into()
             };
             redis.push(Entrance {
                 is_for_peers,
-                ..Arc::new(listener).into()
+                ..entrance
             });
         }
         if let Some(port) = config.tls.tls_port {
             let address = SocketAddr::new(config.listen.ip(), port);
-            let listener = Arc::new(bind(address, keepalive).await?);
+            let entrance = match shared.next() {
+                Some(entrance) => entrance,
+                None => Arc::new(bind(address, keepalive).await?).into(),
+            };
             redis.push(Entrance {
-                tls,
-                ..listener.into()
+                tls: tls.clone(),
+                ..entrance
             });
         }
         let admin = bind(config.admin_listen, Keepalive::PROMPT).await?;
         Ok(Self {
             redis,
             admin: Arc::new(admin),
+            certificate: tls.map(Certificate::new),
         })
     }
 
-    /// Keeps what clients see of TLS as its files are, for ever.
-    pub fn follow_certificate(&self) -> impl Future<Output = ()> + Send + use<> {
-        let tls = self.redis.iter().find_map(|it| it.tls.clone());
-        async {
-            if let Some(tls) = tls {
-                tls_options::follow(tls).await;
-            }
-        }
+    /// Returns the port for TLS clients, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// If the system cannot report the listener's address.
+    pub fn tls_port(&self) -> io::Result<Option<u16>> {
+        let tls = self.redis.iter().find(|it| it.tls.is_some());
+        tls.map(|it| Ok(it.listener.local_addr()?.port()))
+            .transpose()
     }
 }
 

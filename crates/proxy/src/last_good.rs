@@ -1,0 +1,281 @@
+//! Last good copies of the files that a proxy reloads, for the proxy that starts after it.
+//!
+//! A running proxy ignores a file that has become invalid. A new process has nothing to fall back
+//! on, so `infinicache up` saves each valid version with a [`LastGoodWriter`]. A proxy that is given
+//! the directory treats its start as a reload: it begins with the copies, and then reads the files.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::Context;
+use clap::Args;
+use infinicache_erasure::Code;
+use infinicache_socket::tls::{ServerIdentity, TlsServer};
+use infinicache_tiers::TierMetrics;
+use tracing::{info, warn};
+
+use crate::{
+    access_options::{Access, AccessOptions},
+    policies::Policies,
+    tier_options::TierOptions,
+    tls_options::TlsOptions,
+};
+
+const USERS: &str = "users";
+const POLICIES: &str = "policies";
+
+/// The copies of [`ServerIdentity::files`], in that order.
+const TLS: [&str; 3] = ["certificate", "key", "client-ca"];
+
+/// The largest file that is copied, in bytes. The proxy accepts none that is larger.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// Where the copies are.
+#[derive(Args, Clone, Debug)]
+pub struct LastGood {
+    /// Directory with the last good copies of the user, policy and TLS files; `up` maintains it
+    #[arg(long, env = "INFINICACHE_LAST_GOOD_DIR", hide = true)]
+    pub last_good_dir: Option<PathBuf>,
+}
+
+impl LastGood {
+    /// Loads the users from their file, or from its copy if the file is unusable.
+    pub(crate) fn users(&self, options: &AccessOptions) -> anyhow::Result<Access> {
+        let Some(mut access) = self.copied_users(options)? else {
+            return options.load();
+        };
+        // The periodic reload reports the error.
+        let _ = access.refresh();
+        Ok(access)
+    }
+
+    /// Makes the copy of the policy file the fallback of [`Policies::load`].
+    pub(crate) fn restore_policies(&self, options: &TierOptions, code: Code) -> anyhow::Result<()> {
+        if let Some(copy) = self.copy(POLICIES) {
+            // Clones of the options share the fallback.
+            let mut options = options.clone();
+            options.policy_file = Some(copy);
+            Policies::load(&options, code, &TierMetrics::default())?;
+        }
+        Ok(())
+    }
+
+    /// Loads the TLS files, or their copies if the files are unusable. Returns `None` without TLS.
+    pub(crate) fn tls(&self, options: &TlsOptions) -> anyhow::Result<Option<Arc<TlsServer>>> {
+        options.load().or_else(|error| {
+            let Some(identity) = options.identity()? else {
+                return Err(error);
+            };
+            let copied = self.copied_identity(&identity).ok_or(error)?;
+            let server = TlsServer::new(copied)?.reloading_from(identity);
+            Ok(Some(Arc::new(server)))
+        })
+    }
+
+    /// Returns the users of the copy, set up to reload from the original file.
+    fn copied_users(&self, options: &AccessOptions) -> anyhow::Result<Option<Access>> {
+        let (Some(copy), Some(file)) = (self.copy(USERS), user_file(options)) else {
+            return Ok(None);
+        };
+        let copied = AccessOptions {
+            password_file: options.password_file.as_ref().map(|_| copy.clone()),
+            acl_file: options.acl_file.as_ref().map(|_| copy),
+        };
+        Ok(Some(copied.load()?.reloading_from(file.clone())))
+    }
+
+    fn copied_identity(&self, identity: &ServerIdentity) -> Option<ServerIdentity> {
+        let [certificates, key, client_ca] = TLS.map(|name| self.copy(name));
+        let mut copied = identity.clone();
+        (copied.certificates, copied.key) = (certificates?, key?);
+        if let Some(clients) = &mut copied.clients {
+            clients.file = client_ca?;
+        }
+        Some(copied)
+    }
+
+    fn copy(&self, name: &str) -> Option<PathBuf> {
+        let copy = self.last_good_dir.as_ref()?.join(name);
+        copy.exists().then_some(copy)
+    }
+}
+
+/// Keeps the copies up to date. Its methods block on the disk.
+#[derive(Debug)]
+pub struct LastGoodWriter {
+    directory: PathBuf,
+    access: AccessOptions,
+    tiers: TierOptions,
+    tls: TlsOptions,
+    code: Code,
+    groups: Vec<Group>,
+    requires_password: bool,
+}
+
+/// Files that are valid or invalid together.
+#[derive(Debug)]
+struct Group {
+    kind: Kind,
+    /// Each file, and the name of its copy.
+    files: Vec<(PathBuf, &'static str)>,
+    /// The last good contents.
+    contents: Option<Vec<Vec<u8>>>,
+    /// The error that was logged last.
+    error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Users,
+    Policies,
+    Tls,
+}
+
+impl LastGoodWriter {
+    /// Creates a writer for the files that the options name. Only its owner may be able to read
+    /// `directory`, because the copies include passwords and the private key.
+    ///
+    /// # Errors
+    ///
+    /// If the TLS options are inconsistent.
+    pub fn new(
+        directory: PathBuf,
+        access: AccessOptions,
+        tiers: TierOptions,
+        tls: TlsOptions,
+        code: Code,
+    ) -> anyhow::Result<Self> {
+        let group = |kind, files: Vec<&PathBuf>, names: &[&'static str]| Group {
+            kind,
+            files: files.into_iter().cloned().zip(names.to_vec()).collect(),
+            contents: None,
+            error: None,
+        };
+        let identity = tls.identity()?;
+        let tls_files = identity.iter().flat_map(ServerIdentity::files).collect();
+        let mut groups = vec![
+            group(Kind::Users, Vec::from_iter(user_file(&access)), &[USERS]),
+            group(
+                Kind::Policies,
+                Vec::from_iter(&tiers.policy_file),
+                &[POLICIES],
+            ),
+            group(Kind::Tls, tls_files, &TLS),
+        ];
+        groups.retain(|it| !it.files.is_empty());
+        Ok(Self {
+            directory,
+            access,
+            tiers,
+            tls,
+            code,
+            groups,
+            requires_password: false,
+        })
+    }
+
+    /// Returns whether the last good users include no default user without a password.
+    pub fn requires_password(&self) -> bool {
+        self.requires_password
+    }
+
+    /// Copies the files that have changed and are valid. Logs a warning about the others.
+    pub fn update(&mut self) {
+        let mut groups = std::mem::take(&mut self.groups);
+        for group in &mut groups {
+            let updated = self.update_group(group);
+            // Also after an error: a cleaner of temporary files may have removed the copies.
+            let written = group.write(&self.directory);
+            let error = updated.and(written).err().map(|it| format!("{it:#}"));
+            // Without an earlier version the proxy does not start, and reports the error itself.
+            if error.is_some() && error != group.error && group.contents.is_some() {
+                warn!(
+                    event = "last_good_kept",
+                    kind = ?group.kind,
+                    error,
+                    "cannot use a changed file; proxies start with its last good version"
+                );
+            }
+            group.error = error;
+        }
+        self.groups = groups;
+    }
+
+    fn update_group(&mut self, group: &mut Group) -> anyhow::Result<()> {
+        let contents = group.read()?;
+        if group.contents.as_ref() == Some(&contents) {
+            return Ok(());
+        }
+        self.validate(group.kind)?;
+        // If they have changed again, other contents were validated.
+        if group.read()? == contents && group.contents.replace(contents).is_some() {
+            info!(event = "last_good_updated", kind = ?group.kind, "a file has changed");
+        }
+        Ok(())
+    }
+
+    /// Checks the files as a running proxy does when it reloads them.
+    fn validate(&mut self, kind: Kind) -> anyhow::Result<()> {
+        let copies = LastGood {
+            last_good_dir: Some(self.directory.clone()),
+        };
+        match kind {
+            Kind::Users => {
+                let access = match copies.copied_users(&self.access)? {
+                    Some(mut access) => access.refresh().map(|_| access)?,
+                    None => self.access.load()?,
+                };
+                self.requires_password = !access.accounts.default_account().needs_no_password();
+            }
+            Kind::Policies => {
+                Policies::load(&self.tiers, self.code, &TierMetrics::default())?.refresh()?;
+            }
+            Kind::Tls => drop(self.tls.load()?),
+        }
+        Ok(())
+    }
+}
+
+impl Group {
+    fn read(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+        let files = self.files.iter().map(|(file, _)| file);
+        files
+            .map(|file| read(file).with_context(|| format!("cannot read {}", file.display())))
+            .collect()
+    }
+
+    /// Replaces each copy that differs from the last good contents, atomically.
+    fn write(&self, directory: &Path) -> anyhow::Result<()> {
+        for ((_, name), contents) in self.files.iter().zip(self.contents.iter().flatten()) {
+            let copy = directory.join(name);
+            if read(&copy).ok().as_ref() != Some(contents) {
+                let new = copy.with_extension("new");
+                fs::write(&new, contents)
+                    .and_then(|()| fs::rename(&new, &copy))
+                    .with_context(|| format!("cannot write {}", copy.display()))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn user_file(options: &AccessOptions) -> Option<&PathBuf> {
+    options.acl_file.as_ref().or(options.password_file.as_ref())
+}
+
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    // Reading a pipe would block, or take its contents away from the proxy.
+    if !fs::metadata(file)?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let mut contents = Vec::new();
+    let mut limited = File::open(file)?.take(MAX_FILE_BYTES + 1);
+    if limited.read_to_end(&mut contents)? as u64 > MAX_FILE_BYTES {
+        return Err(io::Error::other("larger than 16 MiB"));
+    }
+    Ok(contents)
+}
