@@ -86,8 +86,18 @@ impl Access {
         follow("users", move || self.refresh(), told).await;
     }
 
+    /// Keeps the current users, and reloads them from `path` from now on.
+    pub(crate) fn reloading_from(mut self, path: PathBuf) -> Self {
+        match &mut self.source {
+            UserSource::None => {}
+            UserSource::Password(file, _) => *file = path,
+            UserSource::AclFile(file) => *file = AclFile::new(path),
+        }
+        self
+    }
+
     /// Takes over what is in the file; whether that is anything new.
-    fn refresh(&mut self) -> anyhow::Result<bool> {
+    pub(crate) fn refresh(&mut self) -> anyhow::Result<bool> {
         match &mut self.source {
             UserSource::None => Ok(false),
             UserSource::Password(file, last) => {

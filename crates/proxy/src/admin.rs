@@ -23,8 +23,8 @@ use infinicache_wire::{
 };
 
 use crate::{
-    cache::Cache, command::SlowLog, metadata::TenantUsage, tenant::Prefix,
-    upkeep::repair_queue::RepairQueue,
+    cache::Cache, certificate::Certificate, command::SlowLog, metadata::TenantUsage,
+    tenant::Prefix, upkeep::repair_queue::RepairQueue,
 };
 
 /// How many slow commands a report has.
@@ -41,6 +41,7 @@ pub(crate) struct Admin {
     pub(crate) secret: Secret,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) throughput: watch::Receiver<Vec<ThroughputSample>>,
+    pub(crate) certificate: Option<Certificate>,
 }
 
 /// The pages.
@@ -75,6 +76,7 @@ async fn metrics(State(admin): State<Admin>) -> Response {
     let text = admin.cache.metrics().render(|text| {
         admin.nodes(text);
         admin.tenants(text);
+        text.extend(admin.certificate.as_ref().map(Certificate::metrics));
         *text += &process_metrics();
     });
     infinicache_pages::metrics(text)

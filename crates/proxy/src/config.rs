@@ -8,8 +8,8 @@ use infinicache_daemon::{ByteSize, SecretSource, parse_duration};
 use infinicache_erasure::Code;
 
 pub use crate::{
-    access_options::AccessOptions, session_options::SessionOptions, tier_options::TierOptions,
-    tls_options::TlsOptions,
+    access_options::AccessOptions, last_good::LastGood, session_options::SessionOptions,
+    tier_options::TierOptions, tls_options::TlsOptions,
 };
 use infinicache_discovery::Discovery;
 
@@ -30,6 +30,10 @@ pub struct Config {
     /// Takes the listener for that as its standard input, from the process that has started the proxy
     #[arg(long, env = "INFINICACHE_LISTEN_INHERITED", hide = true)]
     pub listen_inherited: bool,
+
+    /// Standard input is a Unix socket on which `up` shares the listeners of the client ports
+    #[arg(long, env = "INFINICACHE_LISTEN_SHARED", hide = true)]
+    pub listen_shared: bool,
 
     /// Where nodes dial in
     #[arg(
@@ -221,6 +225,10 @@ pub struct Config {
     /// TLS on the Redis port.
     #[command(flatten)]
     pub tls: TlsOptions,
+
+    /// What to start with if one of the files above is unusable.
+    #[command(flatten)]
+    pub last_good: LastGood,
 }
 
 /// What is known of the run of the proxy before this one.
@@ -248,8 +256,9 @@ impl Config {
             !has_store || self.buffer_bytes >= LEAST_BESIDE_STORE,
             "a --store needs --buffer-bytes of at least {LEAST_BESIDE_STORE}"
         );
+        self.last_good.restore_policies(&self.tiers, code)?;
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
-        self.access.load().map(drop)
+        self.last_good.users(&self.access).map(drop)
     }
 
     /// The code of the pool.

@@ -33,6 +33,7 @@ mod access_options;
 mod admin;
 mod cache;
 mod capacity;
+mod certificate;
 mod command;
 pub mod config;
 mod connection_limit;
@@ -43,6 +44,8 @@ mod gc_queue;
 mod hot_cache;
 mod info;
 mod key_space;
+mod last_good;
+mod last_use;
 mod metadata;
 mod metrics;
 mod per_thread_counter;
@@ -65,7 +68,9 @@ mod upkeep;
 #[cfg(fuzzing)]
 pub use crate::command::fuzzing;
 pub use crate::{
+    certificate::Certificate,
     config::{Config, Predecessor},
+    last_good::LastGoodWriter,
     pool::{NodeAddress, PreVote, pre_vote},
     process::{Ports, Term, TermStatus, lead, run},
 };

@@ -5,7 +5,6 @@
 //! scrape, and thereby wake, a node. docs/metrics.md has the table of all metrics.
 
 mod labels;
-mod last_use;
 mod membership;
 mod requests;
 mod tiers;

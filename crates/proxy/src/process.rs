@@ -96,7 +96,8 @@ async fn serve(
     let code = config.code()?;
     let watched = watch_platform(&config).await?;
     let secret = config.secret.load()?;
-    let access = config.access.load()?;
+    let access = config.last_good.users(&config.access)?;
+    config.last_good.restore_policies(&config.tiers, code)?;
     let max_connections = connection_limit::affordable(&config, files::limit());
 
     let (cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
@@ -202,9 +203,9 @@ fn follow_access(
     let metrics = cache.metrics().clone();
     let told = move |is_followed| metrics.users_followed(is_followed);
     tasks.spawn(access.clone().follow(told));
-    if !beside_others {
-        // A replica does so, whether it leads or not.
-        tasks.spawn(ports.follow_certificate());
+    // A replica does so itself, whether it leads or not.
+    if let Some(certificate) = ports.certificate.clone().filter(|_| !beside_others) {
+        tasks.spawn(certificate.follow());
     }
 }
 
@@ -397,6 +398,7 @@ fn shown(
         secret: secret.clone(),
         slow_log: Arc::default(),
         throughput,
+        certificate: None,
     }
 }
 
@@ -408,8 +410,10 @@ struct Admin {
 
 impl Admin {
     /// Serves it, or gives its pages to the replica that does.
-    fn start(shown: admin::Admin, ports: &Ports, term: Option<&Term>) -> Self {
+    fn start(mut shown: admin::Admin, ports: &Ports, term: Option<&Term>) -> Self {
         let (tracker, stop) = (TaskTracker::new(), CancellationToken::new());
+        // A replica serves these metrics itself, whether it leads or not.
+        shown.certificate = ports.certificate.clone().filter(|_| term.is_none());
         let routes = admin::routes(shown);
         if let Some(term) = term {
             term.status

@@ -42,6 +42,7 @@ use crate::{
     database::Database,
     info::{ClientLimits, Figures},
     key_space::KeySpace,
+    last_use::LastUse,
     metadata::{
         catalog::ObjectRef,
         key_changes::{KeyChanges, WatchedKey},
@@ -501,6 +502,10 @@ impl Observe for RedisObserver {
         self.errors.fetch_add(errors.count() as u64, Relaxed);
         self.statistics.count(answered);
         self.metrics().served().commands(answered);
+    }
+
+    fn last_use(&self) -> &LastUse {
+        self.metrics().served().last_use()
     }
 
     fn aborted_reply(&self) {

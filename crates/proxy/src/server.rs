@@ -180,7 +180,7 @@ async fn accept<S: Store>(
     connections: &TaskTracker,
 ) {
     loop {
-        let (stream, peer) = infinicache_socket::accept(&entrance.listener).await;
+        let (stream, peer) = entrance.accept().await;
         // A Redis client expects an error when there are too many, so it is not
         // left waiting in the backlog.
         let Ok(slot) = slots.clone().try_acquire_owned() else {
@@ -316,7 +316,14 @@ async fn commands<S: Store, R: Input, W: Output>(
 ) -> Result<Flow, Error> {
     let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
     command::limit_unknown(session);
+    let mut in_use = None;
     loop {
+        // Such a session never moves to an event loop, so it stays in this function.
+        if session.presence.expects_pushes() {
+            in_use.get_or_insert_with(|| session.state.observer.last_use().hold());
+        } else {
+            in_use = None;
+        }
         session.send_replies().await?;
         if command::is_of_peer(session) {
             place.is_of_peer();

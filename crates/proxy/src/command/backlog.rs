@@ -194,6 +194,7 @@ impl<S: Store> PendingValue<S> {
         observer: &dyn Observe,
         sender: &mut ReplySender<W>,
     ) -> Result<(), Error> {
+        let _in_use = observer.last_use().running(self.record.name);
         let record = &mut self.record;
         let sent = sender.value(store, observer, self.value, record).await;
         record.elapsed = clock::now() - self.begun;

@@ -53,6 +53,7 @@ pub(crate) async fn run<S: Store, R: Input, W: Output>(
     session.forget_result();
     session.client.context = session.transaction.context();
     let spec = command.args.first().and_then(|name| table::find(name));
+    let _in_use = spec.and_then(|spec| session.state.observer.last_use().running(spec.name));
     let admitted = match spec {
         Some(spec) => admit(session, spec, &command).await?,
         None => Ok(()),

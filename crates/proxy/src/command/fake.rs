@@ -31,6 +31,7 @@ use crate::{
     database::Database,
     info::{ClientLimits, Figures},
     key_space::KeySpace,
+    last_use::LastUse,
     metadata::key_changes::{Change, KeyChanges},
     tenant::PerTenant,
 };
@@ -532,6 +533,7 @@ pub(crate) struct FakeObserver {
     reads: Mutex<(usize, usize)>,
     statistics: CommandStatistics,
     memory_limit: AtomicU64,
+    last_use: LastUse,
 }
 
 impl FakeObserver {
@@ -572,6 +574,10 @@ impl Observe for FakeObserver {
                 None => {}
             }
         }
+    }
+
+    fn last_use(&self) -> &LastUse {
+        &self.last_use
     }
 
     fn aborted_reply(&self) {

@@ -2,7 +2,7 @@
 
 pub(crate) use super::record::{CommandRecord, CommandResult};
 use super::statistics::CommandStatistics;
-use crate::info::Figures;
+use crate::{info::Figures, last_use::LastUse};
 
 /// Counts what happens on the Redis port.
 pub(crate) trait Observe: Send + Sync + 'static {
@@ -17,6 +17,9 @@ pub(crate) trait Observe: Send + Sync + 'static {
 
     /// Commands were answered, one after another.
     fn commands(&self, answered: &[CommandRecord]);
+
+    /// Returns the idle timer, which ongoing uses of the cache hold.
+    fn last_use(&self) -> &LastUse;
 
     /// A reply ended midway: its bytes could not be had, after its length was sent.
     fn aborted_reply(&self);

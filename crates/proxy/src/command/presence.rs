@@ -94,6 +94,11 @@ impl Presence {
         self.subscribes() || self.is_monitor
     }
 
+    /// Returns whether the client waits for messages: as a subscriber, a monitor or by tracking keys.
+    pub(crate) fn expects_pushes(&self) -> bool {
+        self.listens() || self.tracking.is_some()
+    }
+
     /// Whether a command may be run on it.
     ///
     /// # Errors

@@ -10,13 +10,11 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use super::{
-    labels::{ByResult, seconds},
-    last_use::LastUse,
-};
+use super::labels::{ByResult, seconds};
 use crate::{
     command::{CommandRecord, CommandResult},
     hot_cache::Lookups,
+    last_use::LastUse,
     per_thread_counter::PerThreadCounter,
 };
 
@@ -109,7 +107,7 @@ impl RequestMetrics {
 
     /// Commands were answered.
     pub(crate) fn commands(&self, answered: &[CommandRecord]) {
-        self.last_use.commands(answered);
+        self.last_use.answered(answered.iter().map(|it| it.name));
         let kind = |it: &CommandRecord| {
             let is_ok = it.result == CommandResult::Ok;
             (it.name, is_ok, magnitude(it.bytes))
