@@ -12,7 +12,7 @@ use tracing::{info, warn};
 /// How often files are looked at.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Calls `refresh` every few seconds, for ever. It takes over what files hold, may wait for the
+/// Calls `refresh` now and every few seconds, for ever. It takes over what files hold, may wait for the
 /// disk, and tells whether that was anything new; `what` is what they hold. `told` hears each time
 /// whether they could be used.
 ///
@@ -24,7 +24,6 @@ pub async fn follow(
 ) {
     let mut complaint = None;
     loop {
-        time::sleep(EVERY).await;
         let refreshing = task::spawn_blocking(move || {
             let refreshed = refresh();
             (refresh, refreshed)
@@ -53,6 +52,8 @@ pub async fn follow(
                 }
             }
         }
+        // Last, so that a process that has started from last good copies reports it immediately.
+        time::sleep(EVERY).await;
     }
 }
 
