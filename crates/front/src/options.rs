@@ -23,6 +23,9 @@ pub struct FrontOptions {
     /// Whether clients are accepted. While they are not, those that are connected are served on, and
     /// others may be accepted from the same socket by who else listens there.
     pub accepts: watch::Receiver<bool>,
+    /// The TLS port of the leader, to which TLS clients are redirected. If it is unknown, they are
+    /// redirected to the port on which they connected.
+    pub leader_tls_port: watch::Receiver<Option<u16>>,
     /// What has happened to sessions whose proxy was lost.
     pub counters: Arc<Counters>,
 }
@@ -39,6 +42,7 @@ impl Default for FrontOptions {
             drain_timeout: Duration::from_secs(20),
             failover_wait: Duration::from_secs(10),
             accepts: watch::channel(true).1,
+            leader_tls_port: watch::channel(None).1,
             counters: Arc::default(),
         }
     }

@@ -1,14 +1,14 @@
 //! Accepts clients, and serves each by a task of its own.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use infinicache_connection::Connection;
-use infinicache_host::{task, watch};
+use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
-    Listener, Stream,
-    entrance::{self, Entered, Entrance},
+    Stream,
+    entrance::{self, Entered, Entrance, while_true},
     tls::TlsServer,
 };
 use tokio::{sync::Semaphore, time};
@@ -83,9 +83,8 @@ struct Front {
 impl Front {
     /// Accepts clients for ever.
     async fn accept(&self, entrance: &Entrance) {
-        let mut accepts = self.options.accepts.clone();
         loop {
-            let (stream, peer) = accept(&entrance.listener, &mut accepts).await;
+            let (stream, peer) = while_true(&self.options.accepts, || entrance.accept()).await;
             let Ok(slot) = self.slots.clone().try_acquire_owned() else {
                 if entrance.tls.is_none() {
                     let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
@@ -120,29 +119,9 @@ impl Front {
         let client = Caller {
             peer,
             local,
-            is_tls: tls.is_some(),
+            leader_tls_port: tls.map(|_| self.options.leader_tls_port.clone()),
             user,
         };
         session::serve(connection, &client, leader, &self.options, draining).await
-    }
-}
-
-/// The next client that connects while clients are accepted.
-async fn accept(listener: &Listener, accepts: &mut watch::Receiver<bool>) -> (Stream, SocketAddr) {
-    loop {
-        until(accepts, true).await;
-        tokio::select! {
-            biased;
-            () = until(accepts, false) => {}
-            accepted = infinicache_socket::accept(listener) => return accepted,
-        }
-    }
-}
-
-/// Completes once clients are accepted, or are not.
-async fn until(accepts: &mut watch::Receiver<bool>, are_accepted: bool) {
-    if accepts.wait_for(|it| *it == are_accepted).await.is_err() {
-        // It stays as it is.
-        std::future::pending::<()>().await;
     }
 }

@@ -17,6 +17,7 @@ use axum::{
 use infinicache_daemon::process_metrics;
 use infinicache_host::watch;
 use infinicache_pages::status;
+use infinicache_proxy::Certificate;
 use infinicache_remote::Proxy;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use tower::ServiceExt;
@@ -36,6 +37,7 @@ pub(crate) struct AdminPages {
     pub(crate) term: watch::Receiver<Option<Router>>,
     /// Whether members hear a leader that this replica does not.
     pub(crate) is_cut_off: Arc<AtomicBool>,
+    pub(crate) certificate: Option<Certificate>,
 }
 
 pub(crate) fn routes(admin: AdminPages) -> Router {
@@ -87,6 +89,7 @@ async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response 
         None => process_metrics(),
     };
     text += &admin.metrics.render(admin.own.borrow().role.kind());
+    text.extend(admin.certificate.as_ref().map(Certificate::metrics));
     infinicache_pages::metrics(text)
 }
 

@@ -59,6 +59,7 @@ impl Candidacy<'_> {
             return Ok(());
         };
         let redis = ports.redis[0].listener.local_addr()?;
+        let tls_port = ports.tls_port()?;
         let status = watch::Sender::<TermStatus>::default();
         let mut told = status.subscribe();
         let mut peers = replica.peers.changes();
@@ -83,7 +84,7 @@ impl Candidacy<'_> {
                 members.clone_from(&now.members);
             }
             let is_candidate = !has_led && clock::now() < began + CANDIDACY;
-            self.tell(&now, is_candidate, redis);
+            self.tell(&now, is_candidate, redis, tls_port);
             own.mark_unchanged();
             proxies.send_replace(self.proxies());
             // One that goes ends by itself, once its clients have their replies.
@@ -107,13 +108,20 @@ impl Candidacy<'_> {
     }
 
     /// Peers, clients and operators hear what becomes of the term.
-    fn tell(&self, term: &TermStatus, is_candidate: bool, redis: SocketAddr) {
+    fn tell(
+        &self,
+        term: &TermStatus,
+        is_candidate: bool,
+        redis: SocketAddr,
+        tls_port: Option<u16>,
+    ) {
         let replica = self.replica;
         let role = if term.leads {
             let url = |it: &NodeAddress| (it.name.clone(), it.url.to_string());
             Role::Leader(Leadership {
                 epoch: term.epoch,
                 redis_port: redis.port(),
+                tls_port,
                 members: term.members.iter().map(url).collect(),
             })
         } else if is_candidate {
@@ -136,6 +144,7 @@ impl Candidacy<'_> {
         replica.know(term.leads.then(|| KnownLeader {
             epoch: term.epoch,
             redis: reachable(redis),
+            tls_port,
         }));
         replica.term_pages.send_if_modified(|pages| {
             let is_new = pages.is_none() && term.admin.is_some();

@@ -158,6 +158,7 @@ mod tests {
 
     fn leads(epoch: u64) -> Role {
         Role::Leader(Leadership {
+            tls_port: None,
             epoch,
             redis_port: 1,
             members: Vec::new(),

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_connection::Timeouts;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
-use infinicache_proxy::{NodeAddress, Ports};
+use infinicache_proxy::{Certificate, NodeAddress, Ports};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_witness::Witness;
 use tokio::time;
@@ -76,7 +76,7 @@ pub async fn beside_peers(
     let admin_port = ports.admin.clone();
     let entrances = ports.redis.iter().filter(|it| !it.is_for_peers);
     let entrances = entrances.cloned().collect();
-    let certificate = ports.follow_certificate();
+    let certificate = ports.certificate.clone();
     let replica = Replica::new(options, ports, secret, witness)?;
 
     let _telling = in_background(listener::serve(
@@ -85,10 +85,10 @@ pub async fn beside_peers(
         replica.secret.clone(),
     ));
     let _hearing = in_background(replica.peers.clone().run());
-    let _pages = in_background(show(&replica, admin_port));
+    let _pages = in_background(show(&replica, admin_port, certificate.clone()));
     let _counts = in_background(publish_counts(&replica));
     let _secrets = in_background(follow_secret(&replica));
-    let _certificates = in_background(certificate);
+    let _certificates = certificate.map(|it| in_background(it.follow()));
     let front = task::spawn(infinicache_front::serve(
         entrances,
         LeadingProxy::from(replica.leader.subscribe()),
@@ -116,13 +116,18 @@ fn in_background(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDrop
 }
 
 /// Shows operators what there is, for ever.
-fn show(replica: &Replica, port: Arc<Listener>) -> impl Future<Output = ()> + use<> {
+fn show(
+    replica: &Replica,
+    port: Arc<Listener>,
+    certificate: Option<Certificate>,
+) -> impl Future<Output = ()> + use<> {
     let pages = admin::routes(AdminPages {
         own: replica.own.subscribe(),
         metrics: replica.metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
         is_cut_off: replica.is_cut_off.clone(),
+        certificate,
     });
     async {
         if let Err(error) = infinicache_pages::serve(port, pages, future::pending()).await {
@@ -160,6 +165,7 @@ fn front_options(replica: &Replica) -> FrontOptions {
         drain_timeout: DRAIN_TIMEOUT,
         failover_wait: replica.options.failover_wait,
         accepts: replica.accepts.subscribe(),
+        leader_tls_port: replica.leader_tls_port.subscribe(),
         counters: replica.sessions.clone(),
         ..FrontOptions::default()
     }
@@ -189,6 +195,7 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
                     replica.know(address.map(|at| KnownLeader {
                         epoch: leader.epoch,
                         redis: (at.ip(), leader.redis_port).into(),
+                        tls_port: leader.tls_port,
                     }));
                 }
                 clock::now() + listener::EVERY

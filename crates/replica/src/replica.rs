@@ -46,6 +46,8 @@ pub(crate) struct Replica {
     pub(crate) own: Arc<watch::Sender<Status>>,
     /// Whom its front serves clients of.
     pub(crate) leader: watch::Sender<Option<Proxy>>,
+    /// The TLS port of that leader, if it has announced one.
+    pub(crate) leader_tls_port: watch::Sender<Option<u16>>,
     /// Whether the front accepts any: while this replica leads, its proxy does.
     pub(crate) accepts: watch::Sender<bool>,
     /// Whether members hear a leader that this replica does not.
@@ -68,6 +70,7 @@ pub(crate) struct KnownLeader {
     pub(crate) epoch: u64,
     /// Where it serves Redis clients.
     pub(crate) redis: SocketAddr,
+    pub(crate) tls_port: Option<u16>,
 }
 
 impl Replica {
@@ -95,6 +98,7 @@ impl Replica {
             witness,
             own: Arc::new(watch::Sender::new(status)),
             leader: watch::Sender::new(None),
+            leader_tls_port: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
             is_cut_off: Arc::default(),
             metrics: Arc::new(Metrics::new(sessions.clone())),
@@ -128,6 +132,9 @@ impl Replica {
         let known = self.leader.borrow();
         if known.as_ref().map(Proxy::address) == address.as_deref() {
             return;
+        }
+        if let Some(leader) = leader {
+            self.leader_tls_port.send_replace(leader.tls_port);
         }
         self.leader
             .send_replace(address.map(|address| self.proxy(&address)));

@@ -54,6 +54,9 @@ pub(crate) struct Leadership {
     pub(crate) epoch: u64,
     /// Where it serves Redis clients, at the address at which it was reached.
     pub(crate) redis_port: u16,
+    /// Its TLS port, if it has one. Version 0.1 does not send this.
+    #[serde(default)]
+    pub(crate) tls_port: Option<u16>,
     /// Its members, and where they are woken.
     pub(crate) members: Vec<(String, String)>,
 }
@@ -113,6 +116,7 @@ mod tests {
             role: Role::Leader(Leadership {
                 epoch: 9,
                 redis_port: 6378,
+                tls_port: Some(6390),
                 members: vec![("n".into(), "http://127.0.0.1:1/n".into())],
             }),
         };
