@@ -131,7 +131,7 @@ impl Client {
             let client = Caller {
                 peer: "10.0.0.1:7".into(),
                 local: ([127, 0, 0, 1], 6379).into(),
-                is_tls: false,
+                leader_tls_port: None,
                 user,
             };
             serve(connection, &client, leader, &options, draining).await
