@@ -175,6 +175,23 @@ impl Journal {
         self.session.is_some()
     }
 
+    /// Returns whether the session needs no proxy until its next command: it waits for no reply or
+    /// message, and has only settings that any proxy restores.
+    pub(crate) fn is_dormant(&self) -> bool {
+        let Some(mut rest) = self.session.as_deref().filter(|_| self.commands.is_empty()) else {
+            return false;
+        };
+        while let Ok(Some((words, length))) = request::peek(rest) {
+            let word = |at: usize| words.get(at).map_or(&[][..], |it| it);
+            match (word(0), word(1)) {
+                (b"HELLO" | b"SELECT", _) | (b"CLIENT", b"SETNAME" | b"SETINFO") => {}
+                _ => return false,
+            }
+            rest = &rest[length..];
+        }
+        rest.is_empty()
+    }
+
     /// How many commands were not answered.
     pub(crate) fn unanswered(&self) -> usize {
         self.commands.len() - self.waiting

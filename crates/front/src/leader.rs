@@ -63,6 +63,11 @@ impl LeadingProxy {
         }
     }
 
+    /// Returns whether this front runs outside the cache, so that joining a proxy may wake the cache.
+    pub(crate) fn is_external(&self) -> bool {
+        self.search.is_some()
+    }
+
     /// A connection to speak for a client that has connected from `peer`, to the proxy that leads,
     /// once there is one that can be reached.
     ///

@@ -118,6 +118,14 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             if !lock(self.journal).is_movable() {
                 return Err(SessionError::Bound("the session cannot be restored"));
             }
+            // The cache may be falling asleep, and an idle client must not wake it again.
+            let is_dormant = ended == Ended::Away && lock(self.journal).is_dormant();
+            if is_dormant && leader.is_external() && !self.commands.has_some() {
+                let is_asked = draining.run_until_cancelled(self.commands.is_asked()).await;
+                if !is_asked.transpose()?.unwrap_or(false) {
+                    return Ok(());
+                }
+            }
             before = Some((run, ended));
         }
     }
