@@ -182,13 +182,12 @@ impl Connector {
             );
             return Err(Error::Unreachable(text));
         }
-        let why = match time::timeout(DIAL_DEADLINE, self.connect()).await {
-            Ok(Ok(halves)) => {
+        let why = match self.connect().await {
+            Ok(halves) => {
                 self.pause().end();
                 return Ok(halves);
             }
-            Ok(Err(error)) => error,
-            Err(_) => late("no connection", DIAL_DEADLINE),
+            Err(error) => error,
         };
         let random = random::u32().unwrap_or(0);
         self.pause().extend(clock::now(), self.backoff, random);
@@ -206,11 +205,14 @@ impl Connector {
 
     async fn connect(&self) -> io::Result<Halves> {
         let connecting = infinicache_socket::connect(&self.address, Keepalive::PROMPT, |_| Ok(()));
-        let stream = connecting.await?;
+        let connected = time::timeout(DIAL_DEADLINE, connecting).await;
+        let stream = connected.map_err(|_| late("no connection", DIAL_DEADLINE))??;
         let Some((tls, name)) = &self.tls else {
             return Ok(plain(stream));
         };
-        tls.connect(stream, name).await
+        // A hibernating cache answers the handshake only once it has woken.
+        let handshake = time::timeout(self.setup_timeout, tls.connect(stream, name)).await;
+        handshake.map_err(|_| late("no TLS handshake", self.setup_timeout))?
     }
 
     fn pause(&self) -> MutexGuard<'_, Pause> {
