@@ -7,16 +7,21 @@
 //! nodes; then the nodes, which have no node left to hand their chunks to and
 //! get only a moment. A second signal skips both.
 //!
-//! With `--hibernate-after`, the proxies end while the cache is idle.
+//! With `--hibernate-after`, the proxies end while the cache is idle (`hibernation`, `held_ports`).
+//! A proxy can restart despite a broken file (`last_good`), but not once another cache uses the same
+//! store (`store_claim`).
 
 mod access;
 mod class;
 mod greeting;
+mod held_ports;
 mod hibernation;
+mod last_good;
 mod plan;
 mod proxy;
 mod replicas;
 mod shutdown;
+mod store_claim;
 mod test_options;
 
 pub use access::AccessFiles;
@@ -30,16 +35,18 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::{net::TcpListener, sync::oneshot};
-use tracing::{info, warn};
+use tracing::warn;
 
 use infinicache_daemon::signals::StopSignals;
 
-use crate::activator;
+use crate::{activator, exit::Ending};
 use hibernation::Hibernation;
+use last_good::LastGoodFiles;
 use proxy::ProxyProcess;
 use replicas::Replicas;
+use store_claim::StoreClaim;
 
 /// How long the proxy may take to be ready: it wakes nodes, on a machine that may be busy.
 const READY: Duration = Duration::from_secs(30);
@@ -48,32 +55,40 @@ const READY: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 ///
-/// If it cannot be started. Nothing is left behind then.
+/// If it cannot be started, or another cache starts on the same store. Nothing is left behind then.
 pub async fn run(plan: Plan) -> Result<()> {
     let mut signals = StopSignals::catch()?;
-    ensure_free(plan.redis, "--port").await?;
+    if !plan.tls.tls_only || plan.proxies > 1 {
+        ensure_free(plan.redis, "--port").await?;
+    }
     ensure_free(plan.admin, "--admin-port").await?;
+    if let Some(address) = plan.tls_address() {
+        ensure_free(address, "--tls-port").await?;
+    }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
         .context("cannot listen for wakes")?;
     let address = listener.local_addr()?;
 
-    let replicas = Replicas::plan(plan.proxies, plan.redis, plan.admin).await?;
+    let claim = StoreClaim::new(plan.tiers.store.as_deref())?;
+    let last_good = LastGoodFiles::start(&plan)?;
+    let replicas = Replicas::plan(plan.proxies, plan.redis, plan.tls_address(), plan.admin).await?;
+    let hibernation = plan.hibernate_after.map(|after| {
+        let requires_password = last_good.as_ref().map(LastGoodFiles::requires_password);
+        Hibernation::new(after, &replicas.all, address, requires_password)
+    });
     let mut proxies = Vec::new();
-    let hibernation = plan.hibernate_after;
-    let hibernation = hibernation.map(|after| Hibernation::new(after, &replicas.all, address));
-    let hibernation = hibernation.transpose()?;
-    let mut listeners = hibernation.iter().flat_map(Hibernation::listeners);
     for replica in &replicas.all {
         let mut launcher = plan.proxy(address, replica)?;
-        if let Some(listener) = listeners.next() {
-            launcher = launcher.env("INFINICACHE_LISTEN_INHERITED", true);
-            launcher.listener = Some(listener.clone());
-        }
         for (name, value) in replicas.variables(replica) {
             launcher = launcher.env(name, value);
         }
-        proxies.push(ProxyProcess::new(launcher, replica.clone()));
+        if let Some(last_good) = &last_good {
+            launcher = launcher.env("INFINICACHE_LAST_GOOD_DIR", last_good.directory().display());
+        }
+        let hold = |it: &Hibernation| it.hold_ports(replica, plan.tls.tls_only);
+        let ports = hibernation.as_ref().map(hold).transpose()?;
+        proxies.push(ProxyProcess::new(launcher, replica.clone(), ports));
     }
     let (stop_front, stopped) = oneshot::channel::<()>();
     let activator = tokio::spawn(activator::serve(
@@ -85,10 +100,31 @@ pub async fn run(plan: Plan) -> Result<()> {
         },
     ));
 
+    let serving = async {
+        try_join_all(proxies.iter_mut().map(|it| it.start(READY))).await?;
+        greeting::print(&plan, &replicas.all, address)?;
+        if let Some(hibernation) = &hibernation {
+            return hibernation.run(&mut proxies, &claim).await;
+        }
+        try_join_all(proxies.iter_mut().map(|it| it.keep_running(&claim))).await?;
+        Ok(())
+    };
+    let claiming = async {
+        // A cache whose proxies reject their configuration must not end the one that is running.
+        proxy::until_ok(plan::reachable(plan.admin), "/healthz").await;
+        claim.hold().await
+    };
     let served = tokio::select! {
-        served = serve(&plan, &mut proxies, address, hibernation.as_ref()) => served,
+        served = serving => served,
+        Err(taken) = claiming => Err(taken.into()),
         () = signals.next() => Ok(()),
     };
+    if let Err(error) = &served
+        && let Some(Ending::StoreTaken(_)) = error.downcast_ref()
+    {
+        // No orderly stop: nothing may be written to the store any more.
+        join_all(proxies.iter_mut().map(|it| it.stop(Duration::ZERO))).await;
+    }
 
     let stop = async {
         shutdown::stop_proxies(&mut proxies).await;
@@ -111,41 +147,4 @@ async fn ensure_free(address: SocketAddr, flag: &str) -> Result<()> {
         .await
         .map(drop)
         .with_context(|| format!("cannot listen on {address}, choose another with {flag}"))
-}
-
-/// Starts the proxies and keeps them running while the cache is used; returns only if that is impossible.
-async fn serve(
-    plan: &Plan,
-    proxies: &mut [ProxyProcess],
-    activator: SocketAddr,
-    hibernation: Option<&Hibernation>,
-) -> Result<()> {
-    try_join_all(proxies.iter_mut().map(|it| it.start(READY))).await?;
-    let redis: Vec<SocketAddr> = proxies.iter().map(ProxyProcess::redis).collect();
-    greeting::print(plan, &redis, activator)?;
-    let Some(hibernation) = hibernation else {
-        try_join_all(proxies.iter_mut().map(ProxyProcess::keep_running)).await?;
-        return Ok(());
-    };
-    loop {
-        hibernation.is_awake();
-        tokio::select! {
-            biased;
-            kept = try_join_all(proxies.iter_mut().map(ProxyProcess::keep_running)) => {
-                kept?;
-            }
-            () = hibernation.idle() => {}
-        }
-        info!("the cache is idle: its proxies end until the next command");
-        hibernation.falls_asleep();
-        shutdown::stop_proxies(proxies).await;
-        // Unless something was stored in the last moment: then the next ones have to ask for it.
-        if hibernation.are_nodes_asleep().await {
-            proxies.iter_mut().for_each(ProxyProcess::forget);
-        }
-        hibernation.sleep().await?;
-        // The file may have been emptied meanwhile, and new proxies would start without users.
-        plan.access.check()?;
-        try_join_all(proxies.iter_mut().map(|it| it.start(READY))).await?;
-    }
 }

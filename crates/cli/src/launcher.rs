@@ -4,11 +4,8 @@ use std::{
     env,
     ffi::OsString,
     fmt, fs, io,
-    net::TcpListener,
-    os::fd::OwnedFd,
     path::{Path, PathBuf},
     process::{self, ExitStatus, Stdio},
-    sync::Arc,
     time::Duration,
 };
 
@@ -75,8 +72,6 @@ pub struct Launcher {
     pub env: Vec<(String, OsString)>,
     /// Variables of this process that it shall not see.
     pub without: Vec<&'static str>,
-    /// A listener that it is given as its standard input.
-    pub listener: Option<Arc<TcpListener>>,
 }
 
 impl fmt::Debug for Launcher {
@@ -101,7 +96,6 @@ impl Launcher {
             args: vec![name.into()],
             env: Vec::new(),
             without: Vec::new(),
-            listener: None,
         })
     }
 
@@ -129,10 +123,15 @@ impl Launcher {
     ///
     /// If it cannot be started.
     pub fn spawn(&self) -> io::Result<Child> {
-        let stdin = match &self.listener {
-            Some(listener) => OwnedFd::from(listener.try_clone()?).into(),
-            None => Stdio::null(),
-        };
+        self.spawn_with(Stdio::null())
+    }
+
+    /// Like [`Self::spawn`], with this standard input.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be started.
+    pub fn spawn_with(&self, stdin: Stdio) -> io::Result<Child> {
         let mut command = Command::from(command(&self.program));
         for name in &self.without {
             command.env_remove(name);

@@ -7,7 +7,10 @@ use std::{
 
 use anyhow::Result;
 
-use super::plan::{Plan, reachable};
+use super::{
+    plan::{Plan, reachable},
+    replicas::Replica,
+};
 use crate::exit;
 
 /// Where the other commands look for a cache that they are not told of.
@@ -18,55 +21,65 @@ const DEFAULT_SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOS
 /// # Errors
 ///
 /// As of [`exit::unwritten`].
-pub(super) fn print(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> Result<()> {
+pub(super) fn print(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> Result<()> {
     exit::print(&text(plan, proxies, activator))
 }
 
-fn text(plan: &Plan, proxies: &[SocketAddr], activator: SocketAddr) -> String {
+fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
     let Plan {
         nodes,
-        data,
         parity,
         memory,
         ..
     } = plan;
-    let redis = reachable(plan.redis);
+    let data = plan.widest_data();
+    let is_tls_only = plan.tls.tls_only;
+    let usual = |it: &Replica| reachable(it.tls.filter(|_| is_tls_only).unwrap_or(it.redis));
+    let redis = usual(&proxies[0]);
     let admin = reachable(plan.admin);
     let (host, port) = (redis.ip(), redis.port());
-    let others: Vec<String> = proxies[1..]
-        .iter()
-        .map(|it| reachable(*it).to_string())
-        .collect();
-    let others = if others.is_empty() {
-        String::new()
-    } else {
-        format!("the same cache  {}\n", others.join(" "))
-    };
+    let others = line("the same cache  ", proxies[1..].iter().map(usual));
+    let tls = line("TLS       ", proxies.iter().filter_map(|it| it.tls));
     let classes = plan
         .classes
         .iter()
         .fold(String::new(), |text, it| format!("{text}{it}, "));
     let (redis_login, login) = login_flags(plan);
-    let server = if redis == DEFAULT_SERVER {
-        String::new()
+    let (redis_tls, server) = if is_tls_only {
+        (
+            " --tls --cacert FILE",
+            format!(" --server rediss://{redis} --ca-file FILE"),
+        )
+    } else if redis == DEFAULT_SERVER {
+        ("", String::new())
     } else {
-        format!(" --server {redis}")
+        ("", format!(" --server {redis}"))
     };
     format!(
         "infinicache is ready at {redis}: {nodes} nodes of {memory}, {classes}code {data}+{parity}\n\
          \n\
-         \x20   redis-cli -h {host} -p {port}{redis_login} SET greeting hello\n\
-         \x20   redis-cli -h {host} -p {port}{redis_login} GET greeting\n\
+         \x20   redis-cli -h {host} -p {port}{redis_tls}{redis_login} SET greeting hello\n\
+         \x20   redis-cli -h {host} -p {port}{redis_tls}{redis_login} GET greeting\n\
          \x20   infinicache put backup ./backup.tar{server}{login}\n\
          \x20   infinicache get backup -o ./copy.tar{server}{login}\n\
          \n\
          {others}\
+         {tls}\
          status    http://{admin}/\n\
          metrics   http://{admin}/metrics\n\
          nodes     http://{activator}/\n\
          \n\
          Ctrl-C stops everything.\n"
     )
+}
+
+/// Returns a line with `label` and `addresses`, or nothing if there are none.
+fn line(label: &str, addresses: impl Iterator<Item = SocketAddr>) -> String {
+    let addresses: Vec<String> = addresses.map(|it| reachable(it).to_string()).collect();
+    if addresses.is_empty() {
+        return String::new();
+    }
+    format!("{label}{}\n", addresses.join(" "))
 }
 
 /// Returns the flags with which `redis-cli` and `infinicache` authenticate to this cache.
@@ -83,5 +96,25 @@ fn login_flags(plan: &Plan) -> (&'static str, String) {
         )
     } else {
         ("", String::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::plan::tests::{plan, replica};
+
+    #[test]
+    fn the_announced_code_is_one_that_the_nodes_can_hold() {
+        for (nodes, code) in [(6, "code 4+2\n"), (12, "code 10+2\n"), (14, "code 10+2\n")] {
+            let plan = Plan {
+                nodes,
+                data: 10,
+                parity: 2,
+                ..plan()
+            };
+            let text = text(&plan, &[replica(&plan)], plan.admin);
+            assert!(text.contains(code), "{text}");
+        }
     }
 }

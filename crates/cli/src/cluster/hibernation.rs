@@ -1,25 +1,34 @@
-//! The proxies of an idle cache end, and a [doorman](infinicache_doorman) is in their place.
+//! Stops the proxies of an idle cache until a client needs them.
 //!
-//! The ports stay open all the time: their listeners are this process's, and each proxy inherits one. So
-//! a client that comes between the two waits for a moment, and is refused by neither.
+//! ```text
+//! awake ── idle ──▶ the doorman takes the ports ── still idle ──▶ the proxies stop ──▶ asleep
+//!   ▲                        │ a client sends a command                                  │
+//!   └────────────────────────┴───────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! The doorman takes the [ports](super::held_ports) first, so that no client connects to a proxy
+//! that is stopping.
 
-use std::{
-    net::{SocketAddr, TcpListener},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
-use anyhow::{Context, Result, bail};
-use futures_util::future::{BoxFuture, join_all};
+use anyhow::Result;
+use futures_util::future::{join_all, try_join_all};
 use hyper::StatusCode;
-use infinicache_doorman::{Door, Lobby, Login, Sleeper};
-use infinicache_socket::Keepalive;
+use infinicache_daemon::files;
+use infinicache_doorman::Lobby;
 use infinicache_wire::cache_report::CacheReport;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::{sync::watch, time};
+use tracing::info;
 
-use super::{plan::reachable, replicas::Replica};
+use super::{
+    held_ports::{Doorman, HeldPorts},
+    plan::reachable,
+    proxy::ProxyProcess,
+    replicas::Replica,
+    store_claim::StoreClaim,
+};
 use crate::http;
 
 /// How often the proxies are asked whether the cache is used.
@@ -28,134 +37,180 @@ const ASKING: Duration = Duration::from_millis(500);
 /// How long such a question may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The ports of all proxies, and who answers there while these sleep.
+/// How long the last clients that a proxy has accepted may take to send their first command.
+const SETTLE: Duration = Duration::from_secs(1);
+
+/// How long a proxy may take to deliver the rest of its replies. Less than the doorman holds clients.
+const STOP_GRACE: Duration = Duration::from_secs(20);
+
+/// The most connections that the doorman takes on all ports: as many as a proxy does by default.
+const MAX_CONNECTIONS: u32 = 10_000;
+
+/// Open files that are reserved for the activator, or half of the limit if that is less.
+const RESERVED_FILES: u64 = 1024;
+
+/// Decides when a cache sleeps and wakes.
 pub(super) struct Hibernation {
     after: Duration,
-    ports: Vec<(Arc<TcpListener>, Door)>,
     admin: Vec<SocketAddr>,
     activator: SocketAddr,
-    bell: Arc<Bell>,
-}
-
-/// By which those who hold clients have the proxies started.
-struct Bell {
-    is_rung: watch::Sender<bool>,
-    is_awake: watch::Sender<bool>,
-}
-
-/// The way to one proxy.
-struct ProxyPort {
-    address: SocketAddr,
-    bell: Arc<Bell>,
-}
-
-impl Sleeper for ProxyPort {
-    fn wake(&self) -> BoxFuture<'_, Result<SocketAddr>> {
-        Box::pin(async {
-            let mut is_awake = self.bell.is_awake.subscribe();
-            if !*is_awake.borrow() {
-                self.bell.is_rung.send_replace(true);
-            }
-            is_awake.wait_for(|it| *it).await?;
-            Ok(self.address)
-        })
-    }
+    doorman: Doorman,
 }
 
 impl Hibernation {
-    /// Binds the ports of these proxies, which are to end when the cache was idle for `after`.
-    ///
-    /// # Errors
-    ///
-    /// If one is taken.
+    /// Prepares to stop `replicas` whenever the cache has been idle for `after`.
     pub(super) fn new(
         after: Duration,
         replicas: &[Replica],
         activator: SocketAddr,
-    ) -> Result<Self> {
-        let bell = Arc::new(Bell {
-            is_rung: watch::Sender::new(false),
-            is_awake: watch::Sender::new(false),
-        });
-        let lobby = Lobby::default();
-        let port = |replica: &Replica| {
-            let address = replica.redis;
-            let listener = TcpListener::bind(address);
-            let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
-            let sleeper = ProxyPort {
-                address: reachable(address),
-                bell: bell.clone(),
-            };
-            let door = Door::new(Arc::new(sleeper), Login::Open, &lobby);
-            Ok((Arc::new(listener), door))
-        };
-        Ok(Self {
+        requires_password: Option<watch::Receiver<bool>>,
+    ) -> Self {
+        let limit = connection_limit(files::limit());
+        Self {
             after,
-            ports: replicas.iter().map(port).collect::<Result<_>>()?,
             admin: replicas.iter().map(|it| reachable(it.admin)).collect(),
             activator,
-            bell,
-        })
+            doorman: Doorman {
+                lobby: Lobby::new(limit, limit),
+                waiting: watch::Sender::new(0),
+                requires_password,
+            },
+        }
     }
 
-    /// The listeners that the proxies inherit, in their order.
-    pub(super) fn listeners(&self) -> impl Iterator<Item = &Arc<TcpListener>> {
-        self.ports.iter().map(|(listener, _)| listener)
+    /// Binds the client ports of a proxy.
+    ///
+    /// # Errors
+    ///
+    /// If one is in use.
+    pub(super) fn hold_ports(&self, replica: &Replica, is_tls_only: bool) -> Result<HeldPorts> {
+        let plain = (!is_tls_only).then_some(replica.redis);
+        HeldPorts::bind(plain, replica.tls, &self.doorman)
     }
 
-    /// Completes when the cache was idle for long, and no node is awake.
-    pub(super) async fn idle(&self) {
+    /// Keeps the proxies running while the cache is used.
+    ///
+    /// # Errors
+    ///
+    /// As for [`ProxyProcess::keep_running`]. It does not return otherwise.
+    pub(super) async fn run(&self, proxies: &mut [ProxyProcess], claim: &StoreClaim) -> Result<()> {
         loop {
-            time::sleep(ASKING).await;
-            let reports = self.admin.iter().map(|it| page(*it, "/report"));
-            let reports = join_all(reports).await;
-            let is_idle = |it: CacheReport| it.is_idle_for(self.after);
-            if reports.into_iter().flatten().any(is_idle) && self.are_nodes_asleep().await {
-                return;
+            let leader = tokio::select! {
+                biased;
+                Err(error) = try_join_all(proxies.iter_mut().map(|it| it.keep_running(claim))) => {
+                    return Err(error);
+                }
+                leader = self.until_idle() => leader,
+            };
+            // A proxy that was slow to start counts that time as idle, but its clients were waiting.
+            if !proxies.iter().any(|it| it.has_served_less_than(self.after)) {
+                self.try_to_sleep(proxies, leader).await;
             }
         }
     }
 
-    /// Whether no node has a process, so that nothing is held.
-    pub(super) async fn are_nodes_asleep(&self) -> bool {
+    /// Sleeps until a client needs the cache. Returns early if one does before the proxies stop.
+    async fn try_to_sleep(&self, proxies: &mut [ProxyProcess], leader: usize) {
+        let is_still_idle = async {
+            // Followers first: each of their clients needs a new connection to the leader.
+            for group in followers_then_leader(proxies, leader) {
+                let released = join_all(group.into_iter().map(ProxyProcess::stop_accepting));
+                if released.await.contains(&false) {
+                    return false;
+                }
+                time::sleep(SETTLE).await;
+            }
+            self.idle_leader().await == Some(leader)
+        };
+        tokio::select! {
+            biased;
+            () = self.until_needed() => return,
+            is_still_idle = is_still_idle => if !is_still_idle {
+                return;
+            },
+        }
+        info!(
+            event = "hibernating",
+            "the cache is idle; stopping its proxies"
+        );
+        // Followers first: they need the leader to finish their commands, and must not take over.
+        for group in followers_then_leader(proxies, leader) {
+            join_all(group.into_iter().map(|it| it.stop(STOP_GRACE))).await;
+        }
+        // If a value was stored at the last moment, only a proxy keeps its nodes alive.
+        if self.are_nodes_asleep().await {
+            proxies.iter_mut().for_each(ProxyProcess::forget);
+            self.until_needed().await;
+        }
+        info!(
+            event = "waking",
+            "the cache is needed; starting its proxies"
+        );
+    }
+
+    /// Waits until the doorman holds a client.
+    async fn until_needed(&self) {
+        let mut waiting = self.doorman.waiting.subscribe();
+        // The sender is ours, so this cannot fail.
+        let _ = waiting.wait_for(|ports| *ports > 0).await;
+    }
+
+    /// Waits until the cache may sleep. Returns the index of the leader.
+    async fn until_idle(&self) -> usize {
+        loop {
+            time::sleep(ASKING).await;
+            if let Some(leader) = self.idle_leader().await {
+                return leader;
+            }
+        }
+    }
+
+    /// Returns the index of the leader if the cache has been idle for long enough and no node is awake.
+    async fn idle_leader(&self) -> Option<usize> {
+        let reports = self.admin.iter().map(|it| page(*it, "/report"));
+        let reports: Vec<Option<CacheReport>> = join_all(reports).await;
+        let is_idle = |it: Option<CacheReport>| it.is_some_and(|it| it.is_idle_for(self.after));
+        let leader = reports.into_iter().position(is_idle)?;
+        self.are_nodes_asleep().await.then_some(leader)
+    }
+
+    /// Returns whether no node has a process, so that nothing is held.
+    async fn are_nodes_asleep(&self) -> bool {
         let nodes: Option<Value> = page(self.activator, "/").await;
         let nodes = nodes.and_then(|mut it| serde_json::from_value(it["nodes"].take()).ok());
         nodes.is_some_and(|nodes: Vec<Value>| nodes.iter().all(|it| it["processes"] == json!([])))
     }
+}
 
-    /// Proxies are about to go.
-    pub(super) fn falls_asleep(&self) {
-        self.bell.is_awake.send_replace(false);
-    }
+/// Groups the proxies: the followers, if there are any, and then the leader.
+fn followers_then_leader(
+    proxies: &mut [ProxyProcess],
+    leader: usize,
+) -> impl Iterator<Item = Vec<&mut ProxyProcess>> {
+    let mut followers: Vec<_> = proxies.iter_mut().collect();
+    let leader = vec![followers.remove(leader)];
+    [followers, leader].into_iter().filter(|it| !it.is_empty())
+}
 
-    /// Proxies answer.
-    pub(super) fn is_awake(&self) {
-        self.bell.is_rung.send_replace(false);
-        self.bell.is_awake.send_replace(true);
-    }
-
-    /// Answers for the proxies until a client needs the cache.
-    ///
-    /// # Errors
-    ///
-    /// If the system has no more descriptors.
-    pub(super) async fn sleep(&self) -> Result<()> {
-        let mut doors = Vec::new();
-        for (listener, door) in &self.ports {
-            let same = infinicache_socket::adopt(listener.try_clone()?, Keepalive::PROMPT)?;
-            doors.push(async move { door.open(&same).await });
-        }
-        let mut is_rung = self.bell.is_rung.subscribe();
-        tokio::select! {
-            biased;
-            rung = is_rung.wait_for(|it| *it) => rung.map(drop).map_err(Into::into),
-            _ = join_all(doors) => bail!("the doorman has ended"),
-        }
-    }
+/// Returns how many connections the doorman may take. Each needs two descriptors once it is forwarded.
+fn connection_limit(open_files: u64) -> u32 {
+    let available = open_files - RESERVED_FILES.min(open_files / 2);
+    u32::try_from(available / 2).map_or(MAX_CONNECTIONS, |it| it.min(MAX_CONNECTIONS))
 }
 
 async fn page<T: DeserializeOwned>(address: SocketAddr, path: &str) -> Option<T> {
     let page = http::get(address, path, PROBE_TIMEOUT).await;
     let (_, text) = page.ok().filter(|(status, _)| *status == StatusCode::OK)?;
     serde_json::from_slice(&text).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_connection_limit_leaves_descriptors_for_the_activator() {
+        let limits = [1024, 4096, 524_288, u64::MAX].map(connection_limit);
+        assert_eq!(limits, [256, 1536, 10_000, 10_000]);
+    }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
-use infinicache_proxy::config::TierOptions;
+use infinicache_proxy::config::{TierOptions, TlsOptions};
 
 use super::{access::AccessFiles, class::ClassPlan, replicas::Replica, test_options::TestOptions};
 use crate::{
@@ -53,6 +53,8 @@ pub struct Plan {
     pub buffer_bytes: ByteSize,
     /// How clients authenticate.
     pub access: AccessFiles,
+    /// TLS for clients. The port is that of the first proxy.
+    pub tls: TlsOptions,
     /// What is behind the pool.
     pub tiers: TierOptions,
     /// The secret of the pool.
@@ -74,12 +76,22 @@ impl Plan {
         } = self;
         let width = data + parity;
         (*nodes < width).then(|| {
-            let narrow = nodes - parity;
+            let narrow = self.widest_data();
             format!(
                 "{nodes} nodes hold no stripe of {data}+{parity}, which needs {width}: \
                  values will be coded {narrow}+{parity} at most"
             )
         })
+    }
+
+    /// Returns how many data chunks the largest values get: fewer than `data` with too few nodes.
+    pub(super) fn widest_data(&self) -> usize {
+        self.data.min(self.nodes - self.parity)
+    }
+
+    /// Returns the TLS address of the first proxy, if TLS is on.
+    pub(super) fn tls_address(&self) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.redis.ip(), self.tls.tls_port?))
     }
 
     /// The activator and its nodes.
@@ -138,6 +150,13 @@ impl Plan {
         for (name, value) in self.tiers.environment() {
             launcher = launcher.env(name, value);
         }
+        if let Some(address) = replica.tls {
+            launcher = launcher.env("INFINICACHE_TLS_PORT", address.port());
+            let variables = self.tls.environment();
+            launcher
+                .env
+                .extend(variables.map(|(name, value)| (name.into(), value)));
+        }
         if let Some(most) = self.max_object_bytes {
             launcher = launcher.env("INFINICACHE_MAX_OBJECT_BYTES", most.0);
         }
@@ -188,15 +207,16 @@ pub fn random_secret() -> Result<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use clap::{Args, Command, FromArgMatches};
 
     use infinicache_daemon::parse_duration;
 
     use super::*;
 
-    fn plan() -> Plan {
-        let flags = TierOptions::augment_args(Command::new("up")).get_matches_from(["up"]);
+    pub(in crate::cluster) fn plan() -> Plan {
+        let command = TlsOptions::augment_args(TierOptions::augment_args(Command::new("up")));
+        let flags = command.get_matches_from(["up"]);
         Plan {
             classes: Vec::new(),
             nodes: 3,
@@ -211,6 +231,7 @@ mod tests {
             max_object_bytes: None,
             buffer_bytes: ByteSize(1 << 30),
             access: AccessFiles::default(),
+            tls: TlsOptions::from_arg_matches(&flags).unwrap(),
             tiers: TierOptions::from_arg_matches(&flags).unwrap(),
             secret: random_secret().unwrap(),
             log: "info".into(),
@@ -218,14 +239,19 @@ mod tests {
         }
     }
 
-    fn proxy(plan: &Plan, activator: &str) -> Launcher {
-        let replica = Replica {
+    pub(in crate::cluster) fn replica(plan: &Plan) -> Replica {
+        Replica {
             redis: plan.redis,
+            tls: None,
             admin: plan.admin,
             peer: plan.admin,
             nodes: plan.admin,
-        };
-        plan.proxy(activator.parse().unwrap(), &replica).unwrap()
+        }
+    }
+
+    fn proxy(plan: &Plan, activator: &str) -> Launcher {
+        plan.proxy(activator.parse().unwrap(), &replica(plan))
+            .unwrap()
     }
 
     fn variable(launcher: &Launcher, name: &str) -> Option<String> {

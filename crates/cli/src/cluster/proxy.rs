@@ -1,7 +1,9 @@
 //! The proxy process: started, waited for, and started again when it dies.
 
 use std::{
+    future::pending,
     net::SocketAddr,
+    process::Stdio,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -20,7 +22,7 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use super::{plan::reachable, replicas::Replica};
+use super::{held_ports::HeldPorts, plan::reachable, replicas::Replica, store_claim::StoreClaim};
 use crate::{
     http,
     launcher::{self, Launcher},
@@ -42,6 +44,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct ProxyProcess {
     launcher: Launcher,
     replica: Replica,
+    /// Its client ports, if the cache can hibernate. Otherwise the proxy binds them itself.
+    ports: Option<HeldPorts>,
     child: Option<Child>,
     /// Whether there has been one.
     started: bool,
@@ -85,25 +89,22 @@ impl Seen {
             "pid": pid,
             "restarts": self.restarts.load(Relaxed),
             "redis": replica.redis,
+            "tls": replica.tls,
             "admin": replica.admin,
         })
     }
 }
 
 impl ProxyProcess {
-    pub(super) fn new(launcher: Launcher, replica: Replica) -> Self {
+    pub(super) fn new(launcher: Launcher, replica: Replica, ports: Option<HeldPorts>) -> Self {
         Self {
             launcher,
             replica,
+            ports,
             child: None,
             started: false,
             seen: Arc::default(),
         }
-    }
-
-    /// Where it serves Redis clients.
-    pub(super) fn redis(&self) -> SocketAddr {
-        self.replica.redis
     }
 
     /// Starts it, and waits until it says that it is ready.
@@ -121,32 +122,38 @@ impl ProxyProcess {
                 let status = status.context("cannot wait for the proxy")?;
                 bail!("the proxy ended before it was ready: {status}; what it said is above");
             }
-            () = ready(admin) => Ok(()),
+            () = until_ok(admin, "/readyz") => {}
             () = time::sleep(deadline) => {
                 bail!("the proxy was not ready within {deadline:?}, asked at http://{admin}/readyz");
             }
         }
+        if let Some(ports) = &mut self.ports {
+            ports.hand_to_proxy().await;
+        }
+        Ok(())
     }
 
-    /// Waits for its end and starts it again, for ever.
+    /// Starts it unless it runs, and restarts it whenever it exits.
     ///
     /// # Errors
     ///
-    /// If it cannot be waited for.
+    /// If it cannot be waited for, or another cache has claimed the store. It does not return otherwise.
     ///
     /// # Cancellation
     ///
     /// The proxy runs on.
-    pub(super) async fn keep_running(&mut self) -> Result<()> {
+    pub(super) async fn keep_running(&mut self, claim: &StoreClaim) -> Result<()> {
         let mut failures = 0u32;
         loop {
             let since = Instant::now();
-            if let Some(child) = &mut self.child {
-                let status = child.wait().await.context("cannot wait for the proxy")?;
-                self.seen.pid.store(0, Relaxed);
-                let restarts = self.seen.restarts.fetch_add(1, Relaxed) + 1;
-                error!(%status, restarts, "the proxy ended and is restarted");
+            if self.child.is_none() {
+                // A new proxy would take the store back from the other cache.
+                claim.check().await?;
+                if let Err(error) = self.spawn() {
+                    warn!(%error, "the proxy cannot be started");
+                }
             }
+            self.until_exited().await?;
             if since.elapsed() >= SETTLED {
                 failures = 0;
             }
@@ -154,11 +161,47 @@ impl ProxyProcess {
             let random = getrandom::u32().unwrap_or(u32::MAX);
             time::sleep(BACKOFF.jittered(failures, random)).await;
             failures = failures.saturating_add(1);
-            if let Err(error) = self.spawn() {
-                warn!(%error, "the proxy cannot be started");
-                self.child = None;
-            }
         }
+    }
+
+    /// Waits for the process to exit. It gets the held ports from when it is ready until then.
+    async fn until_exited(&mut self) -> Result<()> {
+        let Some(child) = &mut self.child else {
+            return Ok(());
+        };
+        let handing_over = async {
+            if let Some(ports) = self.ports.as_mut().filter(|it| it.served_since().is_none()) {
+                until_ok(reachable(self.replica.admin), "/readyz").await;
+                ports.hand_to_proxy().await;
+            }
+            pending().await
+        };
+        let status = tokio::select! {
+            biased;
+            status = child.wait() => status.context("cannot wait for the proxy")?,
+            never = handing_over => never,
+        };
+        self.child = None;
+        self.seen.pid.store(0, Relaxed);
+        let restarts = self.seen.restarts.fetch_add(1, Relaxed) + 1;
+        error!(%status, restarts, "the proxy ended and is restarted");
+        self.stop_accepting().await;
+        Ok(())
+    }
+
+    /// Gives the held ports to the doorman, until [`Self::keep_running`] is called. Returns whether
+    /// the proxy is known to accept no more connections.
+    pub(super) async fn stop_accepting(&mut self) -> bool {
+        match &mut self.ports {
+            Some(ports) => ports.hand_to_doorman().await,
+            None => false,
+        }
+    }
+
+    /// Returns whether it got its held ports less than `time` ago.
+    pub(super) fn has_served_less_than(&self, time: Duration) -> bool {
+        let since = self.ports.as_ref().and_then(HeldPorts::served_since);
+        since.is_some_and(|since| since.elapsed() < time)
     }
 
     /// Asks it to go, and after `grace` makes it.
@@ -180,21 +223,27 @@ impl ProxyProcess {
         // A caller that waits for its end knows that it has ended; before the first there was none.
         let predecessor = if self.started { "dead" } else { "none" };
         self.started = true;
-        let child = self
+        let mut launcher = self
             .launcher
             .clone()
-            .env("INFINICACHE_PREDECESSOR", predecessor)
-            .spawn()
+            .env("INFINICACHE_PREDECESSOR", predecessor);
+        let mut stdin = Stdio::null();
+        if let Some(ports) = &mut self.ports {
+            launcher = launcher.env("INFINICACHE_LISTEN_SHARED", true);
+            stdin = ports.share().context("cannot share the ports")?.into();
+        }
+        let child = launcher
+            .spawn_with(stdin)
             .with_context(|| format!("cannot start {}", self.launcher.program.display()))?;
         self.seen.pid.store(child.id().unwrap_or(0), Relaxed);
         Ok(self.child.insert(child))
     }
 }
 
-/// Waits until the admin address says that the proxy is ready.
-async fn ready(admin: SocketAddr) {
+/// Waits until a page of the admin port answers with 200.
+pub(super) async fn until_ok(admin: SocketAddr, path: &str) {
     while !matches!(
-        http::get(admin, "/readyz", PROBE_TIMEOUT).await,
+        http::get(admin, path, PROBE_TIMEOUT).await,
         Ok((StatusCode::OK, _))
     ) {
         time::sleep(ASKING).await;
@@ -214,17 +263,17 @@ mod tests {
             args: vec!["-c".into(), script.into()],
             env: Vec::new(),
             without: Vec::new(),
-            listener: None,
         };
         // No server answers there.
         let [redis, admin, peer, nodes] = ["127.0.0.1:1"; 4].map(|it| it.parse().unwrap());
         let replica = Replica {
             redis,
+            tls: None,
             admin,
             peer,
             nodes,
         };
-        ProxyProcess::new(launcher, replica)
+        ProxyProcess::new(launcher, replica, None)
     }
 
     async fn start_error(script: &str, deadline: Duration) -> String {
@@ -249,14 +298,14 @@ mod tests {
     #[tokio::test]
     async fn a_proxy_that_ends_is_started_again_and_again() {
         let mut proxy = proxy("exit 3");
-        let seen = Arc::clone(&proxy.seen);
+        let (seen, claim) = (Arc::clone(&proxy.seen), StoreClaim::default());
         let twice = async {
             while seen.restarts.load(Relaxed) < 2 {
                 time::sleep(Duration::from_millis(5)).await;
             }
         };
         tokio::select! {
-            ended = proxy.keep_running() => panic!("{ended:?}"),
+            ended = proxy.keep_running(&claim) => panic!("{ended:?}"),
             done = time::timeout(DEADLINE, twice) => done.unwrap(),
         }
     }

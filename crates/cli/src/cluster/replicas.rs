@@ -20,6 +20,8 @@ const STEP: u16 = 10;
 pub(super) struct Replica {
     /// Where it serves Redis clients.
     pub(super) redis: SocketAddr,
+    /// Where it serves TLS clients, if it does.
+    pub(super) tls: Option<SocketAddr>,
     /// Where its health and metrics are.
     pub(super) admin: SocketAddr,
     /// Where the others hear it.
@@ -37,41 +39,37 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// `count` proxies, of which the first is at `redis` and `admin`.
+    /// Chooses the ports of `count` proxies, of which the first is at `redis`, `tls` and `admin`.
     ///
     /// # Errors
     ///
     /// If there are no ports, or the witness cannot be written.
-    pub(super) async fn plan(count: usize, redis: SocketAddr, admin: SocketAddr) -> Result<Self> {
-        let mut all: Vec<Replica> = Vec::new();
-        // Held until all are chosen, so that no port is chosen twice.
-        let mut held = Vec::new();
-        for number in 0..count as u16 {
-            let mut near = |first: SocketAddr| {
-                if number == 0 {
-                    return Ok(first);
-                }
-                let port = first.port().checked_add(STEP * number).unwrap_or(0);
-                let wanted = SocketAddr::new(first.ip(), port);
-                let bound = TcpListener::bind(wanted);
-                let bound = bound.or_else(|_| TcpListener::bind((first.ip(), 0)))?;
-                let address = bound.local_addr()?;
-                held.push(bound);
-                io::Result::Ok(address)
-            };
-            let (redis, admin) = (near(redis)?, near(admin)?);
-            let mut free = || {
-                let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-                let address = bound.local_addr()?;
-                held.push(bound);
-                io::Result::Ok(address)
-            };
-            let (peer, nodes) = (free()?, free()?);
+    pub(super) async fn plan(
+        count: usize,
+        redis: SocketAddr,
+        tls: Option<SocketAddr>,
+        admin: SocketAddr,
+    ) -> Result<Self> {
+        let mut ports = PortChoice {
+            first: [Some(redis), tls, Some(admin)]
+                .into_iter()
+                .flatten()
+                .collect(),
+            held: Vec::new(),
+        };
+        // Where two series overlap, client ports get their usual place.
+        let redis = ports.series(redis, count)?;
+        let tls = tls.map(|first| ports.series(first, count)).transpose()?;
+        let admin = ports.series(admin, count)?;
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let mut all = Vec::new();
+        for number in 0..count {
             all.push(Replica {
-                redis,
-                admin,
-                peer,
-                nodes,
+                redis: redis[number],
+                tls: tls.as_ref().map(|tls| tls[number]),
+                admin: admin[number],
+                peer: ports.take(any)?,
+                nodes: ports.take(any)?,
             });
         }
         let folder = if count > 1 {
@@ -103,6 +101,41 @@ impl Replicas {
                 format!("file:{}", file(folder).display()),
             ),
         ]
+    }
+}
+
+/// Chooses free ports, none of them twice.
+struct PortChoice {
+    /// The addresses of the first proxy, which the user has chosen.
+    first: Vec<SocketAddr>,
+    /// Kept open until all ports are chosen.
+    held: Vec<TcpListener>,
+}
+
+impl PortChoice {
+    /// Returns `count` addresses: `first`, and others in steps of [`STEP`] where those are free.
+    fn series(&mut self, first: SocketAddr, count: usize) -> io::Result<Vec<SocketAddr>> {
+        let address = |number: u16| {
+            if first.port() == 0 {
+                return self.take(first);
+            } else if number == 0 {
+                return Ok(first);
+            }
+            let port = first.port().checked_add(STEP * number).unwrap_or(0);
+            self.take(SocketAddr::new(first.ip(), port))
+        };
+        (0..count as u16).map(address).collect()
+    }
+
+    /// Returns `wanted` if it is free, or else the same address with any free port.
+    fn take(&mut self, mut wanted: SocketAddr) -> io::Result<SocketAddr> {
+        if self.first.contains(&wanted) {
+            wanted.set_port(0);
+        }
+        let bound = TcpListener::bind(wanted).or_else(|_| TcpListener::bind((wanted.ip(), 0)))?;
+        let address = bound.local_addr()?;
+        self.held.push(bound);
+        Ok(address)
     }
 }
 
@@ -145,10 +178,10 @@ mod tests {
     #[tokio::test]
     async fn a_proxy_alone_hears_of_no_others_and_several_of_all() {
         let [redis, admin] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| it.parse().unwrap());
-        let one = Replicas::plan(1, redis, admin).await.unwrap();
+        let one = Replicas::plan(1, redis, None, admin).await.unwrap();
         assert_eq!(one.variables(&one.all[0]), []);
 
-        let three = Replicas::plan(3, redis, admin).await.unwrap();
+        let three = Replicas::plan(3, redis, None, admin).await.unwrap();
         let of_second = three.variables(&three.all[1]);
         let peers = &of_second[2].1;
         assert!(
@@ -162,5 +195,15 @@ mod tests {
         assert!(file(&folder).exists());
         drop(three);
         assert!(!folder.exists());
+    }
+
+    #[tokio::test]
+    async fn no_port_is_chosen_twice_where_the_series_overlap() {
+        let [redis, tls, admin] = [26378, 26390, 26380].map(|it| (Ipv4Addr::LOCALHOST, it).into());
+        let three = Replicas::plan(3, redis, Some(tls), admin).await.unwrap();
+        let ports = |it: &Replica| [it.redis, it.tls.unwrap(), it.admin, it.peer, it.nodes];
+        let ports: std::collections::BTreeSet<_> = three.all.iter().flat_map(ports).collect();
+        assert_eq!(ports.len(), 15);
+        assert_eq!(three.all[0].tls, Some(tls));
     }
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, builder::TypedValueParser};
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
-use infinicache_proxy::config::TierOptions;
+use infinicache_proxy::config::{TierOptions, TlsOptions};
 use infinicache_wire::Secret;
 use tokio::runtime::Builder;
 
@@ -25,7 +25,13 @@ const EXAMPLES: &str = "\
 Examples:
   infinicache up
   infinicache up --nodes 6 --data 4 --parity 2 --memory 1GiB
-  infinicache up --password-file ./password";
+  infinicache up --password-file ./password
+
+Exit status:
+  0  stopped by a signal
+  1  could not start
+  2  wrong usage
+  7  another cache has started on the same --store";
 
 // Not `Debug`: it holds the secret.
 #[derive(Args)]
@@ -108,7 +114,7 @@ pub struct Up {
     )]
     hibernate_after: Option<Duration>,
 
-    /// Address of both ports; clients need no password unless one is set
+    /// Address of all ports; clients need no password unless one is set
     #[arg(
         long,
         env = "INFINICACHE_BIND",
@@ -138,6 +144,9 @@ pub struct Up {
     access: AccessFiles,
 
     #[command(flatten)]
+    tls: TlsOptions,
+
+    #[command(flatten)]
     tiers: TierOptions,
 
     #[command(flatten)]
@@ -160,6 +169,10 @@ impl Up {
         // One thread, the main one: children die with the thread that started them.
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(cluster::run(plan))
+    }
+
+    fn has_no_plain_port(&self) -> bool {
+        self.tls.tls_only && self.proxies == 1
     }
 
     fn check_classes(&self) -> Result<()> {
@@ -217,6 +230,13 @@ impl Up {
             "--port and --admin-port are both {}",
             self.port
         );
+        for (flag, port) in [("--port", self.port), ("--admin-port", self.admin_port)] {
+            ensure!(
+                self.tls.tls_port != Some(port) || (flag == "--port" && self.has_no_plain_port()),
+                "--tls-port and {flag} are both {port}"
+            );
+        }
+        self.tls.check()?;
         self.check_classes()?;
         self.access.check()?;
         let secret = match self.secret {
@@ -238,6 +258,7 @@ impl Up {
             max_object_bytes: self.max_object_bytes,
             buffer_bytes: self.buffer_bytes,
             access: self.access,
+            tls: self.tls,
             tiers: self.tiers,
             secret,
             log,
@@ -336,6 +357,8 @@ mod tests {
         assert!(refusal("--memory lots").contains("a whole number is expected first"));
         assert!(refusal("--idle-window 0").contains("idle-window"));
         assert!(refusal("--port 6380").contains("both 6380"));
+        assert!(refusal("--tls-port 6378").contains("--tls-port and --port"));
+        assert!(refusal("--tls-port 6390").contains("--tls-cert-file"));
         assert!(refusal("--secret short").contains("INFINICACHE_SECRET"));
         assert!(refusal("--port 0").contains("0 is not in 1..=65535"));
     }
