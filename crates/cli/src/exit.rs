@@ -58,6 +58,12 @@ pub enum Ending {
     /// The arguments are invalid in a way that the parser cannot check.
     #[error("{0}")]
     Invalid(String),
+    /// Another cache has started on the backing store at this location.
+    #[error(
+        "another cache has started on the store {0}, so this one has stopped: give each cache its \
+         own --store"
+    )]
+    StoreTaken(String),
     /// Some files of a directory were not transferred.
     #[error("{summary}")]
     Incomplete {
@@ -76,6 +82,7 @@ impl Ending {
             Self::OutputClosed => 128 + 13,
             Self::Signal(number) => 128 + number,
             Self::Usage | Self::Invalid(_) => 2,
+            Self::StoreTaken(_) => 7,
             Self::Incomplete { status, .. } => *status,
         }
     }

@@ -63,6 +63,6 @@ fn completions_offer_the_visible_commands_and_their_flags() {
             assert!(script.contains(word), "{shell}: {word}");
         }
         // A flag of the hidden `proxy` command only.
-        assert!(!script.contains("tls-port"), "{shell}");
+        assert!(!script.contains("node-listen"), "{shell}");
     }
 }

@@ -55,7 +55,6 @@ pub(crate) fn test_function(name: &str) -> Launcher {
         args: vec![name.into(), "--exact".into(), "--ignored".into()],
         env: Vec::new(),
         without: Vec::new(),
-        listener: None,
     }
 }
 
