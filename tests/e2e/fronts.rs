@@ -38,11 +38,16 @@ impl Front {
 
     /// A front that is given this proxy.
     pub(crate) async fn start_at(proxy: SocketAddr, env: &[(&str, &str)]) -> Self {
+        Self::start_by(&[format!("--server={proxy}")], env).await
+    }
+
+    /// Starts a front that connects to its cache with these flags.
+    pub(crate) async fn start_by(flags: &[String], env: &[(&str, &str)]) -> Self {
         let [port] = ports();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let process = Command::new(crate::outside::infinicache())
             .args(["front", "--listen", &address.to_string()])
-            .args(["--server", &proxy.to_string()])
+            .args(flags)
             // The machine may be busy with other tests.
             .args(["--failover-wait", "100s"])
             .envs(env.iter().copied())

@@ -8,9 +8,10 @@ use infinicache_operator::metrics::OperatorMetrics;
 use serde_json::json;
 
 use crate::{
-    cluster::{Cluster, PATIENCE, until},
+    cluster::{Certificates, Cluster, PATIENCE, until},
     exposition::Metrics,
     resp::Raw,
+    scratch::Scratch,
 };
 
 /// The names of metrics in a text.
@@ -30,7 +31,9 @@ fn named(text: &str) -> BTreeSet<&str> {
 
 #[tokio::test]
 async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
-    let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).proxies(2)).await;
+    let scratch = Scratch::new("monitoring");
+    let tls = Certificates::new(&scratch.0);
+    let cluster = Cluster::start(|up| tls.serve(up).nodes(4).code(2, 1).proxies(2)).await;
     let leader = until("one of two leads", async || {
         for replica in cluster.replicas().await {
             if replica.leads().await {

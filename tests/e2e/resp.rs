@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use infinicache_resp::{reply::Head, request};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
     time,
 };
@@ -18,7 +18,12 @@ use crate::{
 const PIECE: u64 = 64 << 10;
 
 /// A connection on which requests are sent and replies are received piece by piece.
-pub(crate) struct Raw(BufReader<TcpStream>);
+pub(crate) struct Raw(BufReader<Box<dyn Duplex>>);
+
+/// A plain or encrypted connection.
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
 impl Raw {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
@@ -29,7 +34,12 @@ impl Raw {
     pub(crate) async fn try_connect(address: SocketAddr) -> Option<Self> {
         let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).unwrap();
-        Some(Self(BufReader::new(stream)))
+        Some(Self::over(stream))
+    }
+
+    /// Uses a connection that is already open.
+    pub(crate) fn over(stream: impl Duplex + 'static) -> Self {
+        Self(BufReader::new(Box::new(stream)))
     }
 
     /// Sends a command of words, and gives the first line of what comes back.
