@@ -1,10 +1,12 @@
 //! A cache on this machine: started for a test, and gone with it.
 //!
 //! - [`options`]: how it is started;
+//! - [`certificates`]: its TLS files;
 //! - [`nodes`]: its node processes, and what can happen to them;
 //! - [`run`]: the runs of its proxy;
 //! - [`stop`]: its end, which leaves nothing behind.
 
+mod certificates;
 mod nodes;
 mod options;
 mod run;
@@ -41,6 +43,7 @@ use crate::{
     resp::Raw,
     wire::Wire,
 };
+pub(crate) use certificates::{Certificates, DAY};
 pub(crate) use nodes::Node;
 pub(crate) use options::Options;
 pub(crate) use run::{Replica, SECRET};
@@ -61,6 +64,7 @@ pub(crate) struct Cluster {
     log: PathBuf,
     redis: SocketAddr,
     admin: SocketAddr,
+    tls: SocketAddr,
     activator: SocketAddr,
 }
 
@@ -72,8 +76,8 @@ impl Cluster {
         let name = format!("e2e-{}-{number}.log", std::process::id());
         let log = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
 
-        let [redis, admin] = ports();
-        let options = change(Options::new(redis, admin));
+        let [redis, admin, tls] = ports();
+        let options = change(Options::new(redis, admin, tls));
         let mut up = options
             .command()
             .stdin(Stdio::null())
@@ -94,6 +98,7 @@ impl Cluster {
             log,
             redis: local(redis),
             admin: local(admin),
+            tls: local(tls),
             activator,
         }
     }
@@ -112,6 +117,11 @@ impl Cluster {
     /// Where Redis clients connect.
     pub(crate) fn address(&self) -> SocketAddr {
         self.redis
+    }
+
+    /// Returns the TLS address of the first proxy, if TLS is on.
+    pub(crate) fn tls(&self) -> SocketAddr {
+        self.tls
     }
 
     /// Where metrics and probes are.
@@ -221,6 +231,25 @@ impl Cluster {
     /// What its processes have logged.
     pub(crate) fn logged(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
+    }
+
+    /// Returns how often an event has been logged.
+    pub(crate) fn count_logged(&self, event: &str) -> usize {
+        self.logged().matches(&format!("event=\"{event}\"")).count()
+    }
+
+    /// Waits until an event has been logged at least `count` times.
+    pub(crate) async fn until_logged(&self, event: &str, count: usize) {
+        until(event, async || {
+            (self.count_logged(event) >= count).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until `up` exits by itself, and returns its status.
+    pub(crate) async fn exit_status(&mut self) -> Option<i32> {
+        let status = time::timeout(PATIENCE, self.up.wait()).await;
+        status.expect("up exits").unwrap().code()
     }
 
     /// A page of the activator.

@@ -1,30 +1,45 @@
 //! An idle cache is a port, and nothing behind it until the first command.
 
-use std::{net::SocketAddr, time::Instant};
+use std::{
+    cell::Cell,
+    fs,
+    net::SocketAddr,
+    os::unix::fs::symlink,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
+use infinicache::http;
+use infinicache_wire::cache_report::CacheReport;
 use redis::AsyncCommands;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
+    time,
 };
 
-use crate::cluster::{Cluster, until};
+use crate::{
+    cluster::{Certificates, Cluster, Options, PATIENCE, until},
+    fronts::Front,
+    resp::Raw,
+    scratch::Scratch,
+    values::Value,
+};
+
+fn hibernating(up: Options) -> Options {
+    up.nodes(3)
+        .code(2, 1)
+        .idle_window("1s")
+        .hibernate_after("1s")
+}
 
 /// Starts a cache of so many proxies, which sleep soon.
 async fn asleep(proxies: usize) -> (Cluster, Vec<SocketAddr>) {
     let cluster =
         Cluster::start(|up| up.proxies(proxies).idle_window("1s").hibernate_after("1s")).await;
     let replicas = cluster.replicas().await;
-    until_asleep(&cluster).await;
+    cluster.until_asleep().await;
     (cluster, replicas.into_iter().map(|it| it.redis).collect())
-}
-
-async fn until_asleep(cluster: &Cluster) {
-    until("all proxies end", async || {
-        cluster.replicas().await.is_empty().then_some(())
-    })
-    .await;
 }
 
 /// What is answered to a line over a connection.
@@ -99,6 +114,163 @@ async fn clients_that_come_while_it_wakes_or_falls_asleep_are_served() {
         // A cache that holds something stays.
         let mut stream = TcpStream::connect(ports[0]).await.unwrap();
         assert_eq!(ask(&mut stream, "FLUSHALL").await, "+OK\r\n");
-        until_asleep(&cluster).await;
+        cluster.until_asleep().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowd_on_every_port_is_held_while_the_store_delays_the_wake() {
+    infinicache_daemon::files::raise_limit();
+    for proxies in [1, 3] {
+        let scratch = Scratch::new("crowd");
+        let (certificates, store) = (Certificates::new(&scratch.0), scratch.0.join("store"));
+        let cluster = Cluster::start(|up| {
+            let up = certificates.serve(hibernating(up)).proxies(proxies);
+            up.env("INFINICACHE_STORE", store.display())
+        })
+        .await;
+        cluster.until_asleep().await;
+        // The store cannot be listed while this link points to itself.
+        let obstacle = store.join("checkpoints");
+        symlink("checkpoints", &obstacle).unwrap();
+        let mut clients = vec![cluster.raw().await];
+        clients[0].send(b"GET key\r\n").await;
+        until("the proxy is starting", async || {
+            http::get(cluster.admin(), "/healthz", PATIENCE).await.ok()
+        })
+        .await;
+
+        let plain = cluster.client_addresses(false).await;
+        for address in plain.into_iter().cycle().take(700) {
+            let mut client = Raw::connect(address).await;
+            client.send(b"GET key\r\n").await;
+            clients.push(client);
+        }
+        let front = Front::start(&cluster).await;
+        clients.push(front.raw().await);
+        clients.last_mut().unwrap().send(b"GET key\r\n").await;
+        let tls = cluster.client_addresses(true).await.into_iter().cycle();
+        let tls = join_all(tls.take(12).map(async |address| {
+            let mut client = certificates.connect(address).await;
+            assert_eq!(client.ask("GET key").await, "$-1");
+        }));
+        tokio::join!(tls, async { fs::remove_file(&obstacle).unwrap() });
+        for client in &mut clients {
+            assert_eq!(client.line().await, "$-1");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_connections_are_answered_all_the_time_while_it_falls_asleep() {
+    let cluster = Cluster::start(|up| hibernating(up).proxies(3)).await;
+    let is_asleep = Cell::new(false);
+    let probes = cluster.client_addresses(false).await.into_iter();
+    let probes = join_all(probes.map(async |address| {
+        while !is_asleep.get() {
+            let mut probe = Raw::connect(address).await;
+            assert_eq!(probe.ask("CLIENT SETNAME probe").await, "+OK");
+            assert_eq!(probe.ask("PING").await, "+PONG");
+            // Keeps the probes from using up the ephemeral ports.
+            time::sleep(Duration::from_millis(2)).await;
+        }
+    }));
+    tokio::join!(probes, async {
+        cluster.until_asleep().await;
+        is_asleep.set(true);
+    });
+}
+
+/// Waits for longer than an idle cache takes to fall asleep, by starting a slower one.
+async fn until_an_idle_cache_sleeps() {
+    let idle = Cluster::start(|up| hibernating(up).proxies(2).hibernate_after("2s")).await;
+    idle.until_asleep().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_wait_for_messages_keep_it_awake_until_they_leave() {
+    let cases = [
+        ("SUBSCRIBE news", "leader"),
+        ("PSUBSCRIBE n*", "follower"),
+        ("SSUBSCRIBE news", "front"),
+        ("MONITOR", "leader"),
+        ("CLIENT TRACKING ON BCAST", "leader"),
+    ];
+    let waiting = join_all(cases.map(async |(command, through)| {
+        let proxies = if through == "follower" { 2 } else { 1 };
+        let cluster = Cluster::start(|up| hibernating(up).proxies(proxies)).await;
+        let leader = cluster.leader().await.redis;
+        let mut addresses = cluster.client_addresses(false).await.into_iter();
+        let mut address = addresses.find(|it| *it != leader).unwrap_or(leader);
+        let mut front = None;
+        if through == "front" {
+            address = front.insert(Front::start(&cluster).await).address;
+        }
+        let mut client = Raw::connect(address).await;
+        assert!(client.ask(command).await.starts_with(['*', '+']));
+        // On a slow machine it may have slept before the client came.
+        let slept = cluster.count_logged("hibernating");
+        (cluster.proxy().await, slept, client, front, cluster)
+    }))
+    .await;
+    until_an_idle_cache_sleeps().await;
+    let mut left = Vec::new();
+    for (case, (process, slept, client, front, cluster)) in cases.iter().zip(waiting) {
+        let first = cluster.replicas().await.first().map(|it| it.process);
+        let now = (first, cluster.count_logged("hibernating"));
+        assert_eq!(now, (Some(process), slept), "{case:?}");
+        drop(client);
+        left.push((front, cluster));
+    }
+    for (_, cluster) in &left {
+        cluster.until_asleep().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_read_or_write_keeps_it_awake() {
+    let (store, value) = (Scratch::new("stalled-read"), Value::new(1, 24 << 20));
+    let reading = Cluster::start(|up| {
+        hibernating(up)
+            .env("INFINICACHE_STORE", store.0.display())
+            .env("INFINICACHE_BACKUP_AFTER", "0s")
+            .env("INFINICACHE_PARK_AFTER", "1s")
+    })
+    .await;
+    reading.raw().await.set("key", &value).await;
+    reading.until_asleep().await;
+    let mut reader = reading.raw().await;
+    let length = reader.begin_get("key").await.unwrap();
+
+    let writing = Cluster::start(hibernating).await;
+    let (mut writer, written) = (writing.raw().await, Value::new(2, 200_000));
+    assert_eq!(writer.ask("EXISTS key").await, ":0");
+    writer.begin_set("key", written.size).await;
+    writer.send_part(&written, 0, 1_000).await;
+
+    until_an_idle_cache_sleeps().await;
+    for cluster in [&reading, &writing] {
+        let report: CacheReport = serde_json::from_str(&cluster.page("/report").await.1).unwrap();
+        assert_eq!(report.idle_seconds, 0);
+    }
+    writer.send_part(&written, 1_000, written.size).await;
+    writer.end_set().await;
+    assert_eq!(reader.end_get(length, async || {}).await, value);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_client_of_a_front_lets_it_sleep_and_keeps_its_session() {
+    let cluster = Cluster::start(hibernating).await;
+    let front = Front::start(&cluster).await;
+    let mut client = front.raw().await;
+    assert_eq!(client.ask("SELECT 2").await, "+OK");
+    cluster.until_asleep().await;
+    tokio::select! {
+        () = until_an_idle_cache_sleeps() => {}
+        _ = until("it wakes", async || cluster.replicas().await.pop()) => panic!("it has woken"),
+    }
+    assert_eq!(client.ask("SET key value").await, "+OK");
+    let mut direct = cluster.raw().await;
+    assert_eq!(direct.ask("SELECT 2").await, "+OK");
+    assert_eq!(direct.ask("EXISTS key").await, ":1");
 }

@@ -10,16 +10,19 @@ pub(crate) struct Options {
     pub(super) env: Vec<(&'static str, String)>,
     /// The soft and the hard limit of open files, if they are not those of the tests.
     pub(super) open_files: Option<(u32, u32)>,
+    /// A free port, for tests that turn TLS on.
+    pub(super) tls_port: u16,
 }
 
 impl Options {
     /// A small cache of the usual code; `INFINICACHE_LOG` says what it logs, if it is set.
-    pub(super) fn new(redis: u16, admin: u16) -> Self {
+    pub(super) fn new(redis: u16, admin: u16, tls_port: u16) -> Self {
         let log = env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into());
         let options = Self {
             args: Vec::new(),
             env: Vec::new(),
             open_files: None,
+            tls_port,
         };
         options
             .arg("--port", redis)

@@ -10,6 +10,7 @@ use std::{
 
 use infinicache::http;
 use infinicache_client::{Client, ClientOptions};
+use infinicache_wire::cache_report::CacheReport;
 use redis::aio::MultiplexedConnection;
 use rustix::process::Signal;
 use tokio::{
@@ -55,6 +56,53 @@ impl Cluster {
             .iter()
             .filter_map(replica)
             .collect()
+    }
+
+    /// Returns the plain or the TLS address of every proxy, whether it runs or not.
+    pub(crate) async fn client_addresses(&self, is_tls: bool) -> Vec<SocketAddr> {
+        let first = if is_tls { self.tls } else { self.redis };
+        let count = self.told("/proxies").await.as_array().unwrap().len() as u16;
+        let address = |number| SocketAddr::new(first.ip(), first.port() + 10 * number);
+        (0..count).map(address).collect()
+    }
+
+    /// Waits for a proxy that leads, or is the only one and ready.
+    pub(crate) async fn leader(&self) -> Replica {
+        until("a proxy leads", async || {
+            for replica in self.replicas().await {
+                let page = http::get(replica.admin, "/report", super::PATIENCE).await;
+                let report = page
+                    .ok()
+                    .and_then(|(_, text)| serde_json::from_slice(&text).ok());
+                if report.is_some_and(|it: CacheReport| it.closed.is_none()) {
+                    return Some(replica);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// Waits until the process `killed` is replaced and all `count` proxies are ready.
+    pub(crate) async fn until_replaced(&self, killed: u64, count: usize) {
+        until("all proxies are ready again", async || {
+            let replicas = self.replicas().await;
+            for replica in &replicas {
+                let page = http::get(replica.admin, "/readyz", super::PATIENCE).await;
+                page.ok()
+                    .filter(|(status, _)| *status == 200 && replica.process != killed)?;
+            }
+            (replicas.len() == count).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until no proxy runs.
+    pub(crate) async fn until_asleep(&self) {
+        until("all proxies end", async || {
+            self.replicas().await.is_empty().then_some(())
+        })
+        .await;
     }
 
     /// How often the proxy was started again.
@@ -126,6 +174,12 @@ impl Replica {
     pub(crate) async fn client(&self) -> Client {
         let options = ClientOptions::default();
         options.connect([self.redis.to_string()]).await.unwrap()
+    }
+
+    /// Returns its metrics.
+    pub(crate) async fn metrics(&self) -> Metrics {
+        let page = http::get(self.admin, "/metrics", super::PATIENCE).await;
+        Metrics::parse(std::str::from_utf8(&page.unwrap().1).unwrap()).unwrap()
     }
 
     /// Whether it says that it leads.

@@ -1,0 +1,128 @@
+//! A proxy that `up` starts after hibernation or a crash uses the last good version of a broken file.
+
+use std::{fs, path::PathBuf};
+
+use rustix::process::Signal;
+
+use crate::{
+    cluster::{Certificates, Cluster, Options, until},
+    processes::kill,
+    scratch::Scratch,
+};
+
+/// The reloaded files of a cache.
+struct Files {
+    certificates: Certificates,
+    policies: PathBuf,
+    /// The variable that names the password file or ACL file, and that file.
+    users: (&'static str, PathBuf),
+    _scratch: Scratch,
+}
+
+impl Files {
+    fn new(name: &str, variable: &'static str, users: &str) -> Self {
+        let scratch = Scratch::new(name);
+        let files = Self {
+            certificates: Certificates::new(&scratch.0),
+            policies: scratch.0.join("policies"),
+            users: (variable, scratch.0.join("users")),
+            _scratch: scratch,
+        };
+        fs::write(&files.policies, "short/* ttl=1h\n").unwrap();
+        fs::write(&files.users.1, users).unwrap();
+        files
+    }
+
+    fn configure(&self, up: Options) -> Options {
+        let up = self.certificates.serve(up).nodes(3).code(2, 1);
+        up.env("INFINICACHE_POLICY_FILE", self.policies.display())
+            .env(self.users.0, self.users.1.display())
+    }
+
+    /// Gives every file these contents, or removes it.
+    fn replace_all(&self, contents: Option<&[u8]>) {
+        let tls = [&self.certificates.cert_file, &self.certificates.key_file];
+        for file in [&self.policies, &self.users.1].into_iter().chain(tls) {
+            match contents {
+                Some(contents) => fs::write(file, contents).unwrap(),
+                None => fs::remove_file(file).unwrap(),
+            }
+        }
+    }
+
+    /// Checks that the certificate, the password and the policy apply, and are reported as stale.
+    async fn assert_last_good(&self, cluster: &Cluster, password: &str) {
+        let mut client = self.certificates.connect(cluster.tls()).await;
+        assert!(client.ask("GET short/a").await.starts_with("-NOAUTH"));
+        assert_eq!(client.ask(&format!("AUTH {password}")).await, "+OK");
+        assert_eq!(client.ask("SET short/a 1").await, "+OK");
+        assert_ne!(client.ask("TTL short/a").await, ":-1");
+        until("the files are reported as stale", async || {
+            let metrics = cluster.leader().await.metrics().await;
+            let is_stale = |it| metrics.total(&format!("infinicache_proxy_{it}_stale")) == 1.0;
+            let kinds = ["policies", "users", "certificate"];
+            kinds.into_iter().all(is_stale).then_some(())
+        })
+        .await;
+    }
+}
+
+/// Too long for a password, and no user, policy or PEM section.
+const INVALID: &[u8] = &[b'?'; 70_000];
+
+#[tokio::test]
+async fn a_cache_wakes_with_the_last_good_files() {
+    let files = Files::new("last-good-asleep", "INFINICACHE_PASSWORD_FILE", "first\n");
+    let cluster = Cluster::start(|up| files.configure(up).hibernate_after("1s")).await;
+    cluster.until_asleep().await;
+    fs::write(&files.users.1, "second\n").unwrap();
+    cluster.until_logged("last_good_updated", 1).await;
+    files.replace_all(Some(INVALID));
+    cluster.until_logged("last_good_kept", 3).await;
+    assert!(cluster.raw().await.ask("PING").await.starts_with("-NOAUTH"));
+    files.assert_last_good(&cluster, "second").await;
+}
+
+#[tokio::test]
+async fn a_proxy_restarts_with_the_last_good_files() {
+    let users = "user default on >secret ~* &* +@all\n";
+    let files = Files::new("last-good-crash", "INFINICACHE_ACL_FILE", users);
+    let cluster = Cluster::start(|up| files.configure(up)).await;
+    for contents in [Some(INVALID), None] {
+        files.replace_all(contents);
+        cluster.restart_proxy().await;
+        files.assert_last_good(&cluster, "secret").await;
+    }
+}
+
+#[tokio::test]
+async fn an_emptied_user_file_does_not_open_a_restarted_proxy() {
+    for (variable, users) in [
+        ("INFINICACHE_PASSWORD_FILE", "secret\n"),
+        ("INFINICACHE_ACL_FILE", "user default on >secret ~* +@all\n"),
+    ] {
+        let files = Files::new("last-good-emptied", variable, users);
+        let cluster = Cluster::start(|up| files.configure(up)).await;
+        files.replace_all(Some(b""));
+        cluster.restart_proxy().await;
+        let mut client = files.certificates.connect(cluster.tls()).await;
+        let reply = client.ask("GET a").await;
+        assert!(reply.starts_with("-NOAUTH"), "{variable}: {reply}");
+        assert_eq!(client.ask("AUTH secret").await, "+OK");
+    }
+}
+
+#[tokio::test]
+async fn a_replica_takes_over_with_the_last_good_files() {
+    let files = Files::new(
+        "last-good-failover",
+        "INFINICACHE_PASSWORD_FILE",
+        "secret\n",
+    );
+    let cluster = Cluster::start(|up| files.configure(up).proxies(2)).await;
+    files.replace_all(None);
+    let old = cluster.leader().await.process;
+    kill(old, Signal::KILL);
+    cluster.until_replaced(old, 2).await;
+    files.assert_last_good(&cluster, "secret").await;
+}
