@@ -81,6 +81,30 @@ spec:
           annotations:
             summary: "The file of the users cannot be used: they are as they were before"
             runbook: docs/alerts.md#infinicacheusersstale
+        - alert: InfinicacheCertificateInvalid
+          expr: >-
+            min by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_valid) == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "The TLS certificate has expired or is not yet valid: clients reject it"
+            runbook: docs/alerts.md#infinicachecertificateinvalid
+        - alert: InfinicacheCertificateExpiring
+          expr: >-
+            min by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+          for: 1h
+          labels: {severity: warning}
+          annotations:
+            summary: "The TLS certificate expires within a week"
+            runbook: docs/alerts.md#infinicachecertificateexpiring
+        - alert: InfinicacheCertificateStale
+          expr: >-
+            max by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_stale) == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "The TLS files are unusable: proxies serve the last good certificate"
+            runbook: docs/alerts.md#infinicachecertificatestale
         - alert: InfinicacheStoreFails
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_store_failing) == 1
