@@ -4,11 +4,15 @@
 //! password is missing must not be open. Once the proxy runs, what was good stays until there is
 //! something better.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use infinicache_daemon::{follow, read_secret_file};
+use infinicache_host::watch;
 
 use crate::command::access::{accounts::Accounts, acl_file::AclFile};
 
@@ -22,6 +26,10 @@ pub struct AccessOptions {
     /// File with users, as of Redis's aclfile; read anew when it changes. Not with --password-file
     #[arg(long, env = "INFINICACHE_ACL_FILE", value_name = "FILE")]
     pub acl_file: Option<PathBuf>,
+
+    /// The users that were loaded last. Clones of the options share them.
+    #[arg(skip)]
+    last: Arc<watch::Sender<Option<Access>>>,
 }
 
 /// The users, and where they come from.
@@ -41,12 +49,41 @@ enum UserSource {
 }
 
 impl AccessOptions {
-    /// Reads the users.
+    /// Creates the options for these files.
+    pub fn new(password_file: Option<PathBuf>, acl_file: Option<PathBuf>) -> Self {
+        Self {
+            password_file,
+            acl_file,
+            last: Arc::default(),
+        }
+    }
+
+    /// Checks the file as it is now.
     ///
     /// # Errors
     ///
-    /// If there is a file that cannot be read, or in which something is wrong; or two.
+    /// If the file is unusable, or both files are set.
+    pub fn check(&self) -> anyhow::Result<()> {
+        self.load()?.refresh().map(drop)
+    }
+
+    /// Reads the users. If the file has become unusable since an earlier call, returns the last
+    /// valid users.
+    ///
+    /// # Errors
+    ///
+    /// If the file is unusable and has never been valid, or both files are set.
     pub(crate) fn load(&self) -> anyhow::Result<Access> {
+        let access = self.read().or_else(|error| {
+            let file = self.acl_file.clone().or(self.password_file.clone());
+            let (last, file) = self.last.borrow().zip(file).ok_or(error)?;
+            anyhow::Ok(last.reloading_from(file))
+        })?;
+        self.last.send_replace(Some(access.clone()));
+        Ok(access)
+    }
+
+    fn read(&self) -> anyhow::Result<Access> {
         let accounts = Accounts::default();
         let source = match (&self.password_file, &self.acl_file) {
             (None, None) => UserSource::None,
@@ -87,7 +124,7 @@ impl Access {
     }
 
     /// Keeps the current users, and reloads them from `path` from now on.
-    pub(crate) fn reloading_from(mut self, path: PathBuf) -> Self {
+    fn reloading_from(mut self, path: PathBuf) -> Self {
         match &mut self.source {
             UserSource::None => {}
             UserSource::Password(file, _) => *file = path,
@@ -97,7 +134,7 @@ impl Access {
     }
 
     /// Takes over what is in the file; whether that is anything new.
-    pub(crate) fn refresh(&mut self) -> anyhow::Result<bool> {
+    fn refresh(&mut self) -> anyhow::Result<bool> {
         match &mut self.source {
             UserSource::None => Ok(false),
             UserSource::Password(file, last) => {
@@ -134,10 +171,7 @@ mod tests {
     fn a_password_is_followed_and_one_that_is_named_has_to_be_there() {
         let name = format!("infinicache-password-{}", std::process::id());
         let file = std::env::temp_dir().join(name);
-        let options = AccessOptions {
-            password_file: Some(file.clone()),
-            acl_file: None,
-        };
+        let options = AccessOptions::new(Some(file.clone()), None);
         let _ = std::fs::remove_file(&file);
         assert!(options.load().is_err());
         std::fs::write(&file, "\n").unwrap();
@@ -157,10 +191,7 @@ mod tests {
     #[test]
     fn a_file_of_users_that_is_named_has_to_be_there_and_alone() {
         let acl_file = Some(PathBuf::from("/nonexistent"));
-        let options = |password_file| AccessOptions {
-            password_file,
-            acl_file: acl_file.clone(),
-        };
+        let options = |password_file| AccessOptions::new(password_file, acl_file.clone());
         let missing = options(None).load().unwrap_err().to_string();
         assert!(missing.starts_with("cannot read /nonexistent"), "{missing}");
         let two = options(Some("/dev/null".into()))

@@ -8,7 +8,7 @@ use infinicache_daemon::{ByteSize, SecretSource, parse_duration};
 use infinicache_erasure::Code;
 
 pub use crate::{
-    access_options::AccessOptions, last_good::LastGood, session_options::SessionOptions,
+    access_options::AccessOptions, last_good::LastGoodDir, session_options::SessionOptions,
     tier_options::TierOptions, tls_options::TlsOptions,
 };
 use infinicache_discovery::Discovery;
@@ -228,7 +228,7 @@ pub struct Config {
 
     /// What to start with if one of the files above is unusable.
     #[command(flatten)]
-    pub last_good: LastGood,
+    pub last_good: LastGoodDir,
 }
 
 /// What is known of the run of the proxy before this one.
@@ -256,9 +256,9 @@ impl Config {
             !has_store || self.buffer_bytes >= LEAST_BESIDE_STORE,
             "a --store needs --buffer-bytes of at least {LEAST_BESIDE_STORE}"
         );
-        self.last_good.restore_policies(&self.tiers, code)?;
+        self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
-        self.last_good.users(&self.access).map(drop)
+        self.access.load().map(drop)
     }
 
     /// The code of the pool.

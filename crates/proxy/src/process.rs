@@ -96,8 +96,10 @@ async fn serve(
     let code = config.code()?;
     let watched = watch_platform(&config).await?;
     let secret = config.secret.load()?;
-    let access = config.last_good.users(&config.access)?;
-    config.last_good.restore_policies(&config.tiers, code)?;
+    config
+        .last_good
+        .restore(&config.access, &config.tiers, code);
+    let access = config.access.load()?;
     let max_connections = connection_limit::affordable(&config, files::limit());
 
     let (cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
