@@ -19,9 +19,7 @@ use infinicache_tiers::TierMetrics;
 use tracing::{info, warn};
 
 use crate::{
-    access_options::{Access, AccessOptions},
-    policies::Policies,
-    tier_options::TierOptions,
+    access_options::AccessOptions, policies::Policies, tier_options::TierOptions,
     tls_options::TlsOptions,
 };
 
@@ -36,32 +34,28 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Where the copies are.
 #[derive(Args, Clone, Debug)]
-pub struct LastGood {
+pub struct LastGoodDir {
     /// Directory with the last good copies of the user, policy and TLS files; `up` maintains it
     #[arg(long, env = "INFINICACHE_LAST_GOOD_DIR", hide = true)]
     pub last_good_dir: Option<PathBuf>,
 }
 
-impl LastGood {
-    /// Loads the users from their file, or from its copy if the file is unusable.
-    pub(crate) fn users(&self, options: &AccessOptions) -> anyhow::Result<Access> {
-        let Some(mut access) = self.copied_users(options)? else {
-            return options.load();
-        };
-        // The periodic reload reports the error.
-        let _ = access.refresh();
-        Ok(access)
-    }
-
-    /// Makes the copy of the policy file the fallback of [`Policies::load`].
-    pub(crate) fn restore_policies(&self, options: &TierOptions, code: Code) -> anyhow::Result<()> {
-        if let Some(copy) = self.copy(POLICIES) {
-            // Clones of the options share the fallback.
-            let mut options = options.clone();
-            options.policy_file = Some(copy);
-            Policies::load(&options, code, &TierMetrics::default())?;
+impl LastGoodDir {
+    /// Loads the copies of the user file and the policy file, so that later loads with the same
+    /// options can fall back on them. Clones of the options share that fallback.
+    pub(crate) fn restore(&self, access: &AccessOptions, tiers: &TierOptions, code: Code) {
+        // An unusable copy does not matter if the file itself is usable; its load decides.
+        if let Some(copy) = self.copy(USERS) {
+            let mut access = access.clone();
+            access.password_file = access.password_file.map(|_| copy.clone());
+            access.acl_file = access.acl_file.map(|_| copy);
+            let _ = access.load();
         }
-        Ok(())
+        if let Some(copy) = self.copy(POLICIES) {
+            let mut tiers = tiers.clone();
+            tiers.policy_file = Some(copy);
+            let _ = Policies::load(&tiers, code, &TierMetrics::default());
+        }
     }
 
     /// Loads the TLS files, or their copies if the files are unusable. Returns `None` without TLS.
@@ -74,18 +68,6 @@ impl LastGood {
             let server = TlsServer::new(copied)?.reloading_from(identity);
             Ok(Some(Arc::new(server)))
         })
-    }
-
-    /// Returns the users of the copy, set up to reload from the original file.
-    fn copied_users(&self, options: &AccessOptions) -> anyhow::Result<Option<Access>> {
-        let (Some(copy), Some(file)) = (self.copy(USERS), user_file(options)) else {
-            return Ok(None);
-        };
-        let copied = AccessOptions {
-            password_file: options.password_file.as_ref().map(|_| copy.clone()),
-            acl_file: options.acl_file.as_ref().map(|_| copy),
-        };
-        Ok(Some(copied.load()?.reloading_from(file.clone())))
     }
 
     fn copied_identity(&self, identity: &ServerIdentity) -> Option<ServerIdentity> {
@@ -220,15 +202,10 @@ impl LastGoodWriter {
 
     /// Checks the files as a running proxy does when it reloads them.
     fn validate(&mut self, kind: Kind) -> anyhow::Result<()> {
-        let copies = LastGood {
-            last_good_dir: Some(self.directory.clone()),
-        };
         match kind {
             Kind::Users => {
-                let access = match copies.copied_users(&self.access)? {
-                    Some(mut access) => access.refresh().map(|_| access)?,
-                    None => self.access.load()?,
-                };
+                self.access.check()?;
+                let access = self.access.load()?;
                 self.requires_password = !access.accounts.default_account().needs_no_password();
             }
             Kind::Policies => {

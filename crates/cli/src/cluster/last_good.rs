@@ -29,10 +29,10 @@ impl LastGoodFiles {
     ///
     /// If the directory cannot be created, or the TLS options are inconsistent.
     pub(super) fn start(plan: &Plan) -> Result<Option<Self>> {
-        let access = AccessOptions {
-            password_file: plan.access.password_file.clone(),
-            acl_file: plan.access.acl_file.clone(),
-        };
+        let access = AccessOptions::new(
+            plan.access.password_file.clone(),
+            plan.access.acl_file.clone(),
+        );
         let files = [
             &access.password_file,
             &access.acl_file,
