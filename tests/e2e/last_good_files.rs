@@ -79,7 +79,9 @@ async fn a_cache_wakes_with_the_last_good_files() {
     cluster.until_logged("last_good_updated", 1).await;
     files.replace_all(Some(INVALID));
     cluster.until_logged("last_good_kept", 3).await;
-    assert!(cluster.raw().await.ask("PING").await.starts_with("-NOAUTH"));
+    let mut early = cluster.raw().await;
+    assert!(early.ask("SELECT 1").await.starts_with("-NOAUTH"));
+    assert_eq!(early.ask("AUTH second").await, "+OK");
     files.assert_last_good(&cluster, "second").await;
 }
 

@@ -105,7 +105,8 @@ impl<'a> Greeting<'a> {
             ("hello", rest) => self.hello(rest, bytes),
             // A front or a proxy authenticates with the pool's secret, which only the cache can check.
             ("ic.peer", _) => Reaction::Wake,
-            ("ping" | "echo" | "select" | "client" | "info", _) if !self.is_known => NOAUTH,
+            // The proxy would refuse these when they are replayed, and the client would be cut off.
+            ("select" | "client", _) if !self.is_known => NOAUTH,
             _ if !self.is_known && matches!(self.login, Login::Password(_)) => NOAUTH,
             ("ping", []) => Reaction::Say(BytesFrame::SimpleString("PONG".into())),
             ("ping" | "echo", [text]) => Reaction::Say(bulk(text)),
@@ -272,9 +273,10 @@ mod tests {
     }
 
     #[test]
-    fn probes_get_noauth_if_the_cache_requires_a_password() {
+    fn session_settings_get_noauth_if_the_cache_requires_a_password() {
         let mut greeting = Greeting::new(&Login::Required);
-        for line in ["PING", "INFO", "HELLO 3", "SELECT 1", "CLIENT SETNAME a"] {
+        assert_eq!(said(ask(&mut greeting, "PING")), "+PONG\r\n");
+        for line in ["HELLO 3", "SELECT 1", "CLIENT SETNAME a"] {
             assert_eq!(ask(&mut greeting, line), NOAUTH, "{line}");
         }
         assert_eq!(greeting.told().count(), 0);

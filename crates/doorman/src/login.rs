@@ -11,8 +11,8 @@ pub enum Login {
     Password([u8; 32]),
     /// What only the cache knows, so it has to be woken for that.
     Elsewhere,
-    /// Like [`Self::Elsewhere`], but the cache is known to answer `NOAUTH` before a client has
-    /// authenticated.
+    /// Like [`Self::Elsewhere`], but the cache is known to refuse session settings such as `SELECT`
+    /// before a client has authenticated.
     Required,
     /// A TLS handshake, which wakes the cache. The doorman has no key, and forwards the encrypted bytes.
     Tls,
