@@ -39,7 +39,7 @@ pub(crate) fn has_stale_files() -> bool {
     STALE_FILES.load(Relaxed) > 0
 }
 
-/// Calls `refresh` every few seconds, for ever. It takes over what files hold, may wait for the
+/// Calls `refresh` now and every few seconds, for ever. It takes over what files hold, may wait for the
 /// disk, and tells whether that was anything new; `what` is what they hold. `told` hears each time
 /// whether they could be used.
 ///
@@ -51,7 +51,6 @@ pub async fn follow(
 ) {
     let mut stale: Option<Stale> = None;
     loop {
-        time::sleep(EVERY).await;
         let refreshing = task::spawn_blocking(move || {
             let refreshed = refresh();
             (refresh, refreshed)
@@ -80,6 +79,8 @@ pub async fn follow(
                 }
             }
         }
+        // Last, so that a process that has started from last good copies reports it immediately.
+        time::sleep(EVERY).await;
     }
 }
 

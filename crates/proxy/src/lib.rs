@@ -33,6 +33,7 @@ mod access_options;
 mod admin;
 mod cache;
 mod capacity;
+mod certificate;
 mod command;
 pub mod config;
 mod connection_limit;
@@ -45,6 +46,8 @@ mod hot_cache;
 mod info;
 mod internal_key;
 mod key_space;
+mod last_good;
+mod last_use;
 mod metadata;
 mod metrics;
 mod optional_password;
@@ -69,7 +72,9 @@ mod upkeep;
 pub use crate::command::fuzzing;
 pub use crate::{
     access_options::AccessOptions,
+    certificate::Certificate,
     config::{Config, Predecessor},
+    last_good::LastGoodWriter,
     pool::{NodeAddress, PreVote, pre_vote},
     process::{Ports, Term, TermStatus, lead, run},
 };

@@ -43,6 +43,7 @@ use crate::{
     info::{ClientLimits, Figures},
     internal_key::{FlushScope, InternalKey},
     key_space::KeySpace,
+    last_use::LastUse,
     metadata::{
         catalog::ObjectRef,
         key_changes::{KeyChanges, WatchedKey},
@@ -539,6 +540,10 @@ impl Observe for RedisObserver {
         self.errors.fetch_add(errors.count() as u64, Relaxed);
         self.statistics.count(answered);
         self.metrics().served().commands(answered);
+    }
+
+    fn last_use(&self) -> &LastUse {
+        self.metrics().served().last_use()
     }
 
     fn aborted_reply(&self) {

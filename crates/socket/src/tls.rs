@@ -3,7 +3,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
 };
 
 use infinicache_text::ensure_complete;
@@ -17,6 +17,7 @@ use tokio_rustls::{
     },
 };
 
+pub use crate::validity::Validity;
 use crate::{
     Stream,
     common_name::common_name,
@@ -51,7 +52,14 @@ pub struct TlsServer {
     identity: ServerIdentity,
     /// The files as they were used last.
     seen: Mutex<Vec<Vec<u8>>>,
-    config: RwLock<Arc<ServerConfig>>,
+    loaded: RwLock<Loaded>,
+}
+
+/// What is in use of a server's files.
+#[derive(Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    validity: Option<Validity>,
 }
 
 impl TlsServer {
@@ -62,12 +70,27 @@ impl TlsServer {
     /// If one cannot be read, or is not what it should be.
     pub fn new(identity: ServerIdentity) -> io::Result<Self> {
         let files = identity.read()?;
-        let config = identity.config(&files)?;
+        let loaded = identity.load(&files)?;
         Ok(Self {
             identity,
             seen: Mutex::new(files),
-            config: RwLock::new(Arc::new(config)),
+            loaded: RwLock::new(loaded),
         })
+    }
+
+    /// Makes [`Self::refresh`] read the files of `identity` from now on.
+    #[must_use]
+    pub fn reloading_from(self, identity: ServerIdentity) -> Self {
+        Self { identity, ..self }
+    }
+
+    /// Returns the validity period of the certificate chain in use, if its dates can be parsed.
+    pub fn validity(&self) -> Option<Validity> {
+        self.loaded().validity
+    }
+
+    fn loaded(&self) -> RwLockReadGuard<'_, Loaded> {
+        self.loaded.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes over what is in the files, for connections that come from now on; whether it has
@@ -82,13 +105,13 @@ impl TlsServer {
         if *seen == files {
             return Ok(false);
         }
-        let config = Arc::new(self.identity.config(&files)?);
+        let loaded = self.identity.load(&files)?;
         // The PEM parser ignores a certificate that is cut off within its first line.
-        for ((path, text), previous) in self.identity.paths().zip(&files).zip(&*seen) {
+        for ((path, text), previous) in self.identity.files().zip(&files).zip(&*seen) {
             ensure_complete(text, previous).map_err(|error| unusable(path, error))?;
         }
         *seen = files;
-        *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(true)
     }
 
@@ -102,11 +125,7 @@ impl TlsServer {
         &self,
         stream: Stream,
     ) -> io::Result<(MaybeTlsReader, MaybeTlsWriter, Option<String>)> {
-        let config = self
-            .config
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let config = self.loaded().config.clone();
         let accepted = TlsAcceptor::from(config).accept(stream).await?;
         let clients = self.identity.clients.as_ref();
         let certificates = accepted.get_ref().1.peer_certificates();
@@ -119,16 +138,17 @@ impl TlsServer {
 }
 
 impl ServerIdentity {
-    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+    /// Returns the files: certificates, key, and the authorities of clients if there are any.
+    pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
         let clients = self.clients.iter().map(|clients| &clients.file);
         [&self.certificates, &self.key].into_iter().chain(clients)
     }
 
     fn read(&self) -> io::Result<Vec<Vec<u8>>> {
-        self.paths().map(|file| read(file)).collect()
+        self.files().map(|file| read(file)).collect()
     }
 
-    fn config(&self, files: &[Vec<u8>]) -> io::Result<ServerConfig> {
+    fn load(&self, files: &[Vec<u8>]) -> io::Result<Loaded> {
         let provider = Arc::new(ring::default_provider());
         let chain = certificates(&self.certificates, &files[0])?;
         let key = PrivateKeyDer::from_pem_slice(&files[1]);
@@ -150,8 +170,10 @@ impl ServerIdentity {
                 builder.with_client_cert_verifier(verifier)
             }
         };
+        let validity = Validity::of_chain(&chain);
         let config = builder.with_single_cert(chain, key);
-        config.map_err(|error| unusable(&self.certificates, error))
+        let config = Arc::new(config.map_err(|error| unusable(&self.certificates, error))?);
+        Ok(Loaded { config, validity })
     }
 }
 
