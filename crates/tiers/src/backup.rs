@@ -17,7 +17,7 @@ use crate::{
     batch::{self, IndexEntry, LogRecord},
     blob::Blob,
     error::TierError,
-    log::{Log, LogState},
+    log::{Log, LogState, Withdrawal, checkpoint_share},
     replay::{LOG, name},
 };
 
@@ -76,7 +76,9 @@ impl Backup {
         &self,
         value: impl Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     ) -> Result<(), TierError> {
-        self.blob.write(&*self.log.bucket, value).await
+        let written = self.blob.write(&*self.log.bucket, value).await;
+        self.log.reserve.record_blob(self.blob.size, &written);
+        written
     }
 
     /// Records that it is the value of `key`; from the second time on, that its expiry has changed.
@@ -91,6 +93,9 @@ impl Backup {
         let mut state = self.log.state();
         if self.withdrawn.load(Relaxed) == NEVER {
             let is_change = self.put.load(Relaxed) != NEVER;
+            if !is_change {
+                state.checkpoint_bytes += checkpoint_share(key);
+            }
             self.put
                 .fetch_min(self.log.record(&mut state, record, is_change), Relaxed);
         }
@@ -101,8 +106,18 @@ impl Backup {
         let record = LogRecord::Withdraw(Bytes::copy_from_slice(key), version);
         let mut state = self.log.state();
         if self.withdrawn.load(Relaxed) == NEVER {
-            self.withdrawn
-                .store(self.log.record(&mut state, record, true), Relaxed);
+            let key = record.key().clone();
+            let position = self.log.record(&mut state, record, true);
+            self.withdrawn.store(position, Relaxed);
+            state.checkpoint_bytes = state
+                .checkpoint_bytes
+                .saturating_sub(checkpoint_share(&key));
+            let blob = self.blob;
+            state.withdrawals.push_back(Withdrawal {
+                position,
+                key,
+                blob,
+            });
             self.uncount(&mut state);
         }
     }
@@ -110,6 +125,12 @@ impl Backup {
     /// Whether the store has its first record: from then on the value outlives the pool.
     pub fn is_durable(&self) -> bool {
         self.put.load(Relaxed) <= self.log.durable.borrow() || fail_point("parked_when_durable")
+    }
+
+    /// Waits until its first record is durable. Returns `false` if the log stalls first.
+    pub async fn until_durable(&self) -> bool {
+        let put = self.put.load(Relaxed);
+        put != NEVER && self.log.until_durable_or(put, |_| false).await.is_ok()
     }
 
     pub(crate) fn size(&self) -> u64 {

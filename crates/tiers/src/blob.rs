@@ -48,6 +48,11 @@ impl Blob {
         format!("{BLOBS}/{}-{}", self.term, self.sequence)
     }
 
+    /// Returns its term and sequence.
+    pub(crate) fn id(self) -> (u64, u64) {
+        (self.term, self.sequence)
+    }
+
     /// The term and the sequence in the last segment of a name.
     pub(crate) fn parse(name: &str) -> Option<(u64, u64)> {
         let (term, sequence) = name.split_once('-')?;

@@ -31,4 +31,10 @@ pub trait Bucket: Debug + Send + Sync {
 
     /// Deletes those of these objects that are there.
     async fn delete(&self, names: Vec<String>) -> Result<(), TierError>;
+
+    /// Deletes the partial blobs that killed writers of terms below `term` left behind. Object stores
+    /// do that by a lifecycle rule.
+    async fn delete_unfinished_blobs(&self, _term: u64) -> Result<(), TierError> {
+        Ok(())
+    }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use infinicache_host::{fail_point, stall_point, task, watch};
 use tokio::time;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::{
     batch::OPENING,
@@ -21,6 +21,12 @@ const TICK: Duration = Duration::from_secs(1);
 /// A checkpoint has a record for each value: one more batch for so many of them pays for it.
 const OBJECTS_PER_BATCH: u64 = 256;
 
+/// The least number of batches between checkpoints while the log lives on the reserve.
+const EVERY_WHEN_FULL: u64 = 3;
+
+/// The pause after a checkpoint did not fit.
+const FULL_PAUSE: Duration = Duration::from_secs(5);
+
 /// Writes a checkpoint whenever the `last` batch is at least `every` beyond the `latest` one.
 pub(crate) async fn compact(
     log: &Log,
@@ -30,19 +36,30 @@ pub(crate) async fn compact(
 ) {
     let mut failures = FailureStreak::default();
     loop {
-        let due = latest + every.max(log.usage().objects / OBJECTS_PER_BATCH);
-        let Ok(number) = last.wait_for(|last| *last >= due).await else {
-            return;
+        let number = last.borrow_and_update();
+        let every = if log.reserve.is_short() {
+            every.min(EVERY_WHEN_FULL)
+        } else {
+            every
         };
-        match checkpoint(&*log.bucket, number).await {
+        if number < latest + every.max(log.usage().objects / OBJECTS_PER_BATCH) {
+            if last.changed().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        match checkpoint(log, number).await {
             Ok(()) => (latest, failures) = (number, FailureStreak::default()),
+            // Only a new batch can make the checkpoint smaller, or more urgent.
+            Err(TierError::Full(_)) => drop(tokio::join!(time::sleep(FULL_PAUSE), last.changed())),
             Err(error) => failures.back_off("write a checkpoint", &error).await,
         }
     }
 }
 
 /// It is made of what the store has, so that of a writer that is fenced is as true as any.
-async fn checkpoint(bucket: &dyn Bucket, number: u64) -> Result<(), TierError> {
+async fn checkpoint(log: &Log, number: u64) -> Result<(), TierError> {
+    let bucket = &*log.bucket;
     let replay = LogReplay::read(bucket, number).await?;
     replay.confirm(bucket).await?;
     if replay.last < number {
@@ -52,16 +69,19 @@ async fn checkpoint(bucket: &dyn Bucket, number: u64) -> Result<(), TierError> {
         let bytes = task::spawn_blocking(|| replay.index.into_checkpoint()).await;
         stall_point("checkpoint").await;
         let name = name(CHECKPOINTS, number);
-        bucket
-            .create(&name, vec![bytes.map_err(TierError::unavailable)?])
-            .await?;
+        let bytes = bytes.map_err(TierError::unavailable)?;
+        while let Err(error) = bucket.create(&name, vec![bytes.clone()]).await {
+            if !matches!(error, TierError::Full(_)) || !log.reserve.release(bucket).await? {
+                return Err(error);
+            }
+        }
         debug!(number, "checkpoint written");
     }
     sweep(bucket).await
 }
 
 /// Deletes what the latest checkpoint covers, but the batches that fence.
-async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
+pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
     let mut checkpoints = numbers(bucket, CHECKPOINTS).await?;
     checkpoints.sort_unstable();
     let (latest, _) = checkpoints.pop().ok_or(TierError::Gone)?;
@@ -94,6 +114,9 @@ pub(crate) async fn collect_garbage(log: &Log, term: u64, mut named: Vec<(u64, u
             .filter(|(name, _)| Blob::parse(name).is_some_and(is_orphan));
         orphans.map(|(name, _)| format!("{BLOBS}/{name}")).collect()
     });
+    if let Err(error) = log.bucket.delete_unfinished_blobs(term).await {
+        warn!(%error, "cannot delete unfinished blobs");
+    }
     let mut garbage: Vec<String> = orphans.await.unwrap_or_default();
     loop {
         for some in garbage.chunks(1_000) {
@@ -101,6 +124,7 @@ pub(crate) async fn collect_garbage(log: &Log, term: u64, mut named: Vec<(u64, u
             while let Err(error) = log.bucket.delete(some.to_vec()).await {
                 failures.back_off("delete blobs", &error).await;
             }
+            log.reserve.record_freed();
         }
         time::sleep(TICK).await;
         garbage = log.take_garbage().into_iter().map(Blob::name).collect();

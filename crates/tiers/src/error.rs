@@ -1,6 +1,6 @@
 //! What can go wrong behind the pool.
 
-use std::{error::Error, iter, time::Duration};
+use std::{error::Error, io, iter, time::Duration};
 
 use infinicache_backoff::Backoff;
 use infinicache_host::random;
@@ -21,6 +21,9 @@ pub enum TierError {
     /// It did not answer, or with an error. A change may take effect all the same, at any time.
     #[error("{0}")]
     Unavailable(String),
+    /// It is out of space or inodes, or at its quota.
+    #[error("the store is full: {0}")]
+    Full(String),
     /// It has no such object, or not in that version any more.
     #[error("the object is gone")]
     Gone,
@@ -49,6 +52,9 @@ impl TierError {
 impl From<object_store::Error> for TierError {
     fn from(error: object_store::Error) -> Self {
         use object_store::Error::{NotFound, NotImplemented, Precondition};
+        if let Some(cause) = out_of_space(&error) {
+            return Self::Full(cause.to_string());
+        }
         match error {
             // S3 has one status for both, and a misspelt bucket is not an empty one.
             NotFound { .. } if error.to_string().contains("NoSuchBucket") => {
@@ -59,6 +65,14 @@ impl From<object_store::Error> for TierError {
             error => Self::unavailable(error),
         }
     }
+}
+
+/// Returns the cause of `error` that is a lack of space, if it has one.
+fn out_of_space<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    iter::successors(Some(error), |&it| it.source())
+        .filter_map(|it| it.downcast_ref::<io::Error>())
+        .find(|it| matches!(it.kind(), StorageFull | QuotaExceeded))
 }
 
 /// Two proxies could append the same batch.

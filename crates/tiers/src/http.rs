@@ -2,11 +2,17 @@
 //!
 //! It follows no redirect.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+};
 
 use async_trait::async_trait;
-use http_body_util::BodyExt;
-use hyper::header::{HeaderValue, USER_AGENT};
+use http_body_util::{BodyExt, Limited};
+use hyper::{
+    StatusCode,
+    header::{HeaderValue, USER_AGENT},
+};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect},
@@ -22,6 +28,12 @@ use object_store::{
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
+
+/// The S3 error codes with which MinIO and Ceph refuse a write to a bucket at its quota.
+const QUOTA_CODES: [&str; 2] = ["XMinioAdminBucketQuotaExceeded", "QuotaExceeded"];
+
+/// Most bytes of an error document that are read.
+const ERROR_DOCUMENT: usize = 64 << 10;
 
 /// Trusts the authorities of the system, or those of `SSL_CERT_FILE`.
 static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
@@ -63,15 +75,80 @@ impl HttpService for Http {
         request
             .headers_mut()
             .insert(USER_AGENT, HeaderValue::from_static(AGENT));
+        let is_write = !request.method().is_safe();
         let response = self.0.request(request).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(broken))))
+        let response = response.map(|body| HttpResponseBody::new(body.map_err(broken)));
+        if is_write {
+            return fail_if_full(response).await;
+        }
+        Ok(response)
     }
+}
+
+/// Turns a response that reports a full store into the error that a full volume gives. `object_store`
+/// exposes neither the status nor the error code of a response.
+async fn fail_if_full(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let full = |reason: &str| {
+        let error = io::Error::new(io::ErrorKind::StorageFull, reason);
+        // This kind is not retried.
+        HttpError::new(HttpErrorKind::Unknown, error)
+    };
+    match response.status() {
+        StatusCode::INSUFFICIENT_STORAGE => return Err(full("507 Insufficient Storage")),
+        StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN => {}
+        _ => return Ok(response),
+    }
+    let (head, body) = response.into_parts();
+    let document = Limited::new(body, ERROR_DOCUMENT).collect().await;
+    let document = document.map(|it| it.to_bytes()).unwrap_or_default();
+    match error_code(&document) {
+        Some(code) if QUOTA_CODES.contains(&code) => Err(full(code)),
+        _ => Ok(HttpResponse::from_parts(head, document.into())),
+    }
+}
+
+/// Returns the `Code` element of an S3 error document.
+fn error_code(document: &[u8]) -> Option<&str> {
+    let (_, rest) = str::from_utf8(document).ok()?.split_once("<Code>")?;
+    Some(rest.split_once("</Code>")?.0)
 }
 
 impl HttpConnector for Http {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::TierError;
+
+    #[tokio::test]
+    async fn only_a_response_about_space_means_that_the_store_is_full() {
+        for (status, code, is_full) in [
+            (507, "XMinioStorageFull", true),
+            (400, "XMinioAdminBucketQuotaExceeded", true),
+            (403, "QuotaExceeded", true),
+            (403, "AccessDenied", false),
+            (503, "SlowDown", false),
+        ] {
+            let document = format!("<Error><Code>{code}</Code><Key>QuotaExceeded</Key></Error>");
+            let mut response = HttpResponse::new(document.clone().into());
+            *response.status_mut() = StatusCode::from_u16(status).unwrap();
+            match fail_if_full(response).await {
+                Ok(passed) => {
+                    assert!(!is_full, "{code}");
+                    assert_eq!(passed.into_body().bytes().await.unwrap(), document);
+                }
+                Err(error) => {
+                    let (store, source) = ("S3", error.into());
+                    let error = TierError::from(object_store::Error::Generic { store, source });
+                    assert!(is_full && matches!(error, TierError::Full(_)), "{code}");
+                }
+            }
+        }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Records become durable in the order in which they were made, many in one batch, and none is given
 //! up. There are at most three for a value in the store: a change waits for the one before it.
+//!
+//! The log is *blocked* while the store has no space for a batch and the reserve is used up. The writer
+//! then deletes withdrawn blobs early, which settles their keys: a value without its blob cannot come back.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,12 +19,22 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, watch};
+use infinicache_wire::Version;
 use tokio::{sync::Notify, time};
 
-use crate::{batch::LogRecord, blob::Blob, bucket::Bucket, metrics::TierMetrics};
+use crate::{
+    batch::LogRecord,
+    blob::Blob,
+    bucket::Bucket,
+    metrics::TierMetrics,
+    reserve::{self, Reserve},
+};
 
 /// A log whose batch has been on its way for so long is stalled: no client waits for it any more.
 const STALLED: Duration = Duration::from_secs(5);
+
+/// How long a log is blocked before values are evicted for it. A failing upload takes space only briefly.
+const BLOCKED: Duration = Duration::from_millis(500);
 
 /// Records of one batch.
 const BATCH: usize = 10_000;
@@ -38,6 +51,9 @@ pub struct Log {
     /// Whether there is an unsettled key: most reads need no lock to know that theirs is none.
     has_unsettled: AtomicBool,
     queued: Notify,
+    /// Notified when the writer cannot settle a key by itself.
+    needs_space: Notify,
+    pub(crate) reserve: Reserve,
     state: Mutex<LogState>,
 }
 
@@ -54,6 +70,27 @@ pub(crate) struct LogState {
     /// Blobs to be deleted, each once the record at a position is durable.
     pub(crate) garbage: Vec<(u64, Blob)>,
     pub(crate) usage: StoreUsage,
+    /// The space that the next checkpoint needs.
+    pub(crate) checkpoint_bytes: u64,
+    /// Withdrawals that are not durable and whose blobs still exist, oldest first.
+    pub(crate) withdrawals: VecDeque<Withdrawal>,
+    /// The position of the last withdrawal whose blob was deleted early.
+    deleted_early: u64,
+    blocked_since: Option<Instant>,
+}
+
+/// A queued record that takes a blob from its key.
+#[derive(Clone, Debug)]
+pub(crate) struct Withdrawal {
+    pub(crate) position: u64,
+    pub(crate) key: Bytes,
+    pub(crate) blob: Blob,
+}
+
+/// Returns the bytes to reserve for `key`: its record in a checkpoint, and its share of the batches
+/// between two checkpoints.
+pub(crate) fn checkpoint_share(key: &[u8]) -> u64 {
+    80 + key.len() as u64
 }
 
 /// How much is in a backing store, or on its way there.
@@ -75,6 +112,8 @@ impl Log {
             durable: watch::Sender::new(0),
             has_unsettled: AtomicBool::new(false),
             queued: Notify::new(),
+            needs_space: Notify::new(),
+            reserve: Reserve::default(),
             state: Mutex::default(),
         })
     }
@@ -87,6 +126,36 @@ impl Log {
     /// How much is in the store.
     pub fn usage(&self) -> StoreUsage {
         self.state().usage
+    }
+
+    /// Returns whether the store is out of space for its reserve or for a recent blob.
+    pub fn is_full(&self) -> bool {
+        self.reserve.is_full()
+    }
+
+    /// Returns whether a backup of `size` bytes may start now.
+    pub fn admits(&self, size: u64) -> bool {
+        self.is_open() && !self.is_stalled() && self.reserve.admits(size)
+    }
+
+    /// Returns the size of a complete reserve, in bytes.
+    pub fn reserve_bytes(&self) -> u64 {
+        reserve::bytes_for(self.checkpoint_bytes())
+    }
+
+    /// Waits until the log is blocked with changes of expiry, and returns their keys. The caller has to
+    /// withdraw those values, or others to free space.
+    pub async fn blocked_keys(&self) -> Vec<Bytes> {
+        self.needs_space.notified().await;
+        let state = self.state();
+        let is_blocked = state.blocked_since.is_some() && state.withdrawals.is_empty();
+        let keys = state.unsettled.keys().filter(|_| is_blocked);
+        keys.cloned().collect()
+    }
+
+    /// Returns how many records have become durable.
+    pub fn durable_records(&self) -> u64 {
+        self.durable.borrow()
     }
 
     /// Whether the store has not taken a batch for some seconds.
@@ -107,8 +176,9 @@ impl Log {
     ///
     /// [`Error::TimedOut`] once the log is stalled.
     pub async fn until_settled(&self, key: &[u8]) -> Result<(), Error> {
-        let position = self.state().unsettled.get(key).copied();
-        self.until_durable(position.unwrap_or(0)).await
+        let position = self.state().unsettled.get(key).copied().unwrap_or(0);
+        self.until_durable_or(position, |state| !state.unsettled.contains_key(key))
+            .await
     }
 
     /// The same for all keys.
@@ -117,22 +187,37 @@ impl Log {
     ///
     /// [`Error::TimedOut`] once the log is stalled.
     pub async fn until_all_settled(&self) -> Result<(), Error> {
-        let position = self.state().unsettled.values().max().copied();
-        self.until_durable(position.unwrap_or(0)).await
+        let position = self.state().unsettled.values().max().copied().unwrap_or(0);
+        let are_settled = |state: &LogState| {
+            state.blocked_since.is_some() && state.unsettled.values().all(|it| *it > position)
+        };
+        self.until_durable_or(position, are_settled).await
     }
 
-    pub(crate) async fn until_durable(&self, position: u64) -> Result<(), Error> {
-        let mut durable = self.durable.subscribe();
+    /// Waits until the record at `position` is durable, or `is_settled` holds.
+    pub(crate) async fn until_durable_or(
+        &self,
+        position: u64,
+        is_settled: impl Fn(&LogState) -> bool,
+    ) -> Result<(), Error> {
+        let (mut durable, began) = (self.durable.subscribe(), clock::now());
         while durable.borrow_and_update() < position {
-            let stalled = self.state().since.unwrap_or_else(clock::now) + STALLED;
-            if time::timeout_at(stalled.into(), durable.changed())
-                .await
-                .is_err()
-            {
+            let deadline = {
+                let state = self.state();
+                if is_settled(&state) {
+                    break;
+                }
+                let stalled = state.since.unwrap_or_else(clock::now) + STALLED;
+                // A blocked log never stalls.
+                let blocked = state.blocked_since.map(|it| it.max(began) + 2 * STALLED);
+                blocked.map_or(stalled, |it| it.min(stalled))
+            };
+            if clock::now() >= deadline {
                 let text =
                     "the backing store does not answer: the outcome of the last change is unknown";
                 return Err(Error::TimedOut(text.into()));
             }
+            let _ = time::timeout_at(deadline.into(), durable.changed()).await;
         }
         Ok(())
     }
@@ -171,10 +256,74 @@ impl Log {
                 state.unsettled.remove(record.key());
             }
         }
+        while state
+            .withdrawals
+            .front()
+            .is_some_and(|it| it.position <= durable)
+        {
+            state.withdrawals.pop_front();
+        }
+        state.blocked_since = None;
         state.since = (!state.queue.is_empty()).then(clock::now);
         self.has_unsettled
             .store(!state.unsettled.is_empty(), SeqCst);
         self.durable.send_replace(durable);
+    }
+
+    /// Marks the log as blocked. Returns the oldest withdrawals, whose blobs the caller is to delete.
+    pub(crate) fn block(&self) -> Vec<Withdrawal> {
+        let (state, now) = (&mut *self.state(), clock::now());
+        // The store answers, so changes are still accepted.
+        state.since = Some(now);
+        let since = *state.blocked_since.get_or_insert(now);
+        let oldest: Vec<_> = state.withdrawals.iter().take(1_000).cloned().collect();
+        match oldest.last() {
+            Some(last) => state.deleted_early = last.position,
+            None if !state.unsettled.is_empty() && now >= since + BLOCKED => {
+                self.needs_space.notify_one();
+            }
+            None => {}
+        }
+        oldest
+    }
+
+    /// Settles the keys of the `count` oldest withdrawals, whose blobs are deleted.
+    pub(crate) fn blobs_deleted(&self, count: usize) {
+        let state = &mut *self.state();
+        for Withdrawal { position, key, .. } in state.withdrawals.drain(..count) {
+            if state.unsettled.get(&key).is_some_and(|it| *it <= position) {
+                state.unsettled.remove(&key);
+            }
+        }
+        self.has_unsettled
+            .store(!state.unsettled.is_empty(), SeqCst);
+        self.durable.send_modify(|_| ());
+    }
+
+    /// Queues the withdrawal of a value whose blob an earlier writer deleted.
+    pub(crate) fn record_missing(&self, key: Bytes, version: Version) {
+        let state = &mut *self.state();
+        state.deleted_early = self.record(state, LogRecord::Withdraw(key, version), false);
+    }
+
+    /// Returns whether the durable log may name a blob that was deleted early.
+    pub(crate) fn names_deleted_blobs(&self) -> bool {
+        self.state().deleted_early > self.durable.borrow()
+    }
+
+    /// Waits while the log is blocked: until a record is queued, and for at most `limit`.
+    pub(crate) async fn pause(&self, limit: Duration) {
+        let is_awaited = !self.state().unsettled.is_empty();
+        let limit = if is_awaited {
+            limit.min(BLOCKED)
+        } else {
+            limit
+        };
+        let _ = time::timeout(limit, self.queued.notified()).await;
+    }
+
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        self.state().checkpoint_bytes
     }
 
     /// The blobs that no record names any more, and no read needs.

@@ -163,4 +163,8 @@ impl Bucket for MeteredBucket {
     async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
         self.1.of_store("delete", self.0.delete(names).await)
     }
+
+    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), TierError> {
+        self.0.delete_unfinished_blobs(term).await
+    }
 }

@@ -1,11 +1,12 @@
 //! The object stores that there are: those of the crate `object_store`.
 
-use std::{fmt, fs, ops::Range};
+use std::{fmt, fs, io, ops::Range, path::PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_host::task;
 use object_store::{
     GetOptions, GetResult, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
     RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
@@ -14,6 +15,7 @@ use object_store::{
 use url::Url;
 
 use crate::{
+    blob::{BLOBS, Blob},
     bucket::{BlobParts, Bucket},
     error::{TierError, in_time},
     http::Http,
@@ -23,6 +25,8 @@ use crate::{
 pub struct Provider {
     store: Box<dyn ObjectStore>,
     root: Path,
+    /// Set if it is a directory.
+    directory: Option<PathBuf>,
 }
 
 impl Provider {
@@ -41,6 +45,7 @@ impl Provider {
             return Ok(Self {
                 store: Box::new(directory),
                 root: Path::default(),
+                directory: Some(location.into()),
             });
         }
         let url = Url::parse(location)?;
@@ -68,6 +73,7 @@ impl Provider {
         Ok(Self {
             store,
             root: Path::from_url_path(url.path())?,
+            directory: None,
         })
     }
 
@@ -76,6 +82,7 @@ impl Provider {
         Self {
             store: Box::new(InMemory::new()),
             root: Path::default(),
+            directory: None,
         }
     }
 
@@ -172,6 +179,35 @@ impl Bucket for Provider {
             }
         }
     }
+
+    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), TierError> {
+        let Some(folder) = self.directory.as_ref().map(|it| it.join(BLOBS)) else {
+            return Ok(());
+        };
+        let deleting = task::spawn_blocking(move || delete_staged(&folder, term));
+        let deleted = async { deleting.await.map_err(TierError::unavailable) };
+        match in_time(0, deleted).await? {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(TierError::unavailable(error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Deletes the files `BLOB#N` of terms below `term`. `object_store` stages writes in them, and neither
+/// lists nor deletes them.
+fn delete_staged(folder: &std::path::Path, term: u64) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name();
+        let staged = name
+            .to_str()
+            .and_then(|it| Blob::parse(it.split_once('#')?.0));
+        if staged.is_some_and(|(of, _)| of < term) {
+            fs::remove_file(folder.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 async fn send(upload: &mut dyn MultipartUpload, mut parts: BlobParts<'_>) -> Result<(), TierError> {

@@ -10,16 +10,21 @@ use infinicache_host::{fail_point, random, stall_point, watch};
 use tokio::time;
 
 use crate::{
-    batch,
+    batch::{self, IndexEntry},
     bucket::Bucket,
     compaction,
     error::{FailureStreak, NO_FENCE, TierError},
-    log::Log,
+    log::{Log, checkpoint_share},
+    reclaim::{Reclaimer, list_blobs},
     replay::{Index, LOG, LogReplay, latest, name},
+    reserve::{self, Reserve},
 };
 
 /// How often a writer that has nothing to append looks whether the store is there, and is still its own.
 const PROBE: Duration = Duration::from_secs(5);
+
+/// How often a blocked log retries its batch while no client waits.
+const BLOCKED_RETRY: Duration = Duration::from_secs(2);
 
 /// Appends what is recorded in a [`Log`].
 #[derive(Debug)]
@@ -40,10 +45,10 @@ impl LogWriter {
     ///
     /// If the log is damaged, or the store cannot fence.
     pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
-        let mut failures = FailureStreak::default();
+        let (mut failures, mut reclaimer) = (FailureStreak::default(), Reclaimer::default());
         loop {
-            match Self::try_open(log).await {
-                Err(error @ (TierError::Unavailable(_) | TierError::Gone)) => {
+            match Self::try_open(log, &mut reclaimer).await {
+                Err(error @ (TierError::Unavailable(_) | TierError::Full(_) | TierError::Gone)) => {
                     failures.back_off("open the log", &error).await;
                 }
                 result => return result,
@@ -51,7 +56,10 @@ impl LogWriter {
         }
     }
 
-    async fn try_open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
+    async fn try_open(
+        log: &Arc<Log>,
+        reclaimer: &mut Reclaimer,
+    ) -> Result<(Self, Index), TierError> {
         let (bucket, id) = (&*log.bucket, random::u64().map_err(TierError::unavailable)?);
         let listed = latest(bucket, LOG).await?;
         let replay = LogReplay::read(bucket, u64::MAX).await?;
@@ -62,23 +70,42 @@ impl LogWriter {
             return Err(TierError::Corrupt(name(LOG, term)));
         }
         stall_point("open_log").await;
-        if !append(bucket, term, &opening).await? {
+        let is_opened = loop {
+            match append(bucket, term, &opening).await {
+                Err(TierError::Full(_)) => reclaimer.step(log, &replay).await?,
+                result => break result?,
+            }
+        };
+        if !is_opened {
             return Err(TierError::Unavailable(
                 "another proxy appends to the log".into(),
             ));
         }
         replay.confirm(bucket).await?;
-        if bucket.create(&name(LOG, term), vec![opening]).await? {
-            return Err(NO_FENCE);
+        match bucket.create(&name(LOG, term), vec![opening]).await {
+            Ok(true) => return Err(NO_FENCE),
+            Ok(false) | Err(TierError::Full(_)) => {}
+            Err(error) => return Err(error),
+        }
+        // After the fence: the previous writer acknowledges no later deletion of a blob.
+        let was_released = log.reserve.load(bucket).await?;
+        while let Err(error) = Reserve::mark_in_use(bucket).await {
+            match error {
+                TierError::Full(_) => reclaimer.step(log, &replay).await?,
+                error => return Err(error),
+            }
         }
         let LogReplay {
-            index, checkpoint, ..
+            mut index,
+            checkpoint,
+            ..
         } = replay;
-        let named = index
-            .entries
-            .values()
-            .map(|it| (it.blob.term, it.blob.sequence))
-            .collect();
+        if (was_released || reclaimer.has_deleted_blobs()) && !fail_point("missing_blobs_withdrawn")
+        {
+            withdraw_missing(log, &mut index).await?;
+        }
+        log.state().checkpoint_bytes = index.entries.keys().map(|it| checkpoint_share(it)).sum();
+        let named = index.entries.values().map(|it| it.blob.id()).collect();
         Ok((
             Self {
                 log: log.clone(),
@@ -107,6 +134,7 @@ impl LogWriter {
                 () = self.append_all(last, now_ms) => {}
                 () = compaction::compact(log, self.checkpoint, checkpoint_every, appended) => {}
                 () = compaction::collect_garbage(log, self.term, named) => {}
+                () = reserve::maintain(log) => {}
             }
         }
     }
@@ -125,6 +153,11 @@ impl LogWriter {
                 match append(&*self.log.bucket, number, &batch).await {
                     Ok(true) => break,
                     Ok(false) => return,
+                    Err(TierError::Full(_)) => {
+                        if let Err(error) = self.free_space(number).await {
+                            failures.back_off("free space for the log", &error).await;
+                        }
+                    }
                     Err(error) => failures.back_off("append to the log", &error).await,
                 }
             }
@@ -132,6 +165,29 @@ impl LogWriter {
             self.log.appended(count);
             last.send_replace(number);
         }
+    }
+
+    /// Frees space for the batch `number`, or waits briefly if nothing can be deleted.
+    async fn free_space(&self, number: u64) -> Result<(), TierError> {
+        let (log, bucket) = (&self.log, &*self.log.bucket);
+        if log.reserve.release(bucket).await? {
+            return Ok(());
+        }
+        let withdrawals = log.block();
+        if withdrawals.is_empty() {
+            log.pause(BLOCKED_RETRY).await;
+            return Ok(());
+        }
+        if !fail_point("blob_deleted_before_reply") {
+            let names = withdrawals.iter().map(|it| it.blob.name());
+            bucket.delete(names.collect()).await?;
+        }
+        // A successor that has opened the log already may have seen the blobs.
+        match bucket.get(&name(LOG, number), None).await {
+            Err(TierError::Gone) => log.blobs_deleted(withdrawals.len()),
+            taken => drop(taken?),
+        }
+        Ok(())
     }
 
     async fn until_taken(&self, number: u64) {
@@ -144,9 +200,29 @@ impl LogWriter {
     }
 }
 
+/// Removes the values without a blob from `index`, and queues their withdrawals.
+async fn withdraw_missing(log: &Log, index: &mut Index) -> Result<(), TierError> {
+    let blobs = list_blobs(&*log.bucket).await?;
+    let is_missing = |_: &Bytes, entry: &mut IndexEntry| !blobs.contains_key(&entry.blob.id());
+    for (key, entry) in index.entries.extract_if(is_missing) {
+        index.withdrawn = index.withdrawn.max(entry.version);
+        log.record_missing(key, entry.version);
+    }
+    Ok(())
+}
+
 /// Whether `batch` is the one of its number now; if not, another writer's is.
 async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool, TierError> {
     let name = name(LOG, number);
-    let is_created = bucket.create(&name, vec![batch.clone()]).await?;
+    let is_created = match bucket.create(&name, vec![batch.clone()]).await {
+        // A full store fails before it checks the name.
+        Err(full @ TierError::Full(_)) => {
+            return match bucket.get(&name, None).await {
+                Err(TierError::Gone) => Err(full),
+                existing => Ok(existing? == batch),
+            };
+        }
+        result => result?,
+    };
     Ok(is_created || fail_point("conflicts_are_read") || bucket.get(&name, None).await? == batch)
 }

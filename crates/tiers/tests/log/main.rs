@@ -1,5 +1,7 @@
 //! What a writer finds of those before it.
 
+mod full;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;

@@ -1,0 +1,119 @@
+//! Frees space for the batch that opens the log of a full store.
+//!
+//! A proxy cannot serve before that batch is written, so values are evicted if nothing else is left.
+
+use std::time::{Duration, Instant};
+
+use infinicache_host::{clock, hash::HashMap};
+use tokio::time;
+use tracing::{error, warn};
+
+use crate::{
+    batch::IndexEntry,
+    blob::{BLOBS, Blob},
+    bucket::Bucket,
+    compaction,
+    error::TierError,
+    log::Log,
+    replay::LogReplay,
+};
+
+/// Values and bytes that are evicted without delay. A volume needs much less for one batch, unless
+/// another process takes the space or the store updates its usage late.
+const PROMPT_VALUES: usize = 31;
+const PROMPT_BYTES: u64 = 1 << 20;
+
+/// After that, an eighth of the values is evicted at this interval. MinIO updates its usage about once
+/// a minute.
+const SLOW_INTERVAL: Duration = Duration::from_secs(120);
+
+/// How often the batch is retried meanwhile.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// What was done so far to open one log.
+#[derive(Debug, Default)]
+pub(crate) struct Reclaimer {
+    has_deleted_garbage: bool,
+    evicted: usize,
+    evicted_bytes: u64,
+    next_eviction: Option<Instant>,
+}
+
+impl Reclaimer {
+    /// Returns whether blobs that the log names may have been deleted.
+    pub(crate) fn has_deleted_blobs(&self) -> bool {
+        self.has_deleted_garbage
+    }
+
+    /// Frees some space by the cheapest step that is left, or waits briefly.
+    pub(crate) async fn step(&mut self, log: &Log, replay: &LogReplay) -> Result<(), TierError> {
+        let bucket = &*log.bucket;
+        if log.reserve.release(bucket).await? {
+            return Ok(());
+        }
+        if self.next_eviction.is_some_and(|at| clock::now() < at) {
+            time::sleep(RETRY).await;
+            return Ok(());
+        }
+        // An incomplete index would make live blobs look like garbage.
+        replay.confirm(bucket).await?;
+        let mut blobs = list_blobs(bucket).await?;
+        let now_ms = replay.index.time_ms.max(clock::unix_ms());
+        let is_live = |it: &&IndexEntry| it.expiry.at_ms == 0 || it.expiry.at_ms > now_ms;
+        let mut live: Vec<&IndexEntry> = replay.index.entries.values().filter(is_live).collect();
+        live.retain(|it| blobs.remove(&it.blob.id()).is_some());
+        if self.has_deleted_garbage {
+            return self.evict_oldest(bucket, live).await;
+        }
+        self.has_deleted_garbage = true;
+        bucket.delete_unfinished_blobs(u64::MAX).await?;
+        if replay.checkpoint > 0 {
+            compaction::sweep(bucket).await?;
+        }
+        bucket.delete(blobs.into_values().collect()).await
+    }
+
+    async fn evict_oldest(
+        &mut self,
+        bucket: &dyn Bucket,
+        mut live: Vec<&IndexEntry>,
+    ) -> Result<(), TierError> {
+        let is_prompt = self.evicted < PROMPT_VALUES && self.evicted_bytes < PROMPT_BYTES;
+        let is_due = self.next_eviction.take().is_some();
+        if live.is_empty() || !is_prompt && !is_due {
+            error!(
+                event = "store_too_full_to_open",
+                values = live.len(),
+                "the backing store has no space to open its log; free some space, \
+                 or more values will be evicted"
+            );
+            self.next_eviction = Some(clock::now() + SLOW_INTERVAL);
+            return Ok(());
+        }
+        live.sort_unstable_by_key(|it| it.version);
+        live.truncate(if is_prompt {
+            self.evicted + 1
+        } else {
+            live.len().div_ceil(8)
+        });
+        let (values, bytes) = (live.len(), live.iter().map(|it| it.blob.size).sum::<u64>());
+        warn!(
+            event = "store_evicted_to_open",
+            values, bytes, "the backing store is full; evicting the oldest values to open its log"
+        );
+        self.evicted += values;
+        self.evicted_bytes += bytes;
+        let names = live.iter().map(|it| it.blob.name());
+        bucket.delete(names.collect()).await
+    }
+}
+
+/// Returns the name of each blob in the store, by its term and sequence.
+pub(crate) async fn list_blobs(
+    bucket: &dyn Bucket,
+) -> Result<HashMap<(u64, u64), String>, TierError> {
+    let listed = bucket.list(BLOBS).await?.into_iter();
+    Ok(listed
+        .filter_map(|(name, _)| Some((Blob::parse(&name)?, format!("{BLOBS}/{name}"))))
+        .collect())
+}
