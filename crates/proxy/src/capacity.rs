@@ -10,12 +10,11 @@
 //! is on its way out like that is waited for, and not evicted for once more; what
 //! was waited for in vain counts as pinned.
 
+pub(crate) mod backup_requests;
 pub(crate) mod open_writes;
 pub(crate) mod pressure;
 
 use std::sync::{Arc, Mutex, PoisonError};
-
-use tracing::debug;
 
 use crate::{
     metadata::catalog::{
@@ -81,6 +80,8 @@ pub(crate) struct InsufficientCapacity {
 pub(crate) enum Outlook {
     /// There will be once what is being freed is.
     BeingFreed,
+    /// There will be once the victims are backed up, and can be parked.
+    BeingBackedUp,
     /// There will be if what may not go at this moment may later.
     Uncertain,
     /// What may ever go is too little.
@@ -112,9 +113,9 @@ impl InsufficientCapacity {
     }
 
     /// A write needs `bytes` beyond what its tenant, or unfinished writes, may have at this moment.
-    pub(crate) fn in_quota(member: &Arc<Member>, bytes: u64) -> Self {
+    pub(crate) fn in_quota(member: &Arc<Member>, bytes: u64, outlook: Outlook) -> Self {
         let share = Share::whole(member.clone(), bytes);
-        Self::on(&share, bytes, Outlook::Uncertain)
+        Self::on(&share, bytes, outlook)
     }
 
     fn too_little(shares: &[Share], found: NotEnough) -> Self {
@@ -155,15 +156,12 @@ impl CapacityPlanner {
         catalog: &Catalog,
         shares: &[Share],
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
-        mut evict: impl FnMut(Arc<Object>),
+        evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
         let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if shares.iter().any(|it| it.member.memory.free() < it.in_all) {
             match catalog.victims(&wanted(shares), eviction_class) {
-                Ok(victims) => victims.into_iter().for_each(|victim| {
-                    debug!(size = victim.size(), "evicted");
-                    evict(victim);
-                }),
+                Ok(victims) => victims.into_iter().for_each(evict),
                 // What is needed later may not go at this moment, but nothing has to go yet.
                 Err(found) if found.soon && shares.iter().all(Share::is_free) => {}
                 Err(found) => return Err(InsufficientCapacity::too_little(shares, found)),

@@ -4,6 +4,7 @@ mod background_tasks;
 mod ports;
 mod settings;
 mod term;
+mod tier_tasks;
 
 use std::{
     future::Future,
@@ -12,9 +13,9 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_daemon::{files, follow, memory};
+use infinicache_daemon::{files, memory};
 use infinicache_discovery::Watched;
-use infinicache_engine::{Budget, LatencyTracker, Pool};
+use infinicache_engine::{Budget, LatencyTracker};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
 use infinicache_socket::{Listener, entrance::Entrance};
@@ -111,7 +112,7 @@ async fn serve(
     discover(&mut tasks, &cache, watched);
     let open = recover(&mut tasks, &config, &cache);
     run_upkeep(&mut tasks, &config, &cache, &queue);
-    run_tiers(&mut tasks, &config, &cache);
+    let tiers = tier_tasks::start(&mut tasks, &config, &cache);
     let shown = shown(&mut tasks, &config, &cache, queue, &secret);
     let slow_log = shown.slow_log.clone();
     let admin = Admin::start(shown, &ports, term.as_ref());
@@ -132,10 +133,15 @@ async fn serve(
         slow_log,
         beside_others: term.is_some(),
     };
-    let resigning = resign(&cache, tasks, term.as_deref());
-    clients
-        .serve(ports.redis, access, shutdown, resigning)
-        .await?;
+    let resigning = async {
+        tiers.finish().await;
+        resign(&cache, tasks, term.as_deref()).await;
+    };
+    tokio::select! {
+        biased;
+        served = clients.serve(ports.redis, access, tiers.begin(shutdown), resigning) => served?,
+        () = tiers.until_interrupted() => {}
+    }
     admin.stop().await;
     info!("stopped");
     Ok(())
@@ -344,40 +350,6 @@ fn run_upkeep(
     ));
     tasks.spawn(upkeep::pool_deletion::run(cache()));
     tasks.spawn(upkeep::scrub::run(cache(), config.scrub_bytes_per_second.0));
-}
-
-/// Values move between the nodes and what is behind them, as the policies say.
-fn run_tiers(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) {
-    let options = &config.tiers;
-    let stripes = config.buffer_bytes.0 as usize / cache.full_stripe();
-    let demotion = tiers::demotion::Demotion {
-        cache: cache.clone(),
-        wait_limit: options.demotion_wait,
-        // Each holds some stripes on their way in, and some on their way out.
-        parallel: (stripes / 32).clamp(1, 8),
-    };
-    tasks.spawn(demotion.run());
-    tasks.spawn(tiers::promotion::run(cache.clone()));
-    if options.has_store() || options.policy_file.is_some() {
-        tasks.spawn(tiers::parking::run(
-            cache.clone(),
-            Arc::new(options.clone()),
-        ));
-    }
-    if options.policy_file.is_some() {
-        tiers::jobs::set_quotas(cache);
-        tasks.spawn(tiers::jobs::run(cache.clone()));
-        let (cache, stale) = (cache.clone(), cache.metrics().tiers.policies_stale.clone());
-        let told = move |is_followed: bool| _ = stale.set((!is_followed).into());
-        let refresh = move || {
-            cache
-                .metadata()
-                .policies
-                .refresh()
-                .inspect(|_| tiers::jobs::set_quotas(&cache))
-        };
-        tasks.spawn(follow("policies", refresh, told));
-    }
 }
 
 /// What operators see of the cache.

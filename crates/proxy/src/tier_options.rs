@@ -10,6 +10,7 @@ use infinicache_tiers::{
     Bucket, Provider,
     policy::{KeyPolicy, parse_delay, parse_unit_min, show_delay},
 };
+use tokio_util::sync::CancellationToken;
 
 /// The backing store, and the policies.
 #[derive(Args, Clone, Debug)]
@@ -66,6 +67,14 @@ pub struct TierOptions {
     #[arg(long, env = "INFINICACHE_DEMOTION_WAIT", default_value = "2s", value_name = "TIME", value_parser = parse_duration)]
     pub demotion_wait: Duration,
 
+    /// How long a write waits for the backup of the values that it displaces, before it evicts them
+    #[arg(long, env = "INFINICACHE_BACKUP_WAIT", default_value = "5s", value_name = "TIME", value_parser = parse_duration)]
+    pub backup_wait: Duration,
+
+    /// How long the last proxy of a stopping cache may take to back up the remaining values
+    #[arg(long, env = "INFINICACHE_FINAL_BACKUP_TIMEOUT", default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
+    pub final_backup_timeout: Duration,
+
     /// Settings by key prefix, a line each; the proxy follows changes of the file
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
@@ -73,6 +82,10 @@ pub struct TierOptions {
     /// The store itself, for a program that has one of its own, as the simulation does.
     #[arg(skip)]
     pub bucket: Option<Arc<dyn Bucket>>,
+
+    /// Cancelled to end a stop immediately, without waiting for clients or the final backup.
+    #[arg(skip)]
+    pub interrupted: CancellationToken,
 
     /// The last policies that this process could use. Clones of the options share them.
     #[arg(skip)]
@@ -93,6 +106,14 @@ impl TierOptions {
             (
                 "INFINICACHE_BACKUP_AFTER",
                 Some(show_delay(self.backup_after)),
+            ),
+            (
+                "INFINICACHE_BACKUP_WAIT",
+                Some(show_delay(self.backup_wait)),
+            ),
+            (
+                "INFINICACHE_FINAL_BACKUP_TIMEOUT",
+                Some(show_delay(self.final_backup_timeout)),
             ),
             ("INFINICACHE_UNIT_MIN", Some(self.unit_min.to_string())),
             ("INFINICACHE_PARK_AFTER", Some(show_delay(self.park_after))),

@@ -1,22 +1,26 @@
 //! Tiers: values that are behind memory: on other nodes, in a backing store or at their origin.
 //!
 //! - [`demotion`], [`promotion`]: values move between the classes of nodes;
-//! - [`jobs`]: quotas and ends of policies;
+//! - [`jobs`]: quotas and ends of policies; [`policy_file`]: tells `infinicache job` that they apply;
 //! - [`load`]: a new run reads the log of the store;
-//! - [`parking`]: which values go to the store, leave the nodes, and leave the store; `backup`: one
-//!   goes there;
+//! - [`parking`]: which values go to the store and leave the nodes; [`backup`]: one goes there;
+//!   [`final_backup`]: all do before the cache stops; [`store_limits`]: which leave the store;
 //! - `read`: a value comes from wherever it is; `restore`: and back to the nodes;
 //! - `fill`: a miss is fetched from its origin.
 
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod demotion;
 mod fill;
+pub(crate) mod final_backup;
 pub(crate) mod jobs;
 pub(crate) mod load;
 pub(crate) mod parking;
+pub(crate) mod policy_file;
 pub(crate) mod promotion;
 mod read;
 mod restore;
+mod round;
+pub(crate) mod store_limits;
 
 use std::{ops::Range, sync::Arc};
 
@@ -97,7 +101,11 @@ impl Tiers {
         } else if object.residence.backup().is_some() || range == (0..object.size()) {
             self.restores.begin(cache, object);
         }
-        Box::pin(ExternalReader::new(cache, &self.restores.blocks, object, range).begin()).await
+        // A full store may have dropped the backup of a value on nodes just now.
+        let Some(reader) = ExternalReader::new(cache, &self.restores.blocks, object, range) else {
+            return Ok(None);
+        };
+        Box::pin(reader.begin()).await
     }
 }
 

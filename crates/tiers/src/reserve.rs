@@ -16,16 +16,9 @@ use std::{
 use bytes::Bytes;
 use infinicache_backoff::Backoff;
 use infinicache_host::clock;
-use tokio::time;
-use tracing::{info, warn};
 use twox_hash::XxHash3_64;
 
-use crate::{
-    bucket::Bucket,
-    error::{FailureStreak, TierError},
-    log::Log,
-    replay::numbers,
-};
+use crate::{bucket::Bucket, error::TierError, replay::numbers};
 
 const FOLDER: &str = "reserve";
 const MARKER: &str = "in-use";
@@ -38,7 +31,7 @@ const SMALLEST_PIECE: u64 = 64 << 10;
 const BASE_CHECKPOINT: u64 = BASE_PIECES * SMALLEST_PIECE / 2;
 
 /// How often missing pieces are written, and how long a released piece is left to the log.
-const TICK: Duration = Duration::from_secs(1);
+pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// How long blobs of a size are not retried after the store had no space for one.
 const BLOB_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
@@ -160,10 +153,16 @@ impl Reserve {
         Ok(true)
     }
 
-    /// Writes one missing piece, or deletes one that is not needed. Returns whether it did.
-    async fn adjust(&self, log: &Log) -> Result<bool, TierError> {
+    /// Writes one piece that is missing for a checkpoint of `checkpoint` bytes if it `may_grow`, or deletes
+    /// one that is not needed. Returns whether it did.
+    pub(crate) async fn adjust(
+        &self,
+        bucket: &dyn Bucket,
+        checkpoint: u64,
+        may_grow: bool,
+    ) -> Result<bool, TierError> {
         let _changing = self.changing.lock().await;
-        let wanted = pieces_for(log.checkpoint_bytes());
+        let wanted = pieces_for(checkpoint);
         let (missing, surplus) = {
             let mut state = self.state();
             if state.released.is_some_and(|at| clock::now() < at + TICK) {
@@ -175,14 +174,13 @@ impl Reserve {
         };
         if let Some(number) = surplus {
             self.state().pieces.remove(&number);
-            log.bucket.delete(vec![name(number)]).await?;
+            bucket.delete(vec![name(number)]).await?;
             return Ok(true);
         }
-        // A complete reserve tells the next writer that every blob in the log exists.
-        let Some(number) = missing.filter(|_| !log.names_deleted_blobs()) else {
+        let Some(number) = missing.filter(|_| may_grow) else {
             return Ok(false);
         };
-        match log.bucket.create(&name(number), vec![piece(number)]).await {
+        match bucket.create(&name(number), vec![piece(number)]).await {
             Ok(_) => {
                 self.state().pieces.insert(number);
                 Ok(true)
@@ -197,32 +195,6 @@ impl Reserve {
 
     fn state(&self) -> MutexGuard<'_, ReserveState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Keeps the reserve of `log` complete while there is space, and logs when there is none. Never returns.
-pub(crate) async fn maintain(log: &Log) {
-    let (mut failures, mut was_full) = (FailureStreak::default(), false);
-    loop {
-        let adjusted = log.reserve.adjust(log).await;
-        let is_full = log.is_full();
-        if is_full && !was_full {
-            warn!(
-                event = "store_full",
-                "the backing store is full; backups are paused until space is freed"
-            );
-        } else if was_full && !is_full {
-            info!(
-                event = "store_has_space",
-                "the backing store has space again"
-            );
-        }
-        was_full = is_full;
-        match adjusted {
-            Ok(true) => failures = FailureStreak::default(),
-            Ok(false) => time::sleep(TICK).await,
-            Err(error) => failures.back_off("write the reserve", &error).await,
-        }
     }
 }
 
@@ -258,6 +230,8 @@ fn name(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time;
+
     use super::*;
 
     #[test]

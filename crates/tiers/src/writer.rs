@@ -8,6 +8,7 @@ use std::{mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 use infinicache_host::{fail_point, random, stall_point, watch};
 use tokio::time;
+use tracing::{info, warn};
 
 use crate::{
     batch::{self, IndexEntry},
@@ -134,7 +135,7 @@ impl LogWriter {
                 () = self.append_all(last, now_ms) => {}
                 () = compaction::compact(log, self.checkpoint, checkpoint_every, appended) => {}
                 () = compaction::collect_garbage(log, self.term, named) => {}
-                () = reserve::maintain(log) => {}
+                () = maintain_reserve(log) => {}
             }
         }
     }
@@ -196,6 +197,37 @@ impl LogWriter {
             if self.log.bucket.get(&name(LOG, number), None).await.is_ok() {
                 return;
             }
+        }
+    }
+}
+
+/// Keeps the reserve complete while there is space, and logs when there is none. Never returns.
+async fn maintain_reserve(log: &Log) {
+    let (mut failures, mut was_full) = (FailureStreak::default(), false);
+    loop {
+        // A complete reserve tells the next writer that every blob in the log exists.
+        let may_grow = !log.names_deleted_blobs();
+        let adjusted = log
+            .reserve
+            .adjust(&*log.bucket, log.checkpoint_bytes(), may_grow)
+            .await;
+        let is_full = log.is_full();
+        if is_full && !was_full {
+            warn!(
+                event = "store_full",
+                "the backing store is full; backups are paused until space is freed"
+            );
+        } else if was_full && !is_full {
+            info!(
+                event = "store_has_space",
+                "the backing store has space again"
+            );
+        }
+        was_full = is_full;
+        match adjusted {
+            Ok(true) => failures = FailureStreak::default(),
+            Ok(false) => time::sleep(reserve::TICK).await,
+            Err(error) => failures.back_off("write the reserve", &error).await,
         }
     }
 }

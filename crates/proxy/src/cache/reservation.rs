@@ -1,23 +1,30 @@
 //! Reservations: room on members, for which other values may have to go.
 
-use std::{cell::Cell, pin::pin, sync::Arc, time::Duration};
+use std::{
+    cell::{Cell, LazyCell},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point};
-use infinicache_wire::footprint::LONGEST_KEY_ON_DISK;
+use infinicache_wire::{MemberId, footprint::LONGEST_KEY_ON_DISK};
 use tokio::time;
-use tracing::info;
+use tracing::{debug, info};
 
 use super::delete::Deletes;
 use crate::{
     capacity::{
-        CapacityPlanner, InsufficientCapacity, Outlook, Share, open_writes::OpenWrite,
+        CapacityPlanner, InsufficientCapacity, Outlook, Share,
+        backup_requests::{BackupRequests, awaits_backup},
+        open_writes::OpenWrite,
         pressure::Pressures,
     },
     metadata::{
         Metadata,
         catalog::{
-            Catalog, Object,
+            Catalog, Object, Scope,
             shortfall::Shortfall,
             victims::{EvictionClass, Wanted},
         },
@@ -35,14 +42,22 @@ const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
 /// as long each time.
 const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
 
-/// Values whose backup is due go last, as others can be parked. So many are passed for one write:
-/// while the store is down, all are due.
+/// Values whose backup is due but cannot be waited for go last, as others can be parked. So many are
+/// passed for one write: while the store is down, all are due.
 const SPARED: usize = 256;
+
+/// When a write waits for a backup, so many of the coldest values and bytes are backed up with it, so that
+/// the next writes need not wait.
+const BACKUP_AHEAD: (usize, u64) = (256, 32 << 20);
+
+/// A member counts as full while less than this part of it is free.
+const FULL_BELOW_PERCENT: u64 = 10;
 
 /// Takes room on members, and evicts what must go.
 pub(crate) struct Reservations {
     planner: CapacityPlanner,
     pub(crate) pressures: Pressures,
+    pub(crate) backups: BackupRequests,
     metadata: Arc<Metadata>,
     deletes: Deletes,
 }
@@ -52,6 +67,7 @@ impl Reservations {
         Self {
             planner: CapacityPlanner::default(),
             pressures: Pressures::default(),
+            backups: BackupRequests::default(),
             metadata,
             deletes,
         }
@@ -74,24 +90,36 @@ impl Reservations {
         blind: bool,
         mut evicted: impl FnMut(&Object),
     ) -> Result<(), InsufficientCapacity> {
+        let mut is_backing_up = false;
         let evict = |victim: Arc<Object>| {
-            evicted(&victim);
-            self.evict(&victim);
+            if self.evict(&victim, victim.key() == key) {
+                evicted(&victim);
+            } else {
+                is_backing_up = true;
+            }
         };
-        let spared = Cell::new(0);
+        let (spared, full) = (Cell::new(0), LazyCell::new(|| self.full_members()));
         let eviction_class =
             |object: &Arc<Object>| match self.eviction_class(object, Some(key), blind) {
                 EvictionClass::Now
-                    if spared.get() < SPARED && self.metadata.backup_lag(object).is_some() =>
+                    if spared.get() < SPARED
+                        && self.metadata.backup_lag(object).is_some()
+                        && !self.can_await_backup(object) =>
                 {
                     spared.update(|it| it + 1);
                     EvictionClass::Last
                 }
-                class => class,
+                class => unless_roomy(class, object, &full),
             };
         let catalog = &self.metadata.catalog;
         let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
+        if is_backing_up {
+            self.back_up_coldest(Scope::Level(shares[0].member.class.level()));
+        }
         taken.map_err(|mut insufficient| {
+            if is_backing_up {
+                insufficient.outlook = Outlook::BeingBackedUp;
+            }
             if let Some(own) = catalog.peek(key).filter(|_| !blind) {
                 insufficient.kept = own.bytes_on(insufficient.member.id);
             }
@@ -100,7 +128,8 @@ impl Reservations {
     }
 
     /// Counts the first `bytes` of a write for the [quotas](crate::metadata::quotas) of its key. If
-    /// there is more than one allows then, values that count for it go; whether enough of them could.
+    /// there is more than one allows then, values that count for it go; the inner error says
+    /// whether enough of them will be able to.
     ///
     /// # Errors
     ///
@@ -110,7 +139,7 @@ impl Reservations {
         write: &OpenWrite,
         incoming: &mut Vec<Incoming>,
         bytes: u64,
-    ) -> Result<bool, Error> {
+    ) -> Result<Result<(), Outlook>, Error> {
         for quota in self
             .metadata
             .quotas
@@ -128,15 +157,15 @@ impl Reservations {
                 Some(counted) => counted.grow_to(bytes),
                 None => incoming.push(quota.begin(bytes)),
             }
-            if !self.keep_within(&quota, write) {
-                return Ok(false);
+            if let Err(outlook) = self.keep_within(&quota, write) {
+                return Ok(Err(outlook));
             }
         }
-        Ok(true)
+        Ok(Ok(()))
     }
 
-    /// Evicts values until there are no more bytes than a quota allows; whether there are not.
-    fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> bool {
+    /// Evicts values until there are no more bytes than a quota allows.
+    fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> Result<(), Outlook> {
         let catalog = &self.metadata.catalog;
         loop {
             let replaced = catalog
@@ -146,34 +175,65 @@ impl Reservations {
             let stored = catalog.tally(&quota.prefix).bytes;
             let stored = stored.saturating_sub(replaced);
             if stored.saturating_add(quota.incoming()) <= quota.most.unwrap_or(u64::MAX) {
-                return true;
+                return Ok(());
             }
-            if !self.evict_next(&quota.prefix, Some(&write.key)) {
-                return false;
-            }
+            self.evict_next(&quota.prefix, Some(&write.key))?;
         }
     }
 
-    /// Evicts one value if all together have more than `maxmemory`, which may have been lowered;
-    /// whether there was one.
-    pub(crate) fn evict_over_limit(&self) -> bool {
-        let all = Prefix::default();
-        let is_over = |limit| self.metadata.catalog.tally(&all).bytes > limit;
-        self.metadata.quotas.limit().is_some_and(is_over) && self.evict_next(&all, None)
+    /// Evicts one value of each quota that is exceeded, because it is new or was lowered. Returns whether
+    /// there was one.
+    pub(crate) fn evict_over_quota(&self) -> bool {
+        let mut has_evicted = false;
+        for quota in self.metadata.quotas.bounded() {
+            let is_over = Some(self.metadata.catalog.tally(&quota.prefix).bytes) > quota.most;
+            has_evicted |= is_over && self.evict_next(&quota.prefix, None).is_ok();
+        }
+        has_evicted
     }
 
-    /// Evicts the next value with a prefix, but that of the key `spared`; whether there was one.
-    fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> bool {
-        let catalog = &self.metadata.catalog;
-        let may_go = |object: &Arc<Object>| {
+    /// Evicts the least recently used value with a prefix, but not that of the key `spared`.
+    fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
+        let (scope, mut victim) = (Scope::Prefix(prefix), None);
+        self.metadata.catalog.visit_coldest(scope, |object| {
             let class = self.eviction_class(object, spared, false);
-            matches!(class, EvictionClass::Now | EvictionClass::Last)
-        };
-        let Some(victim) = catalog.next_of(prefix, may_go) else {
-            return false;
-        };
-        self.evict(&victim);
-        true
+            if matches!(class, EvictionClass::Now | EvictionClass::Last) {
+                victim = Some(object.clone());
+            }
+            victim.is_none()
+        });
+        if self.evict(&victim.ok_or(Outlook::Uncertain)?, false) {
+            return Ok(());
+        }
+        self.back_up_coldest(scope);
+        Err(Outlook::BeingBackedUp)
+    }
+
+    /// Returns whether `object` needs a backup before it leaves the nodes, and the store can take it now.
+    fn can_await_backup(&self, object: &Object) -> bool {
+        let (log, size) = (self.metadata.log.as_ref(), object.size());
+        awaits_backup(&self.metadata, object)
+            && log.is_some_and(|it| it.admits(size))
+            && self.backups.accepts(size)
+    }
+
+    /// Requests backups of the values that are evicted next.
+    fn back_up_coldest(&self, scope: Scope<'_>) {
+        let (mut values, mut bytes) = BACKUP_AHEAD;
+        self.metadata.catalog.visit_coldest(scope, |object| {
+            if self.can_await_backup(object) {
+                self.backups.request(object);
+            }
+            (values, bytes) = (values - 1, bytes.saturating_sub(object.size()));
+            values > 0 && bytes > 0
+        });
+    }
+
+    fn full_members(&self) -> Vec<MemberId> {
+        let members = self.deletes.quorum.members.all().into_iter();
+        let is_full =
+            |it: &Arc<Member>| it.memory.free() < it.memory.planned() / 100 * FULL_BELOW_PERCENT;
+        members.filter(is_full).map(|it| it.id).collect()
     }
 
     /// The values that would be evicted next for `bytes` on a member, of those that another class may take.
@@ -185,16 +245,26 @@ impl Reservations {
             in_all: short,
             at_best: Shortfall::default(),
         };
+        let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=LONGEST_KEY_ON_DISK => self.eviction_class(object, None, false),
+            ..=LONGEST_KEY_ON_DISK => {
+                unless_roomy(self.eviction_class(object, None, false), object, &full)
+            }
             _ => EvictionClass::Never,
         };
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
     }
 
-    /// An object makes room, whether it is read remotely or not. One that is backed up keeps its key;
-    /// one that has been replaced meanwhile frees its memory by that.
-    fn evict(&self, victim: &Arc<Object>) {
+    /// Takes an object off its members, whether it is read remotely or not. One that is backed up keeps its
+    /// key; one that has been replaced meanwhile frees its memory by that.
+    ///
+    /// Returns `false` if its backup was requested instead. A value that `is_replaced` needs none.
+    fn evict(&self, victim: &Arc<Object>, is_replaced: bool) -> bool {
+        if !is_replaced && self.can_await_backup(victim) {
+            self.backups.request(victim);
+            return false;
+        }
+        debug!(size = victim.size(), "evicted");
         let leases = &self.metadata.read_leases;
         if victim.residence.is_backed_up() {
             leases.revoke(victim.write());
@@ -202,7 +272,11 @@ impl Reservations {
         } else if self.metadata.catalog.evict_one(victim) {
             leases.revoke(victim.write());
             self.deletes.delete_in_background(victim, "evicted");
+            if !is_replaced && awaits_backup(&self.metadata, victim) {
+                self.deletes.metrics.tiers.evicted_before_backup.inc();
+            }
         }
+        true
     }
 
     /// Whether `object` may be evicted for a write of `key`.
@@ -219,7 +293,7 @@ impl Reservations {
         if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
             return EvictionClass::Later;
         }
-        let is_unread = Catalog::would_free(object, 0);
+        let is_unread = object.residence.is_read_for_backup() || Catalog::would_free(object, 0);
         let leases = self.metadata.read_leases.count(object.write());
         let would_free = is_unread || Catalog::would_free(object, leases);
         if !would_free {
@@ -257,7 +331,8 @@ impl Reservations {
         &self,
         attempt: impl Fn() -> Result<Result<T, InsufficientCapacity>, Error>,
     ) -> Result<T, Error> {
-        let deadline = clock::now() + CAPACITY_DEADLINE;
+        let began = clock::now();
+        let mut deadline = began + CAPACITY_DEADLINE;
         let mut pause = FIRST_CAPACITY_PAUSE;
         loop {
             let insufficient = match attempt()? {
@@ -266,6 +341,10 @@ impl Reservations {
             };
             let is_late = clock::now() >= deadline;
             match insufficient.outlook {
+                Outlook::BeingBackedUp => {
+                    self.backups.wait(began).await;
+                    deadline = clock::now() + CAPACITY_DEADLINE;
+                }
                 Outlook::BeingFreed => {
                     let member = &insufficient.member;
                     let mut freed = pin!(member.memory.freed());
@@ -299,5 +378,15 @@ impl Reservations {
                 }
             }
         }
+    }
+}
+
+/// Restricts the eviction of `object` to room that is lacking, unless it is on one of the `full` members.
+fn unless_roomy(class: EvictionClass, object: &Object, full: &[MemberId]) -> EvictionClass {
+    let mut is_crowded = false;
+    object.each_holder(|_, member| is_crowded |= full.contains(&member));
+    match class {
+        EvictionClass::Now if !is_crowded => EvictionClass::IfNeeded,
+        class => class,
     }
 }

@@ -130,6 +130,14 @@ impl Quotas {
         quotas.into_iter()
     }
 
+    /// Returns all quotas that have a bound, the narrowest kind first.
+    pub(crate) fn bounded(&self) -> Vec<Arc<Quota>> {
+        let limits = self.read();
+        let of_prefixes = limits.of_policies.iter().chain(limits.of_tenants.iter());
+        let all = of_prefixes.map(|(_, quota)| quota).chain(&limits.of_all);
+        all.filter(|it| it.most.is_some()).cloned().collect()
+    }
+
     /// Each tenant, and the bytes that it may have.
     pub(super) fn all(&self) -> Vec<(Prefix, Option<u64>)> {
         let limits = self.read();

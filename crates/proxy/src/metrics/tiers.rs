@@ -23,6 +23,8 @@ pub(crate) struct TierFigures {
     promoted: Counter,
     pub(crate) demotion_failures: Counter,
     pub(crate) store_failing: Level,
+    pub(crate) store_full: Level,
+    pub(crate) evicted_before_backup: Counter,
     pub(crate) policies_stale: Level,
 }
 
@@ -79,11 +81,18 @@ impl TierFigures {
                 "Cold objects that no farther class took",
                 &self.demotion_failures,
             ),
+            (
+                "evicted_before_backup",
+                "Objects evicted before the backup that their policy asks for",
+                &self.evicted_before_backup,
+            ),
         ] {
             registry.register(name, help, counter.clone());
         }
         let help = "1 while requests to the backing store fail";
         registry.register("store_failing", help, self.store_failing.clone());
+        let help = "1 while the backing store is out of space";
+        registry.register("store_full", help, self.store_full.clone());
         let help = "1 while the file of the policies cannot be used, and they are as before";
         registry.register("policies_stale", help, self.policies_stale.clone());
     }

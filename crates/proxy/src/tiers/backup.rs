@@ -1,7 +1,6 @@
 //! Backups: values are copied from the nodes to the backing store, some at a time.
 
 use std::{
-    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::{Duration, Instant},
 };
@@ -10,14 +9,21 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_engine::{Pool, Reader};
 use infinicache_host::{clock, stall_point, task};
-use infinicache_tiers::{Backup, ExternalCopy, Log, PART};
-use infinicache_wire::WriteId;
-use tokio::{sync::Semaphore, task::JoinSet, time};
+use infinicache_tiers::{Backup, ExternalCopy, Log, PART, TierError};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    task::JoinSet,
+    time,
+};
+use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug_span, warn};
 
+use super::store_limits::StoreLimits;
 use crate::{
     cache::Cache,
+    capacity::backup_requests::{BackupClaim, BackupRequests},
     metadata::catalog::{Object, ObjectRef},
+    tier_options::TierOptions,
 };
 
 /// Backups of short values that run at once.
@@ -26,103 +32,191 @@ const PARALLEL: u64 = 32;
 /// How long a backup that failed keeps its place, and others from failing.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// How long writes evict without waiting after the store's limits refused a value.
+const NO_ROOM_PAUSE: Duration = Duration::from_millis(250);
+
+/// How often a backup that holds its object checks whether that was removed.
+const REMOVAL_CHECK: Duration = Duration::from_millis(50);
+
 /// The backups that are under way. They end when this is dropped.
-pub(super) struct Backups {
+pub(crate) struct Backups {
     cache: Cache,
     log: Arc<Log>,
+    limits: tokio::sync::Mutex<StoreLimits>,
     pace: Arc<Pace>,
     /// Bytes of the budget that they may hold, and those that they do not.
     share: u64,
     unused: Arc<Semaphore>,
-    under_way: BTreeSet<WriteId>,
-    tasks: JoinSet<WriteId>,
+    under_way: TaskTracker,
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Backups {
-    pub(super) fn new(cache: &Cache, log: &Arc<Log>, bytes_per_second: u64) -> Self {
+    pub(crate) fn new(cache: &Cache, log: &Arc<Log>, options: &TierOptions) -> Self {
         let share = (cache.budget().capacity() as u64 / 8).clamp(PART, PARALLEL * PART);
+        requests(cache).enable(options.backup_wait, options.store_max_bytes.0);
         Self {
             cache: cache.clone(),
             log: log.clone(),
+            limits: StoreLimits::new(options).into(),
             pace: Arc::new(Pace {
-                bytes_per_second,
+                bytes_per_second: options.store_bytes_per_second.0,
                 next: Mutex::new(clock::now()),
             }),
             share,
             unused: Arc::new(Semaphore::new(share as usize)),
-            under_way: BTreeSet::new(),
-            tasks: JoinSet::new(),
+            under_way: TaskTracker::new(),
+            tasks: Mutex::default(),
         }
     }
 
-    pub(super) fn is_under_way(&mut self, write: WriteId) -> bool {
-        while let Some(Ok(ended)) = self.tasks.try_join_next() {
-            self.under_way.remove(&ended);
-        }
-        self.under_way.contains(&write)
+    /// Returns whether no backup is under way.
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.is_empty()
     }
 
-    /// Waits until there is room for one more, of `size` bytes, and begins it.
-    pub(super) async fn begin(&mut self, object: &Weak<Object>, size: u64) {
+    /// Starts the backups that writes wait for. Never returns.
+    pub(crate) async fn serve_requests(self: Arc<Self>) {
+        let requests = requests(&self.cache);
+        loop {
+            let claim = requests.next().await;
+            if self.cache.is_open().is_err() || !self.begin(claim).await {
+                requests.pause(NO_ROOM_PAUSE);
+            }
+        }
+    }
+
+    /// Starts the backups of `objects` in order, as far as the store has room for them.
+    pub(super) async fn begin_all(&self, objects: impl IntoIterator<Item = Weak<Object>>) {
+        for object in objects {
+            if let Some(claim) = object.upgrade().and_then(|it| BackupClaim::new(&it)) {
+                self.begin(claim).await;
+            }
+        }
+    }
+
+    /// Waits until one more backup may run, and starts it. Returns `false` if the store's limits leave
+    /// no room for it.
+    async fn begin(&self, claim: BackupClaim) -> bool {
+        let size = claim.size;
         let held = size.clamp(self.share / PARALLEL, PART) as u32;
         let room = self.unused.clone().acquire_many_owned(held).await;
-        let object = object
-            .upgrade()
-            .filter(|it| !it.is_dead() && it.residence.copy().is_none());
-        let Some(object) = object else { return };
+        let mut limits = self.limits.lock().await;
+        let write = claim.object.upgrade().filter(|it| !it.is_dead());
+        let Some(write) = write.map(|it| it.write()).filter(|_| self.log.admits(size)) else {
+            return true;
+        };
+        if !limits.make_room(&self.cache, &self.log, size).await {
+            return false;
+        }
         let Some(backup) = Backup::begin(&self.log, size) else {
-            return;
+            return true;
         };
-        let (cache, pace, write) = (self.cache.clone(), self.pace.clone(), object.write());
-        self.under_way.insert(write);
+        let (cache, pace) = (self.cache.clone(), self.pace.clone());
+        let under_way = self.under_way.token();
         let work = async move {
-            if let Err(error) = back_up(&cache, &object, backup, &pace).await
-                && !object.is_dead()
-            {
-                warn!(
-                    ?object,
-                    error = format!("{error:#}"),
-                    "object is not backed up yet"
-                );
-                drop(object);
-                time::sleep(PAUSE).await;
+            match back_up(&cache, &claim.object, backup, &pace).await {
+                Ok(Some(copy)) => {
+                    drop(room);
+                    if let ExternalCopy::Backup(backup) = &*copy
+                        && backup.until_durable().await
+                    {
+                        requests(&cache).finished();
+                    }
+                }
+                Err(error) if !is_removed(&claim.object) && !is_full(&error) => {
+                    let error = format!("{error:#}");
+                    warn!(%write, size, error, "object is not backed up yet");
+                    drop(under_way);
+                    requests(&cache).pause(PAUSE);
+                    time::sleep(PAUSE).await;
+                }
+                // The log reports a full store, and admits no such backup for a while.
+                Ok(None) | Err(_) => {}
             }
-            drop(room);
-            write
+            drop(claim);
         };
-        self.tasks.spawn(task::scoped(
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task::scoped(
             work.instrument(debug_span!("backup", %write, size)),
         ));
+        true
     }
 }
 
+pub(super) fn requests(cache: &Cache) -> &BackupRequests {
+    &cache.writes().reservations.backups
+}
+
+fn is_removed(object: &Weak<Object>) -> bool {
+    object.upgrade().is_none_or(|it| it.is_dead())
+}
+
+fn is_full(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(TierError::Full(_)))
+}
+
+/// Uploads and records a backup. Returns it, unless the value has changed meanwhile.
 async fn back_up(
     cache: &Cache,
-    object: &Arc<Object>,
+    object: &Weak<Object>,
     backup: Backup,
     pace: &Pace,
-) -> anyhow::Result<()> {
-    let reader = Reader::new(cache.clone(), ObjectRef(object.clone()), 0..object.size());
+) -> anyhow::Result<Option<Arc<ExternalCopy>>> {
+    let (sender, mut receiver) = mpsc::channel(1);
     // A value that cannot be read ends early: that is no failure of the store.
-    let stripes = stream::unfold(reader, |mut reader| async move {
-        let pieces = reader.next().await.ok()?.filter(|_| !object.is_dead())?;
-        pace.spend(pieces.iter().map(Bytes::len).sum()).await;
-        Some((stream::iter(pieces), reader))
-    });
-    backup.write(stripes.flatten().map(Ok).boxed()).await?;
+    let stripes = stream::poll_fn(move |context| receiver.poll_recv(context));
+    let writing = backup.write(stripes.flat_map(stream::iter).map(Ok).boxed());
+    let (_, written) = tokio::join!(read(cache, object, pace, sender), writing);
+    written?;
 
+    let Some(object) = object.upgrade() else {
+        return Ok(None);
+    };
     stall_point("record_backup").await;
     let (key, metadata) = (object.key(), cache.metadata());
     let _lock = metadata.key_locks.lock(key).await;
     // Once this one is parked, nothing on the nodes covers earlier values.
     cache.deletes().until_done(key).await?;
-    metadata.catalog.while_current(object, || {
+    metadata.catalog.while_current(&object, || {
         backup.record(key, object.version(), object.expiration().entry());
-        object
-            .residence
-            .set_copy(Arc::new(ExternalCopy::Backup(backup)));
+        let copy = Arc::new(ExternalCopy::Backup(backup));
+        object.residence.set_copy(copy);
     });
-    Ok(())
+    Ok(object.residence.copy())
+}
+
+/// Sends the stripes of a value. It lets go of the object as soon as that is read or removed, so that a
+/// slow store never keeps memory of nodes from being freed.
+async fn read(
+    cache: &Cache,
+    object: &Weak<Object>,
+    pace: &Pace,
+    stripes: mpsc::Sender<Vec<Bytes>>,
+) -> Option<()> {
+    let held = object.upgrade()?;
+    let _reading = held.residence.begin_backup_read();
+    let mut reader = Reader::new(cache.clone(), ObjectRef(held.clone()), 0..held.size());
+    let sending = async {
+        while reader.remaining() > 0 {
+            let permit = stripes.reserve().await.ok()?;
+            let pieces = reader.next().await.ok()??;
+            pace.spend(pieces.iter().map(Bytes::len).sum()).await;
+            permit.send(pieces);
+        }
+        Some(())
+    };
+    let removed = async {
+        while !held.is_dead() {
+            time::sleep(REMOVAL_CHECK).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        sent = sending => sent,
+        () = removed => None,
+    }
 }
 
 /// Spreads the bytes of all backups over time.

@@ -78,14 +78,9 @@ fn enter(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
         return;
     }
     let (write, reclaimer) = (cache.writes().open().next_id(), cache.reclaimer().clone());
-    if let Some(earlier) = catalog.insert(Object::parked(
-        key,
-        write,
-        entry.version,
-        copy,
-        expiry.into(),
-        reclaimer,
-    )) {
+    let parked = Object::parked(key, write, entry.version, copy, expiry.into(), reclaimer);
+    parked.reference_bit().rank_by_write(entry.version);
+    if let Some(earlier) = catalog.insert(parked) {
         cache.deletes().delete_in_background(&earlier, "replaced");
     }
 }

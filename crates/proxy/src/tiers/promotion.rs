@@ -13,7 +13,7 @@ use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::debug;
 
-use super::parking::round;
+use super::round::round;
 use crate::{
     cache::{Cache, migration::migrate},
     metadata::catalog::Object,

@@ -57,21 +57,21 @@ pub(crate) struct ExternalReader {
 }
 
 impl ExternalReader {
-    /// Reads an object that is parked, or backed up.
+    /// Reads an object that is parked or backed up; returns `None` if it is neither.
     pub(super) fn new(
         cache: &Cache,
         blocks: &Arc<BlockCache>,
         object: &Arc<Object>,
         range: Range<u64>,
-    ) -> Self {
-        let copy = object.residence.copy().expect("such an object has a copy");
-        Self {
+    ) -> Option<Self> {
+        let copy = object.residence.copy()?;
+        Some(Self {
             cache: cache::holding_nothing(cache),
             object: object.clone(),
             length: range.end - range.start,
-            blocks: blocks.read(copy.clone(), range, cache.budget().clone()),
+            blocks: blocks.read(copy, range, cache.budget().clone()),
             pieces: Pieces::default(),
-        }
+        })
     }
 
     /// Waits for the first bytes.
@@ -108,7 +108,7 @@ impl ExternalReader {
             return;
         }
         if let Some(backup) = object.residence.backup() {
-            warn!(?object, ?backup, %error, "parked object lost");
+            warn!(?object, backup = ?*backup, %error, "parked object lost");
             cache.deletes().delete_in_background(object, "lost");
         } else {
             cache.deletes().delete_in_background(object, "replaced");

@@ -123,7 +123,8 @@ impl Restores {
         {
             return Ok(());
         }
-        let source = ExternalReader::new(cache, &self.blocks, parked, 0..size);
+        let source =
+            ExternalReader::new(cache, &self.blocks, parked, 0..size).ok_or(Error::Miss)?;
         let upload = upload(cache, &key, Some(size), source).await?;
         if commit_in_place(cache, upload, parked).await? {
             cache.metrics().tiers.restored.inc();

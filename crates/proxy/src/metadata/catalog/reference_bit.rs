@@ -1,43 +1,69 @@
-//! CLOCK's reference bit, and when it was set last.
+//! When an object was last used.
 
 use std::{
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
-    time::Duration,
+    cell::Cell,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
+use infinicache_wire::Version;
 
-/// Whether an object was used since the hand of the clock passed it, in the lowest bit; above it the
-/// second at which it was used last, or made.
-///
-/// A new object has the bit not: or new values, read or not, would drive out those that are read.
+/// When an object was last used or created, and whether it was used since eviction last considered it.
 #[derive(Debug)]
-pub(crate) struct ReferenceBit(AtomicU32);
+pub(crate) struct ReferenceBit {
+    /// Orders objects for eviction: the lowest stamp goes first.
+    stamp: AtomicU64,
+    /// The bit, and above it the second of the last use.
+    used: AtomicU32,
+}
 
 const BIT: u32 = 1;
+
+/// Stamps of this process start here, above those of objects that it has only found.
+const FIRST_STAMP: u64 = 1 << 62;
 
 impl ReferenceBit {
     /// That of an object that is made now.
     pub(super) fn new() -> Self {
-        Self(AtomicU32::new(second()))
+        Self {
+            stamp: next_stamp().into(),
+            used: second().into(),
+        }
     }
 
+    /// Records a use.
     pub(crate) fn set(&self) {
-        self.0.store(second() | BIT, Relaxed);
+        self.stamp.store(next_stamp(), Relaxed);
+        self.used.store(second() | BIT, Relaxed);
     }
 
     /// The object was used when `other` was.
     pub(crate) fn inherit(&self, other: &Self) {
-        self.0.store(other.0.load(Relaxed), Relaxed);
+        self.stamp.store(other.stamp(), Relaxed);
+        self.used.store(other.used.load(Relaxed), Relaxed);
+    }
+
+    /// Orders an object that an earlier proxy wrote by the time of that write. Its reads are unknown.
+    pub(crate) fn rank_by_write(&self, version: Version) {
+        self.stamp.store(version.counter.min(FIRST_STAMP), Relaxed);
+    }
+
+    /// Returns a number that is higher for objects that were used later.
+    pub(crate) fn stamp(&self) -> u64 {
+        self.stamp.load(Relaxed)
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        self.0.load(Relaxed) & BIT != 0
+        self.used.load(Relaxed) & BIT != 0
     }
 
     /// For how long the object has not been used, in whole seconds.
     pub(crate) fn idle(&self) -> Duration {
-        Self::between(self.0.load(Relaxed), second())
+        Self::between(self.used.load(Relaxed), second())
     }
 
     /// The clock may have been set back meanwhile.
@@ -46,10 +72,22 @@ impl ReferenceBit {
         Duration::from_secs(seconds.unsigned_abs().into())
     }
 
-    /// The hand passes; whether it was set.
+    /// Clears the bit, and returns whether it was set.
     pub(crate) fn clear(&self) -> bool {
-        self.0.fetch_and(!BIT, Relaxed) & BIT != 0
+        self.used.fetch_and(!BIT, Relaxed) & BIT != 0
     }
+}
+
+/// Returns nanoseconds of the monotonic clock, strictly increasing on each thread. A shared counter would
+/// make all reads contend for one cache line.
+fn next_stamp() -> u64 {
+    static START: OnceLock<Instant> = OnceLock::new();
+    thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
+    let now = clock::now();
+    let elapsed = now.saturating_duration_since(*START.get_or_init(|| now));
+    let stamp = (FIRST_STAMP + elapsed.as_nanos() as u64).max(LAST.get() + 1);
+    LAST.set(stamp);
+    stamp
 }
 
 /// This second, where the last one is kept. It begins anew every 68 years.
@@ -62,17 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hand_does_not_change_when_an_object_was_used() {
+    fn clearing_the_bit_keeps_the_time_of_the_last_use() {
         let bit = ReferenceBit::new();
         assert!(!bit.is_set());
         bit.set();
-        let used = bit.0.load(Relaxed);
+        let used = bit.used.load(Relaxed);
         assert!(bit.clear() && !bit.clear());
         for (later, idle) in [(0, 0), (5, 5), (-3, 0), (1 << 20, 1 << 20)] {
             let now = (used & !BIT).wrapping_add_signed(later << 1);
             let idle = Duration::from_secs(idle);
             assert_eq!(ReferenceBit::between(used, now), idle, "{later}");
-            assert_eq!(ReferenceBit::between(bit.0.load(Relaxed), now), idle);
+            assert_eq!(ReferenceBit::between(bit.used.load(Relaxed), now), idle);
         }
     }
 }

@@ -1,18 +1,21 @@
-//! All objects in CLOCK order (Corbató 1968), and by expiry.
+//! All objects by last use, by expiry and by tenant.
 //!
-//! Objects sit in slots; a hand goes round them. An object that was used since
-//! the hand last passed is spared once; the first that was not is the victim:
-//! see `victims`. Each tenant has a hand of its own, which goes round its objects only.
+//! Objects sit in slots, which scans walk. Those on nodes are also in queues for eviction, one for each
+//! level of classes and one for each tenant: see `recency`.
+
+mod recency;
 
 use std::{
     collections::BTreeSet,
-    ops::Bound::{Excluded, Unbounded},
+    slice,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use infinicache_wire::NodeClass;
 
-use super::{object::Object, slot_set::SlotSet, tally::Tally};
+pub(crate) use self::recency::Scope;
+use self::recency::{ColdestFirst, Queue, Step};
+use super::{object::Object, tally::Tally};
 use crate::{
     database::Database,
     key_space::KeySpace,
@@ -23,27 +26,20 @@ use crate::{
 pub(super) struct Ring {
     slots: Vec<Option<Arc<Object>>>,
     free: Vec<u32>,
-    /// Each level of classes has a clock of its own.
-    clocks: [LevelClock; NodeClass::LEVELS],
+    /// For each slot, the stamp under which its object is in the queues.
+    queued: Vec<u64>,
+    levels: [Queue; NodeClass::LEVELS],
     /// By time, then by slot.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
     tenants: PerTenant<Holding>,
 }
 
-/// The slots whose objects are on nodes of one level, and the hand that goes round them.
-#[derive(Debug, Default)]
-struct LevelClock {
-    slots: SlotSet,
-    hand: usize,
-}
-
 /// What a tenant has: its objects are found without a look at those of others.
 #[derive(Debug, Default)]
 struct Holding {
     slots: BTreeSet<u32>,
-    /// Where its own hand of the clock is.
-    hand: u32,
+    queue: Queue,
     tally: Tally,
 }
 
@@ -51,6 +47,7 @@ impl Ring {
     pub(super) fn insert(&mut self, object: &Arc<Object>) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
+            self.queued.push(0);
             u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 objects")
         });
         self.slots[slot as usize] = Some(object.clone());
@@ -95,9 +92,7 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
         }
-        self.clocks[usize::from(object.residence.level())]
-            .slots
-            .set(slot, !object.residence.is_parked());
+        self.enqueue(object, slot);
         self.tally.add(object);
         self.change_tenants(object, |tenant| {
             tenant.slots.insert(slot);
@@ -110,14 +105,28 @@ impl Ring {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.remove(&(at, slot));
         }
-        self.clocks[usize::from(object.residence.level())]
-            .slots
-            .set(slot, false);
+        self.dequeue(object, slot);
         self.tally.subtract(object);
         self.change_tenants(object, |tenant| {
             tenant.slots.remove(&slot);
             tenant.tally.subtract(object);
         });
+    }
+
+    fn enqueue(&mut self, object: &Object, slot: u32) {
+        if object.residence.is_parked() {
+            return;
+        }
+        let position = (object.reference_bit().stamp(), slot);
+        self.queued[slot as usize] = position.0;
+        self.levels[usize::from(object.residence.level())].insert(position);
+        self.change_tenants(object, |tenant| _ = tenant.queue.insert(position));
+    }
+
+    fn dequeue(&mut self, object: &Object, slot: u32) {
+        let position = (self.queued[slot as usize], slot);
+        self.levels[usize::from(object.residence.level())].remove(&position);
+        self.change_tenants(object, |tenant| _ = tenant.queue.remove(&position));
     }
 
     fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut Holding)) {
@@ -146,46 +155,51 @@ impl Ring {
                 .change_all_of(Database::key(object.key()), |tenant| {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object);
+                        if !object.residence.is_parked() {
+                            tenant.queue.insert((self.queued[slot as usize], slot));
+                        }
                     }
                 });
         }
     }
 
-    /// The next object of a tenant in the order of CLOCK that `may_go`; of all if there is no prefix.
-    pub(super) fn next_of(
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    pub(super) fn visit_coldest(
         &mut self,
-        prefix: &Prefix,
-        may_go: impl Fn(&Arc<Object>) -> bool,
-    ) -> Option<Arc<Object>> {
-        if prefix.is_empty() {
-            // The coldest are farthest away.
-            return (0..NodeClass::LEVELS)
-                .rev()
-                .find_map(|level| self.next(level, &may_go));
-        }
-        let tenant = self.tenants.get_mut(prefix)?;
-        // What was used is spared once, so the hand goes round twice at most.
-        for _ in 0..2 * tenant.slots.len() {
-            let mut ahead = tenant.slots.range((Excluded(tenant.hand), Unbounded));
-            tenant.hand = *ahead.next().or_else(|| tenant.slots.first())?;
-            let object = self.slots[tenant.hand as usize].as_ref()?;
-            if may_go(object) && !object.reference_bit().clear() {
-                return Some(object.clone());
+        scope: Scope<'_>,
+        mut visit: impl FnMut(&Arc<Object>) -> bool,
+    ) {
+        let mut coldest = ColdestFirst::new();
+        loop {
+            let stamp = |slot| {
+                self.at(slot as usize)
+                    .map_or(0, |it| it.reference_bit().stamp())
+            };
+            match coldest.next(self.queues(scope), stamp) {
+                Some(Step::Requeue(slot)) => self.requeue(slot),
+                Some(Step::Visit(slot)) if self.at(slot as usize).is_some_and(&mut visit) => {}
+                _ => return,
             }
         }
-        None
     }
 
-    fn next(&mut self, level: usize, may_go: impl Fn(&Arc<Object>) -> bool) -> Option<Arc<Object>> {
-        for _ in 0..2 * (self.tally.keys() - self.tally.parked) {
-            let LevelClock { slots, hand } = &mut self.clocks[level];
-            *hand = slots.after(*hand).next()?;
-            let object = self.slots[*hand].as_ref()?;
-            if may_go(object) && !object.reference_bit().clear() {
-                return Some(object.clone());
-            }
+    fn queues(&self, scope: Scope<'_>) -> &[Queue] {
+        match scope {
+            Scope::Level(level) => slice::from_ref(&self.levels[usize::from(level)]),
+            Scope::Prefix(prefix) if prefix.is_empty() => &self.levels,
+            Scope::Prefix(prefix) => self
+                .tenants
+                .get(prefix)
+                .map_or(&[], |it| slice::from_ref(&it.queue)),
         }
-        None
+    }
+
+    fn requeue(&mut self, slot: u32) {
+        if let Some(object) = self.at(slot as usize).cloned() {
+            object.reference_bit().clear();
+            self.dequeue(&object, slot);
+            self.enqueue(&object, slot);
+        }
     }
 
     /// An object was evicted.
@@ -195,22 +209,9 @@ impl Ring {
         });
     }
 
-    /// The objects of a level, in the order in which the hand comes to them.
-    pub(super) fn ahead(&self, level: u8) -> impl Iterator<Item = (usize, &Arc<Object>)> {
-        let LevelClock { slots, hand } = &self.clocks[usize::from(level)];
-        slots
-            .after(*hand)
-            .filter_map(|slot| Some((slot, self.at(slot)?)))
-    }
-
     /// What is in a slot that is taken.
     pub(super) fn at(&self, slot: usize) -> Option<&Arc<Object>> {
         self.slots.get(slot)?.as_ref()
-    }
-
-    /// The hand has come to a slot.
-    pub(super) fn turn_to(&mut self, level: u8, slot: usize) {
-        self.clocks[usize::from(level)].hand = slot;
     }
 
     pub(super) fn expired(&self, now_ms: u64, limit: usize) -> Vec<Arc<Object>> {
@@ -393,23 +394,25 @@ mod tests {
     }
 
     #[test]
-    fn the_hand_of_a_tenant_passes_its_own_objects_only() {
+    fn objects_are_visited_by_last_use_within_their_scope() {
         let (mut ring, objects) = ring(&["b:1", "a:1", "b:2", "a:2", "a:3"]);
         ring.set_tenants(&tenants(&["a:", "b:"]));
-        objects
-            .iter()
-            .for_each(|object| object.reference_bit().set());
-        objects[3].reference_bit().clear();
-        let mut next = |may_go: &dyn Fn(&Object) -> bool| {
-            let next = ring.next_of(&prefix("a:"), |object| may_go(object))?;
-            ring.remove(&next);
-            Some(next.key().escape_ascii().to_string())
+        let far = object("a:4", None);
+        far.residence.set_class(NodeClass::Disk);
+        ring.insert(&far);
+        for used in [4, 0, 1] {
+            objects[used].reference_bit().set();
+        }
+        let mut order = |scope: Scope<'_>| {
+            let mut keys = Vec::new();
+            ring.visit_coldest(scope, |it| {
+                keys.push(it.key().escape_ascii().to_string());
+                true
+            });
+            keys.join(" ")
         };
-        assert_eq!(next(&|_| true).as_deref(), Some("a:2"));
-        assert_eq!(next(&|it| it.key() != b"a:1").as_deref(), Some("a:3"));
-        assert_eq!(next(&|_| false), None);
-        assert_eq!(next(&|_| true).as_deref(), Some("a:1"));
-        assert_eq!(next(&|_| true), None);
-        assert!(objects[0].reference_bit().is_set() && objects[2].reference_bit().is_set());
+        assert_eq!(order(Scope::Prefix(&prefix("a:"))), "a:2 a:4 a:3 a:1");
+        assert_eq!(order(Scope::Level(0)), "b:2 a:2 a:3 b:1 a:1");
+        assert_eq!(order(Scope::Prefix(&prefix(""))), "b:2 a:2 a:4 a:3 b:1 a:1");
     }
 }

@@ -1,20 +1,34 @@
 //! Which objects are to be evicted.
 //!
-//! CLOCK says in which order they go. How many go is decided for a whole write
-//! at once: if what may go cannot make enough room on every one of its members,
-//! nothing does, and what turns out not to be needed stays.
+//! The least recently used go first, whatever their size. How many go is decided for a whole write at
+//! once: if what may go cannot make enough room on every one of its members, nothing does.
+//!
+//! A small value is on few members, so a write seldom lacks room exactly there, and it would outlive large
+//! values that were used later. Therefore some colder values on other full members go with the victims.
 
 use std::sync::Arc;
 
 use infinicache_wire::MemberId;
 
-use super::{object::Object, ring::Ring, shortfall::Shortfall};
+use super::{
+    object::Object,
+    ring::{Ring, Scope},
+    shortfall::Shortfall,
+};
+
+/// The most colder values that go with the victims of one write.
+const MOST_COLDER: usize = 256;
+
+/// They go until they have as many bytes as the victims, or this many.
+const LEAST_COLDER_BYTES: u64 = 64 << 10;
 
 /// Whether an object may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EvictionClass {
     /// In its turn.
     Now,
+    /// In its turn, but only for room that is lacking: its members are not full.
+    IfNeeded,
     /// If none of those that may go in their turn will do.
     Last,
     /// If there is no other way, but then before the others, which would not help.
@@ -46,13 +60,12 @@ pub(crate) struct NotEnough {
     pub(crate) soon: bool,
 }
 
-/// What may be evicted, in the order of CLOCK.
+/// What may be evicted, least recently used first.
 struct Candidates {
-    /// Each with the number of steps that the hand takes to it.
-    unused: Vec<(usize, usize)>,
-    used: Vec<(usize, usize)>,
-    last: Vec<(usize, usize)>,
-    replaced: Option<usize>,
+    /// Each with whether it may go although its room is not needed.
+    in_turn: Vec<(Arc<Object>, bool)>,
+    last: Vec<Arc<Object>>,
+    replaced: Option<Arc<Object>>,
     in_all: Shortfall,
     at_best: Shortfall,
 }
@@ -71,116 +84,85 @@ impl Ring {
         let mut candidates = self.candidates(wanted, eviction_class);
         if candidates.in_all.is_met() {
             candidates.replaced = None;
-        } else if let Some(replaced) = candidates.replaced.and_then(|slot| self.at(slot)) {
+        } else if let Some(replaced) = &candidates.replaced {
             candidates.in_all.add(replaced);
         }
         if let Some(on) = candidates.in_all.unmet_on() {
             let soon = candidates.at_best.is_met();
             return Err(NotEnough { on, soon });
         }
-        Ok(self.choose(wanted, &candidates))
+        Ok(candidates.choose(wanted))
     }
 
     fn candidates(
-        &self,
+        &mut self,
         wanted: &Wanted,
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
     ) -> Candidates {
         let mut candidates = Candidates {
-            unused: Vec::new(),
-            used: Vec::new(),
+            in_turn: Vec::new(),
             last: Vec::new(),
             replaced: None,
             in_all: wanted.in_all.clone(),
             at_best: wanted.at_best.clone(),
         };
-        let mut in_all_unused = wanted.in_all.clone();
-        let mut in_all_in_turn = wanted.in_all.clone();
-        for (step, (slot, object)) in self.ahead(wanted.level).enumerate() {
-            if in_all_unused.is_met() {
-                break;
-            }
-            if !wanted.in_all.needs(object) {
-                continue;
+        let (mut in_turn, mut colder) = (wanted.in_all.clone(), 0);
+        self.visit_coldest(Scope::Level(wanted.level), |object| {
+            if !in_turn.needs(object) && !candidates.at_best.needs(object) {
+                colder += 1;
+                if colder <= MOST_COLDER && eviction_class(object) == EvictionClass::Now {
+                    candidates.in_turn.push((object.clone(), true));
+                }
+                return !in_turn.is_met();
             }
             match eviction_class(object) {
-                EvictionClass::Never => continue,
-                EvictionClass::Later => {
-                    candidates.at_best.add(object);
-                    continue;
-                }
-                EvictionClass::Replaced => {
-                    candidates.at_best.add(object);
-                    candidates.replaced = Some(slot);
-                    continue;
-                }
-                EvictionClass::Now if object.reference_bit().is_set() => {
+                EvictionClass::Never => return true,
+                EvictionClass::Later => {}
+                EvictionClass::Replaced => candidates.replaced = Some(object.clone()),
+                class @ (EvictionClass::Now | EvictionClass::IfNeeded) => {
                     candidates.in_all.add(object);
-                    if in_all_in_turn.add(object) {
-                        candidates.used.push((step, slot));
-                    }
-                }
-                EvictionClass::Now => {
-                    candidates.in_all.add(object);
-                    in_all_in_turn.add(object);
-                    if in_all_unused.add(object) {
-                        candidates.unused.push((step, slot));
-                    }
+                    in_turn.add(object);
+                    let is_crowded = class == EvictionClass::Now;
+                    candidates.in_turn.push((object.clone(), is_crowded));
                 }
                 EvictionClass::Last => {
                     if candidates.in_all.add(object) {
-                        candidates.last.push((step, slot));
+                        candidates.last.push(object.clone());
                     }
                 }
             }
             candidates.at_best.add(object);
-        }
+            !in_turn.is_met()
+        });
         candidates
     }
+}
 
-    /// Takes as many as it takes, and turns the hand.
-    fn choose(&mut self, wanted: &Wanted, candidates: &Candidates) -> Vec<Arc<Object>> {
+impl Candidates {
+    /// Returns as many as free what is lacking now, and some of those that are colder.
+    fn choose(self, wanted: &Wanted) -> Vec<Arc<Object>> {
         let mut short = wanted.now.clone();
-        let mut victims: Vec<Arc<Object>> = Vec::new();
-        let mut add = |ring: &Self, slot: usize| {
-            let victim = ring.at(slot).filter(|object| short.add(object));
-            victims.extend(victim.cloned());
-            victim.is_some()
-        };
-        if let Some(slot) = candidates.replaced {
-            add(self, slot);
-        }
-        // Those in the hand's way that were used are spared once; if there are not enough others,
-        // it goes round once more, and takes them too.
-        let mut route = None;
-        for &(step, slot) in &candidates.unused {
-            if add(self, slot) {
-                route = Some((step, slot));
+        let mut victims = Vec::from_iter(self.replaced.filter(|it| short.add(it)));
+        let (mut passed, mut colder) = (Vec::new(), 0);
+        for (object, is_crowded) in self.in_turn {
+            if short.add(&object) {
+                victims.push(object);
+                colder = passed.len();
+            } else if is_crowded {
+                passed.push(object);
             }
         }
-        for &(_, slot) in candidates.used.iter().chain(&candidates.last) {
-            if add(self, slot) {
-                route = Some((usize::MAX, slot));
+        victims.extend(self.last.into_iter().filter(|it| short.add(it)));
+        let bytes: u64 = victims.iter().map(|it| it.size()).sum();
+        let mut left = bytes.max(LEAST_COLDER_BYTES);
+        for object in passed.into_iter().take(colder.min(MOST_COLDER)) {
+            if left == 0 {
+                break;
             }
+            left = left.saturating_sub(object.size());
+            victims.push(object);
         }
-        if let Some((steps, hand)) = route {
-            let passed = candidates.used.iter().filter(|(step, _)| *step <= steps);
-            for &(_, slot) in passed {
-                if let Some(object) = self.at(slot) {
-                    object.reference_bit().clear();
-                }
-            }
-            self.turn_to(wanted.level, hand);
-        }
-        // A large one that came late may make small ones before it unnecessary.
-        let mut kept = Vec::with_capacity(victims.len());
-        for object in victims.into_iter().rev() {
-            if !short.spare(&object) {
-                kept.push(object);
-            }
-        }
-        kept.reverse();
-        kept
+        victims
     }
 }
 
@@ -222,21 +204,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_used_since_the_hand_passed_is_spared_once() {
-        let objects = objects(&[(10, 1); 3]);
+    fn the_least_recently_used_goes_first() {
+        let objects = objects(&[(10, 1), (100_000, 1), (10, 1), (100_000, 1)]);
         let mut ring = ring(&objects);
         objects[1].reference_bit().set();
-        let mut evict = || {
+        objects[0].reference_bit().set();
+        let evict = |()| {
             let victims = ring
                 .victims(&lacking(&[1]), |_| EvictionClass::Now)
                 .unwrap();
             victims.iter().for_each(|victim| ring.remove(victim));
             names(&victims).concat()
         };
-        let mut first = [evict(), evict()];
-        first.sort();
-        assert_eq!(first, ["0", "2"]);
-        assert_eq!(evict(), "1");
+        assert_eq!([(); 4].map(evict), ["2", "3", "1", "0"]);
         assert_eq!((ring.len(), ring.tally(&Prefix::default()).bytes), (0, 0));
         let none = ring.victims(&lacking(&[1]), |_| EvictionClass::Now);
         let (on, soon) = (MemberId(0), false);
@@ -244,32 +224,25 @@ mod tests {
     }
 
     #[test]
-    fn the_hand_clears_the_marks_that_it_passes_and_no_others() {
-        let objects = objects(&[(10, 1); 4]);
-        let mut ring = ring(&objects);
-        ring.turn_to(0, 3);
-        for used in [0, 2] {
-            objects[used].reference_bit().set();
-        }
-        let victims = ring
-            .victims(&lacking(&[1]), |_| EvictionClass::Now)
-            .unwrap();
-        assert_eq!(names(&victims), ["1"]);
-        assert!(!objects[0].reference_bit().is_set() && objects[2].reference_bit().is_set());
-    }
-
-    #[test]
-    fn a_large_one_spares_the_small_ones_that_it_makes_unnecessary() {
+    fn small_values_go_before_a_large_one_that_was_used_later() {
         let objects = objects(&[(10, 1), (10, 1), (100_000, 1), (10, 1)]);
         let mut ring = ring(&objects);
         let victims = ring.victims(&lacking(&[100_000]), |_| EvictionClass::Now);
-        assert_eq!(names(&victims.unwrap()), ["2"]);
+        assert_eq!(names(&victims.unwrap()), ["0", "1", "2"]);
+    }
+
+    #[test]
+    fn a_colder_value_on_other_members_goes_too_if_they_are_full() {
+        let objects = objects(&[(10, 1), (100_000, 2), (10, 1)]);
+        let mut ring = ring(&objects);
+        let mut victims = |class| names(&ring.victims(&lacking(&[0, 1]), |_| class).unwrap());
+        assert_eq!(victims(EvictionClass::Now), ["1", "0"]);
+        assert_eq!(victims(EvictionClass::IfNeeded), ["1"]);
     }
 
     #[test]
     fn nothing_goes_if_one_member_lacks_more_than_may_go() {
         let objects = objects(&[(1000, 1), (1000, 2)]);
-        objects[0].reference_bit().set();
         let mut ring = ring(&objects);
         let held = |object: &Arc<Object>| match object.key() {
             b"1" => EvictionClass::Later,
@@ -279,7 +252,6 @@ mod tests {
         let found = ring.victims(&lacking, held).unwrap_err();
         let (on, soon) = (MemberId(1), true);
         assert_eq!(found, NotEnough { on, soon });
-        assert!(objects[0].reference_bit().is_set(), "the hand did not move");
         let never = |object: &Arc<Object>| match held(object) {
             EvictionClass::Later => EvictionClass::Never,
             other => other,
@@ -333,7 +305,7 @@ mod tests {
 
     fn eviction_class() -> impl Strategy<Value = EvictionClass> {
         prop_oneof![
-            4 => Just(EvictionClass::Now),
+            4 => Just(EvictionClass::IfNeeded),
             1 => Just(EvictionClass::Last),
             1 => Just(EvictionClass::Later),
             1 => Just(EvictionClass::Never),
@@ -342,7 +314,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn victims_are_enough_and_none_of_them_is_needless(
+        fn victims_are_enough_and_each_was_needed_in_its_turn(
             made in prop::collection::vec((1u64..5000, 1usize..4, any::<bool>(), eviction_class()), 0..20),
             bytes in prop::collection::vec(0u64..12_000, 3),
             more in prop::collection::vec(0u64..6_000, 3),
@@ -362,18 +334,15 @@ mod tests {
                 objects.for_each(|object| { short.add(object); });
                 short.is_met()
             };
-            let going = |object: &&Arc<Object>| matches!(of(object), EvictionClass::Now | EvictionClass::Last);
+            let going = |object: &&Arc<Object>| matches!(of(object), EvictionClass::IfNeeded | EvictionClass::Last);
             let in_the_end = |object: &&Arc<Object>| of(object) != EvictionClass::Never;
             match ring.victims(&wanted, |object| of(object)) {
                 Ok(victims) => {
                     prop_assert!(meets(&wanted.in_all, &mut objects.iter().filter(going)));
                     prop_assert!(victims.iter().all(|victim| going(&victim)));
                     prop_assert!(meets(&wanted.now, &mut victims.iter()));
-                    for needed in 0..victims.len() {
-                        let others = victims.iter().enumerate().filter(|(at, _)| *at != needed);
-                        let mut others = others.map(|(_, victim)| victim);
-                        prop_assert!(!meets(&wanted.now, &mut others));
-                    }
+                    let mut short = wanted.now;
+                    prop_assert!(victims.iter().all(|victim| short.add(victim)));
                 }
                 Err(found) => {
                     prop_assert!(!meets(&wanted.in_all, &mut objects.iter().filter(going)));

@@ -1,0 +1,197 @@
+//! The final backup: the last proxy of a cache backs up what is only on nodes before it stops.
+
+use std::{
+    cmp::Reverse,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use infinicache_host::{clock, task};
+use infinicache_tiers::Log;
+use infinicache_wire::control::ProxyStatus;
+use tokio::time;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::{
+    backup::{Backups, requests},
+    round::round,
+};
+use crate::{cache::Cache, capacity::backup_requests::awaits_backup, metadata::catalog::Object};
+
+/// How long a leader goes on serving to learn whether its peers were told to stop with it.
+const PEER_NOTICE: Duration = Duration::from_millis(250);
+
+/// How long backups are retried after the last one finished: while the store fails, and while it has
+/// no room.
+const RETRY_FAILING: Duration = Duration::from_secs(10);
+const RETRY_FULL: Duration = Duration::from_secs(3);
+
+/// The final backup of one run of the proxy.
+pub(crate) struct FinalBackup {
+    pub(crate) cache: Cache,
+    pub(crate) log: Arc<Log>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) timeout: Duration,
+}
+
+/// The values that await a backup, most recently used first, and their total size.
+#[derive(Default)]
+struct Remaining {
+    objects: Vec<(u64, Weak<Object>)>,
+    bytes: u64,
+}
+
+impl Remaining {
+    fn of(cache: &Cache) -> Self {
+        let (mut remaining, metadata) = (Self::default(), cache.metadata());
+        metadata.catalog.for_each(|object| {
+            if awaits_backup(metadata, &object) {
+                let stamp = object.reference_bit().stamp();
+                remaining.objects.push((stamp, Arc::downgrade(&object)));
+                remaining.bytes += object.size();
+            }
+        });
+        remaining.objects.sort_by_key(|(stamp, _)| Reverse(*stamp));
+        remaining
+    }
+
+    /// The same, on a thread that serves no clients.
+    async fn list(cache: &Cache) -> Self {
+        let cache = cache.clone();
+        let listing = task::spawn_blocking(move || Self::of(&cache));
+        listing.await.unwrap_or_default()
+    }
+}
+
+impl FinalBackup {
+    /// Waits briefly for all peers to stop too. Call it while clients are still served, so that it adds
+    /// nothing to their pause in a handover.
+    pub(crate) async fn await_peers(&self) {
+        let mut proxies = self.cache.settings().proxies.clone();
+        let _ = time::timeout(PEER_NOTICE, proxies.wait_for(|it| all_stop(it))).await;
+    }
+
+    /// Backs up what awaits a backup, unless another proxy can take over, and logs what is left.
+    /// Clients can write until `drained` is cancelled.
+    pub(crate) async fn run(&self, drained: &CancellationToken) {
+        let reason = tokio::select! {
+            biased;
+            () = self.successor_exists() => return,
+            _ = self.cache.nodes().termination().over() => "this proxy no longer leads",
+            () = time::sleep(self.timeout) => "--final-backup-timeout has passed",
+            result = self.back_up(drained) => match result {
+                Ok(()) => "",
+                Err(reason) => reason,
+            },
+        };
+        drained.cancelled().await;
+        self.report(reason).await;
+    }
+
+    /// Logs how many values and bytes have no backup, and the `reason` if there are any.
+    pub(crate) async fn report(&self, reason: &str) {
+        let Remaining { objects, bytes } = Remaining::list(&self.cache).await;
+        if self.is_recovering() {
+            warn!(
+                event = "final_backup_skipped",
+                "stopping before the nodes were listed; values without a backup are lost with them"
+            );
+        } else if objects.is_empty() {
+            let stored = self.log.usage();
+            info!(
+                event = "final_backup_complete",
+                values = stored.objects,
+                bytes = stored.bytes,
+                "all values that need a backup are in the store"
+            );
+        } else {
+            warn!(
+                event = "final_backup_incomplete",
+                values = objects.len(),
+                bytes,
+                reason,
+                "values are not backed up, and are lost when the nodes stop"
+            );
+        }
+    }
+
+    /// Completes when a proxy that is not stopping is known, and the nodes stay for it.
+    async fn successor_exists(&self) {
+        let mut proxies = self.cache.settings().proxies.clone();
+        let is_pool_deleted = !self.cache.nodes().platform().empty_for().is_zero();
+        if is_pool_deleted || proxies.wait_for(|it| !all_stop(it)).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    async fn back_up(&self, drained: &CancellationToken) -> Result<(), &'static str> {
+        let (mut progressed, mut logged) = (clock::now(), None);
+        loop {
+            let is_final = drained.is_cancelled();
+            let Remaining { objects, bytes } = Remaining::list(&self.cache).await;
+            let now = clock::now();
+            if objects.is_empty() && !self.is_recovering() {
+                if is_final {
+                    return Ok(());
+                }
+                progressed = now;
+            } else if logged.is_none_or(|at| now >= at + Duration::from_secs(1)) {
+                logged = Some(now);
+                info!(
+                    event = "final_backup_progress",
+                    values = objects.len(),
+                    bytes,
+                    "backing up the remaining values before stopping"
+                );
+            }
+            progressed =
+                progressed.max(requests(&self.cache).last_finished().unwrap_or(progressed));
+            let (retry, reason) = self.obstacle();
+            if is_final && now >= progressed + retry {
+                // A large upload may still succeed.
+                if self.backups.is_idle() {
+                    return Err(reason);
+                }
+            } else if self.cache.is_open().is_ok() {
+                let beginning = self
+                    .backups
+                    .begin_all(objects.into_iter().map(|(_, it)| it));
+                let _ = time::timeout(round(&self.cache), beginning).await;
+            }
+            time::sleep(round(&self.cache) / 20).await;
+        }
+    }
+
+    /// Returns how long to retry while no backup finishes, and the likely cause of that.
+    fn obstacle(&self) -> (Duration, &'static str) {
+        let is_failing = self
+            .cache
+            .metrics()
+            .tiers
+            .requests
+            .store_failure()
+            .is_some();
+        if self.log.is_full() {
+            (RETRY_FULL, "the store is full")
+        } else if is_failing || !self.log.admits(0) {
+            (RETRY_FAILING, "the store does not respond")
+        } else if self.cache.is_open().is_err() {
+            (RETRY_FAILING, "too few nodes respond")
+        } else {
+            (
+                RETRY_FULL,
+                "the store is at its limits, or nodes do not return the values",
+            )
+        }
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.cache.nodes().prepare_phase().is_recovering()
+    }
+}
+
+/// The list includes this proxy, and is empty if it has no peers.
+fn all_stop(proxies: &[ProxyStatus]) -> bool {
+    proxies.iter().all(|it| it.is_draining)
+}
