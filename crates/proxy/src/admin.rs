@@ -102,6 +102,8 @@ impl Admin {
         tiers
             .store_failing
             .set(tiers.requests.store_failure().is_some().into());
+        let is_full = cache.metadata().log.as_ref().is_some_and(|it| it.is_full());
+        tiers.store_full.set(is_full.into());
         figures.degraded.set(self.repair_queue.len() as i64);
         figures.open_writes.set(cache.writes().open().len() as i64);
         figures.small_values.set(cache.hot_cache().bytes());

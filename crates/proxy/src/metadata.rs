@@ -1,6 +1,6 @@
 //! Metadata: which objects there are, and what keeps changes of them in order.
 //!
-//! - [`catalog`]: the objects, by key and in CLOCK order;
+//! - [`catalog`]: the objects, by key and by last use;
 //! - [`key_locks`]: one change of a key at a time;
 //! - [`key_changes`]: who wants to hear of them;
 //! - [`tombstones`]: deleted values that a later run could still find;

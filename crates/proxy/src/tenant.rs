@@ -105,10 +105,6 @@ impl<T> PerTenant<T> {
         self.0.get(prefix)
     }
 
-    pub(crate) fn get_mut(&mut self, prefix: &Prefix) -> Option<&mut T> {
-        self.0.get_mut(prefix)
-    }
-
     pub(crate) fn remove(&mut self, prefix: &Prefix) -> Option<T> {
         self.0.remove(prefix)
     }

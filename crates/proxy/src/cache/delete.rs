@@ -217,7 +217,7 @@ impl Deletes {
             key,
             object.write(),
             object.version(),
-            copy.clone(),
+            copy,
             expiration,
             self.reclaimer.clone(),
         );

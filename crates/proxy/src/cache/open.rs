@@ -16,7 +16,7 @@ use tracing::debug;
 use super::{delete::Deletes, placement::Placement, reservation::Reservations};
 use crate::{
     capacity::{
-        InsufficientCapacity, Share,
+        InsufficientCapacity, Outlook, Share,
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, RoomFor},
     },
     gc_queue::{GcQueue, GcTask},
@@ -270,11 +270,11 @@ impl Writes {
             return Err(Error::OutOfMemory(text));
         }
         let incoming = &mut state.incoming;
-        if !self
+        if let Err(outlook) = self
             .reservations
             .count_for_quotas(&write, incoming, ahead)?
         {
-            let insufficient = InsufficientCapacity::in_quota(&state.members[0], ahead);
+            let insufficient = InsufficientCapacity::in_quota(&state.members[0], ahead, outlook);
             return Ok(Err(insufficient));
         }
         // An empty value is there already.
@@ -299,6 +299,7 @@ impl Writes {
                 return Ok(Err(InsufficientCapacity::in_quota(
                     &full.member,
                     full.bytes,
+                    Outlook::Uncertain,
                 )));
             }
             if let Err(insufficient) = self.reserve_capacity(&shares, &write, &mut state) {
@@ -318,9 +319,10 @@ impl Writes {
         // A write is closed before its room is given back: what is entered now, will be.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
         let incoming = &mut state.incoming;
-        if !self
+        if self
             .reservations
             .count_for_quotas(&write, incoming, bytes)?
+            .is_err()
         {
             return Ok(0);
         }
@@ -525,7 +527,6 @@ mod tests {
     use super::*;
     use crate::{
         cache::fixture::OneNode,
-        capacity::Outlook,
         metadata::{catalog::ObjectRef, key_changes::Change, key_locks::HeldKeys},
         tenant::Prefix,
     };
@@ -809,7 +810,7 @@ mod tests {
         assert_eq!(
             there(&node, &all).len(),
             2,
-            "a smaller quota holds from the next write on"
+            "the writes of others do not evict for a smaller quota"
         );
         let too_large = node.open_of(b"acme:large", 11 * MIB, true).await;
         let refused = writes.ensure_capacity(too_large, 0).await.unwrap_err();

@@ -7,7 +7,7 @@
 //!
 //! - [`object`]: one object, and how it outlives its key while it is read; [`expiration`]: when it
 //!   expires; `reference_bit`: whether it was used; `residence`: whether it is outside the pool;
-//! - `ring`: all objects in CLOCK order, by expiry and by tenant; `tally`: how much there is;
+//! - `ring`: all objects by last use, by expiry and by tenant; `tally`: how much there is;
 //! - [`victims`]: which of them are to be evicted, and [`shortfall`]: for how many bytes.
 
 pub(crate) mod expiration;
@@ -18,7 +18,6 @@ mod reference_bit;
 mod residence;
 mod ring;
 pub(crate) mod shortfall;
-mod slot_set;
 mod tally;
 pub(crate) mod victims;
 
@@ -37,6 +36,7 @@ use self::{
 };
 pub(crate) use self::{
     object::{ChunkReclaimer, Object, ObjectRef},
+    ring::Scope,
     tally::{KeyCount, Tally},
 };
 use super::{
@@ -139,7 +139,7 @@ impl Catalog {
                 // No backup is recorded meanwhile.
                 let is_logged = object.residence.backup().is_some();
                 if let Some(copy) = object.residence.copy().filter(|_| is_logged) {
-                    moved.residence.set_copy(copy.clone());
+                    moved.residence.set_copy(copy);
                 }
                 let mut ring = self.ring();
                 ring.insert(moved);
@@ -222,13 +222,9 @@ impl Catalog {
         removed
     }
 
-    /// The object of a tenant that is to be evicted next of those that `may_go`.
-    pub(crate) fn next_of(
-        &self,
-        prefix: &Prefix,
-        may_go: impl Fn(&Arc<Object>) -> bool,
-    ) -> Option<Arc<Object>> {
-        self.ring().next_of(prefix, may_go)
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    pub(crate) fn visit_coldest(&self, scope: Scope<'_>, visit: impl FnMut(&Arc<Object>) -> bool) {
+        self.ring().visit_coldest(scope, visit);
     }
 
     /// There are these tenants from now on, and no others: it is known what each of them has.

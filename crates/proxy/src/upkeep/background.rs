@@ -144,7 +144,9 @@ pub(crate) async fn expire_idle(cache: Cache) {
     let mut idle_at = clock::now();
     loop {
         ticks.tick().await;
-        while cache.expire() || cache.writes().reservations.evict_over_limit() {
+        // Quotas are set before the proxy knows what there is.
+        let evict = || cache.is_open().is_ok() && cache.writes().reservations.evict_over_quota();
+        while cache.expire() || evict() {
             tokio::task::yield_now().await;
         }
         if clock::now() - idle_at >= IDLE_TICK {

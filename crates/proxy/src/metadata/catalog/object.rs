@@ -99,7 +99,7 @@ impl Object {
         reclaimer: Arc<dyn ChunkReclaimer>,
     ) -> Arc<Self> {
         let holders = recovered.holders.iter();
-        Self::new(
+        let object = Self::new(
             recovered.key,
             recovered.write,
             recovered.version,
@@ -107,7 +107,9 @@ impl Object {
             holders.map(|holder| holder.unwrap_or(NOBODY)).collect(),
             Expiration::new(recovered.expires_at, recovered.expiry_sequence),
             reclaimer,
-        )
+        );
+        object.reference_bit.rank_by_write(object.version);
+        object
     }
 
     /// An object whose bytes are outside the pool.
@@ -173,7 +175,7 @@ impl Object {
         &self.expiration
     }
 
-    /// Whether it was used since the hand of the clock passed it.
+    /// When it was last used.
     pub(crate) fn reference_bit(&self) -> &ReferenceBit {
         &self.reference_bit
     }

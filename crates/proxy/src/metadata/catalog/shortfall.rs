@@ -58,20 +58,4 @@ impl Shortfall {
         }
         needs
     }
-
-    /// Takes what an object that was added holds away again if enough is found without it; whether
-    /// it is.
-    pub(crate) fn spare(&mut self, object: &Object) -> bool {
-        let mut without = self.clone();
-        object.each_holder(|index, member| {
-            if let Some(it) = without.0.iter_mut().find(|it| it.member == member) {
-                it.found = it.found.saturating_sub(object.footprint(index));
-            }
-        });
-        let is_met = without.is_met();
-        if is_met {
-            *self = without;
-        }
-        is_met
-    }
 }
