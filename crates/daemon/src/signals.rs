@@ -46,3 +46,27 @@ pub fn stop() -> io::Result<impl Future<Output = ()>> {
     let mut signals = StopSignals::catch()?;
     Ok(async move { signals.next().await })
 }
+
+/// Like [`stop`], but calls `interrupt` if SIGINT arrives after the first signal. A second SIGTERM does
+/// not count: a service manager and a parent process may both send one.
+///
+/// # Errors
+///
+/// If the system refuses a handler.
+pub fn stop_then_interrupt(
+    interrupt: impl FnOnce() + Send + 'static,
+) -> io::Result<impl Future<Output = ()>> {
+    let StopSignals([mut sigint, mut sigterm, mut sighup]) = StopSignals::catch()?;
+    Ok(async move {
+        tokio::select! {
+            biased;
+            _ = sigterm.recv() => {}
+            _ = sighup.recv() => {}
+            _ = sigint.recv() => {}
+        }
+        tokio::spawn(async move {
+            sigint.recv().await;
+            interrupt();
+        });
+    })
+}

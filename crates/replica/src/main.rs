@@ -1,5 +1,7 @@
 //! The proxy's process: logs, configuration, signals.
 
+use std::time::Duration;
+
 use clap::Parser;
 use infinicache_daemon::{files, signals, telemetry};
 use infinicache_replica::ReplicaOptions;
@@ -17,10 +19,19 @@ struct Arguments {
     options: ReplicaOptions,
 }
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Runtime::new()?;
+    let ended = runtime.block_on(run());
+    // A thread may be stuck in a store on a frozen volume.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    ended
+}
+
+async fn run() -> anyhow::Result<()> {
     let Arguments { options } = Arguments::parse();
     let _traces = telemetry::init(&telemetry::filter_from_env(), &options.traces)?;
     files::raise_limit();
-    infinicache_replica::run(options, Box::pin(signals::stop()?)).await
+    let interrupted = options.proxy.tiers.interrupted.clone();
+    let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
+    infinicache_replica::run(options, Box::pin(stop)).await
 }

@@ -1,5 +1,7 @@
 //! `infinicache proxy`: the proxy, as `up` starts it.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use clap::Args;
 use tokio::runtime::Builder;
@@ -20,8 +22,13 @@ impl Proxy {
         leash::put_on()?;
         launcher::take_name();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
-        runtime.block_on(async {
-            infinicache_replica::run(self.options, Box::pin(signals::stop()?)).await
-        })
+        let interrupted = self.options.proxy.tiers.interrupted.clone();
+        let ended = runtime.block_on(async {
+            let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
+            infinicache_replica::run(self.options, Box::pin(stop)).await
+        });
+        // A thread may be stuck in a store on a frozen volume.
+        runtime.shutdown_timeout(Duration::from_secs(1));
+        ended
     }
 }
