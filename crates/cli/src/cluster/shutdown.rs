@@ -1,15 +1,139 @@
 //! Stops the proxies of a local cache.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
+use infinicache_daemon::signals::StopSignals;
+use infinicache_proxy::config::TierOptions;
+use infinicache_wire::cache_report::{CacheReport, ClosedReason};
+use rustix::process::Signal;
+use tokio::time;
+use tracing::warn;
 
 use super::proxy::ProxyProcess;
+use crate::{http, launcher};
 
 /// How long a proxy may take to finish its requests.
 const PROXY_GRACE: Duration = Duration::from_secs(5);
 
+/// How long an interrupted proxy may take to report what is not backed up.
+const REPORT_GRACE: Duration = Duration::from_secs(2);
+
+/// How long a failover that is under way is waited for.
+const FAILOVER: Duration = Duration::from_secs(10);
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Stops all proxies concurrently, so that none takes over from another.
 pub(super) async fn stop_proxies(proxies: &mut [ProxyProcess]) {
     join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
+}
+
+/// Stops the proxies for good, and lets the leader make its final backup if there is a store. The proxy
+/// logs its progress and what is left. Returns `false` if one of the `signals` cut that short.
+pub(super) async fn stop_cache(
+    proxies: &mut [ProxyProcess],
+    tiers: &TierOptions,
+    signals: &mut StopSignals,
+) -> bool {
+    let has_store = tiers.store.is_some();
+    let stopping = async {
+        if has_store {
+            back_up(proxies, tiers.final_backup_timeout).await;
+        }
+        stop_proxies(proxies).await;
+    };
+    tokio::select! {
+        () = stopping => return true,
+        () = signals.next() => {}
+    }
+    if has_store {
+        join_all(proxies.iter_mut().map(interrupt)).await;
+    }
+    false
+}
+
+/// Stops the followers and then the leader, which makes a final backup only if it is the last proxy.
+async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) {
+    if proxies.iter_mut().all(|it| it.child().is_none()) {
+        return;
+    }
+    let Ok(leader) = time::timeout(FAILOVER, find_leader(proxies)).await else {
+        return warn_unknown_loss();
+    };
+    let followers = proxies
+        .iter_mut()
+        .enumerate()
+        .filter(|(at, _)| *at != leader);
+    join_all(followers.map(|(_, it)| it.stop(PROXY_GRACE))).await;
+
+    let leader = &mut proxies[leader];
+    let admin = leader.admin();
+    let Some(child) = leader.child() else { return };
+    launcher::send(child, Signal::TERM);
+    tokio::select! {
+        biased;
+        status = child.wait() => {
+            if !status.is_ok_and(|it| it.success()) {
+                warn_unknown_loss();
+            }
+            return;
+        }
+        () = time::sleep(timeout.saturating_add(PROXY_GRACE)) => {}
+        () = until_silent(admin) => {}
+    }
+    interrupt(leader).await;
+}
+
+/// Returns the index of the only proxy, or waits until one of several leads.
+async fn find_leader(proxies: &[ProxyProcess]) -> usize {
+    if proxies.len() == 1 {
+        return 0;
+    }
+    let leads = async |proxy: &ProxyProcess| {
+        let (_, page) = http::get(proxy.admin(), "/report", PROBE_TIMEOUT)
+            .await
+            .ok()?;
+        let report: CacheReport = serde_json::from_slice(&page).ok()?;
+        matches!(report.closed, None | Some(ClosedReason::NoNode)).then_some(())
+    };
+    loop {
+        let answers = join_all(proxies.iter().map(leads)).await;
+        if let Some(leader) = answers.iter().position(Option::is_some) {
+            return leader;
+        }
+        time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Completes when a proxy has not answered its health check for its whole grace period.
+async fn until_silent(admin: SocketAddr) {
+    let answer = async || {
+        while http::get(admin, "/healthz", PROXY_GRACE).await.is_err() {
+            time::sleep(PROBE_INTERVAL).await;
+        }
+    };
+    while time::timeout(PROXY_GRACE, answer()).await.is_ok() {
+        time::sleep(PROBE_TIMEOUT).await;
+    }
+}
+
+/// Makes a proxy report what is not backed up and exit, or kills it.
+async fn interrupt(proxy: &mut ProxyProcess) {
+    let Some(child) = proxy.child() else { return };
+    // A proxy takes SIGINT as an interruption only after another signal.
+    launcher::send(child, Signal::TERM);
+    launcher::send(child, Signal::INT);
+    if time::timeout(REPORT_GRACE, child.wait()).await.is_err() {
+        warn_unknown_loss();
+    }
+    proxy.stop(Duration::ZERO).await;
+}
+
+fn warn_unknown_loss() {
+    warn!(
+        event = "final_backup_skipped",
+        "no proxy reported on the final backup; values that were not backed up are lost"
+    );
 }
