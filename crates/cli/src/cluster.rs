@@ -90,8 +90,11 @@ pub async fn run(plan: Plan) -> Result<()> {
         () = signals.next() => Ok(()),
     };
 
+    if !shutdown::stop_cache(&mut proxies, &plan.tiers, &mut signals).await {
+        warn!("stopping at once");
+        return served;
+    }
     let stop = async {
-        shutdown::stop_proxies(&mut proxies).await;
         drop(stop_front);
         activator.await?.context("the activator failed")
     };

@@ -34,8 +34,9 @@ use self::{no_kubernetes as cache, no_kubernetes as doctor};
 use crate::help;
 
 /// What goes wrong. The proxy reports what a node finds wrong, in terms of objects. The command that
-/// calls the API of a cluster reports what goes wrong there.
-const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off";
+/// calls the API of a cluster reports what goes wrong there. A stopping cache shows its progress.
+const DEFAULT_LOG: &str =
+    "warn,infinicache_node=error,kube_client=off,infinicache_proxy::tiers::final_backup=info";
 
 /// An in-memory cache for large objects, erasure-coded over nodes that sleep when they hold nothing.
 #[derive(Parser)]

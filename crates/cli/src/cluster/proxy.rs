@@ -171,6 +171,16 @@ impl ProxyProcess {
         self.seen.pid.store(0, Relaxed);
     }
 
+    /// Returns where its admin port is reached.
+    pub(super) fn admin(&self) -> SocketAddr {
+        reachable(self.replica.admin)
+    }
+
+    /// Returns its process, if one was started and not stopped.
+    pub(super) fn child(&mut self) -> Option<&mut Child> {
+        self.child.as_mut()
+    }
+
     /// No node holds anything: the next proxy need not ask for it.
     pub(super) fn forget(&mut self) {
         self.started = false;
