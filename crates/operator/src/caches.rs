@@ -1,9 +1,11 @@
 //! What the command line does with caches: what `kubectl` can do too, and how a namespace becomes
 //! that of an organisation.
 //!
-//! - [`organisation`]: a namespace with what keeps it to itself.
+//! - [`organisation`]: a namespace with what keeps it to itself;
+//! - [`rollout`]: when a change of the policies is in effect.
 
 pub mod organisation;
+pub mod rollout;
 
 use std::time::Duration;
 

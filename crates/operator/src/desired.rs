@@ -28,6 +28,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
 pub use self::part::CachePart;
+pub(crate) use self::tiers::POLICIES;
 use crate::{
     kinds::Kind,
     names::{Names, ROTATE},

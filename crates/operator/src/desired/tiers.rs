@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::resource::{CacheSpec, tiers::PrefixPolicy};
 
-const POLICIES: &str = "infinicache.io/policies";
+pub(crate) const POLICIES: &str = "infinicache.io/policies";
 
 pub(super) fn variables(spec: &CacheSpec) -> impl Iterator<Item = (String, String)> {
     let store = spec.store.clone().into_iter().flat_map(|store| {

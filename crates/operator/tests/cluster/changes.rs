@@ -294,7 +294,17 @@ async fn a_line_that_is_added_to_the_policies_reaches_the_proxies_with_the_other
     caches::edit_policies(&world.api.client(), &"acme/media".parse().unwrap(), add)
         .await
         .unwrap();
+    let (client, name) = (world.api.client(), "acme/media".parse().unwrap());
+    let is_applied = async || {
+        let applied = caches::rollout::until_policies_apply(&client, &name);
+        let applied = tokio::time::timeout(std::time::Duration::from_secs(2), applied);
+        applied.await.map(Result::unwrap).is_ok()
+    };
+    assert!(!is_applied().await, "the Deployment is unchanged");
+    world.reconcile("media").await.unwrap();
+    assert!(!is_applied().await, "the old pods still run");
     world.settle("media").await;
+    assert!(is_applied().await);
     let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
     let annotations = &proxy["spec"]["template"]["metadata"]["annotations"];
     assert_eq!(

@@ -98,6 +98,7 @@ pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
         "metadata": {
             "name": name,
             "labels": template["metadata"]["labels"],
+            "annotations": template["metadata"]["annotations"].as_object().cloned().unwrap_or_default(),
             "ownerReferences": [self::owner(owner)],
         },
         "spec": { "containers": [{ "name": "it", "image": image }] },
