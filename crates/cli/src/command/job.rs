@@ -1,17 +1,16 @@
 //! `infinicache job`: a policy with an end, written to where the policies are.
 
+mod policy_file;
+
 use std::{
-    fs::{self, File},
-    io::Write,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_tiers::job::{self, Bottleneck, JobHints};
-use tempfile::NamedTempFile;
 
 use crate::exit;
 
@@ -35,6 +34,10 @@ pub struct JobCommand {
     #[cfg(feature = "kubernetes")]
     #[arg(long, global = true, value_name = "NAMESPACE/NAME")]
     cache: Option<infinicache_operator::caches::CacheName>,
+
+    /// How long to wait until the proxies have applied the change; 0s does not wait
+    #[arg(long, global = true, default_value = "5m", value_name = "TIME", value_parser = parse_duration)]
+    timeout: Duration,
 
     #[command(subcommand)]
     change: JobChange,
@@ -78,19 +81,43 @@ impl JobCommand {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
-            return exit::print(&runtime.block_on(async {
-                let client = crate::kubeconfig::client(None).await?;
-                infinicache_operator::caches::edit_policies(&client, cache, |text| {
-                    self.change.apply(text)
-                })
-                .await
-            })?);
+            return runtime.block_on(self.change_cache(cache));
         }
         let file = self
             .policy_file
+            .as_ref()
             .context("name the --policy-file that the proxies follow")?;
-        let said = self.change.apply_to_file(&file);
-        exit::print(&said.with_context(|| format!("cannot change {}", file.display()))?)
+        let (replaced, output) = policy_file::replace(file, |text| self.change.apply(text))
+            .with_context(|| format!("cannot change {}", file.display()))?;
+        let is_applied = replaced.until_applied(self.timeout);
+        self.finish(&output, is_applied)
+    }
+
+    #[cfg(feature = "kubernetes")]
+    async fn change_cache(&self, cache: &infinicache_operator::caches::CacheName) -> Result<()> {
+        use infinicache_operator::caches::{edit_policies, rollout::until_policies_apply};
+
+        let client = crate::kubeconfig::client(None).await?;
+        let output = edit_policies(&client, cache, |text| self.change.apply(text)).await?;
+        let rollout =
+            tokio::time::timeout(self.timeout, until_policies_apply(&client, cache)).await;
+        if let Ok(Err(error)) = &rollout {
+            // Changing the policies requires no permission for Deployments or pods.
+            tracing::warn!(%error, "cannot watch the rolling update; the change may not apply yet");
+        }
+        self.finish(&output, rollout.is_ok())
+    }
+
+    /// Prints `output` after the wait, since its reader may start to write immediately.
+    fn finish(&self, output: &str, is_applied: bool) -> Result<()> {
+        exit::print(output)?;
+        ensure!(
+            is_applied || self.timeout.is_zero(),
+            "the policies were changed, but the proxies did not apply them within {:?}; \
+             check their logs, or raise --timeout",
+            self.timeout
+        );
+        Ok(())
     }
 }
 
@@ -118,22 +145,5 @@ impl JobChange {
                 Ok((text, prefix + "\n"))
             }
         }
-    }
-
-    /// No proxy reads half of the file, and jobs that start at once are all in it.
-    fn apply_to_file(&self, file: &Path) -> Result<String> {
-        let file = file.canonicalize()?;
-        let directory = file.parent().context("it is no file")?;
-        // The file itself is replaced.
-        let turn = File::open(directory)?;
-        turn.lock()?;
-        let (text, said) = self.apply(&fs::read_to_string(&file)?)?;
-        let mut next = NamedTempFile::new_in(directory)?;
-        next.write_all(text.as_bytes())?;
-        next.as_file()
-            .set_permissions(file.metadata()?.permissions())?;
-        next.as_file().sync_all()?;
-        next.persist(&file)?;
-        Ok(said)
     }
 }
