@@ -41,9 +41,24 @@ pub(crate) struct BucketState {
     objects: BTreeMap<String, Bytes>,
     /// How many of a hundred requests go wrong in each way.
     pub(crate) faults: u64,
+    /// The most objects that fit, if that is limited.
+    capacity: Option<usize>,
+    /// Whether it was ever full. Only then may a blob be deleted that the log names.
+    was_full: bool,
 }
 
 impl BucketState {
+    /// Leaves space for `more` objects than there are; with a negative number, deleting so many frees none.
+    pub(crate) fn fill(&mut self, more: isize) {
+        self.capacity = Some(self.objects.len().saturating_add_signed(more));
+        self.was_full = true;
+    }
+
+    /// Makes its space unlimited again.
+    pub(crate) fn enlarge(&mut self) {
+        self.capacity = None;
+    }
+
     /// What a proxy would find that opened the log now.
     fn index(&self) -> BTreeMap<Bytes, IndexEntry> {
         let checkpoint = self
@@ -141,13 +156,17 @@ impl Bucket for SimulatedBucket {
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
         // S3 answers so while another request is about to create the name, and may fail to.
         let (name, is_contended) = (name.to_owned(), chance(self.state().faults));
+        let capacity = self.state().capacity;
         self.ask(move |objects| {
+            if capacity.is_some_and(|it| objects.len() >= it) {
+                return Err(TierError::Full("no space".into()));
+            }
             let is_created = !is_contended && !objects.contains_key(&name);
             debug!(name, is_created, "create");
             objects.extend(is_created.then(|| (name, pieces.concat().into())));
-            is_created
+            Ok(is_created)
         })
-        .await
+        .await?
     }
 
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
@@ -174,7 +193,7 @@ impl Bucket for SimulatedBucket {
         for (key, _) in state
             .index()
             .iter()
-            .filter(|(_, entry)| state.blob(entry).is_none())
+            .filter(|(_, entry)| state.blob(entry).is_none() && !state.was_full)
         {
             self.log
                 .history()

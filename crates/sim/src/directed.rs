@@ -75,6 +75,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::ChangedInRestore
         | Directed::FencedWriter
         | Directed::SweptInReplay
+        | Directed::FullStore
         | Directed::ParkedExpiry => store::swarm("0s"),
         _ => small((5, 1, 1)),
     }
@@ -125,5 +126,6 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::SweptInReplay => store::swept_in_replay(world).await,
         Directed::LateOpening => store::late_opening(world).await,
         Directed::ParkedExpiry => store::parked_expiry(world).await,
+        Directed::FullStore => store::full_store(world).await,
     }
 }

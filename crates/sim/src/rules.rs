@@ -31,6 +31,11 @@ pub const RULES: &[Rule] = &[
         "a backup is recorded only while its value is current",
     ),
     rule(
+        "blob_deleted_before_reply",
+        Directed::FullStore,
+        "if the log has no space for a withdrawal, the reply waits until the blob is deleted",
+    ),
+    rule(
         "blobs_outlive_records",
         Directed::UnloggedChange,
         "a blob is deleted once its withdrawal is durable, not before",
@@ -199,6 +204,11 @@ pub const RULES: &[Rule] = &[
         "members_that_values_need",
         Directed::NeededMember,
         "a proxy that takes over waits longer for members that values cannot do without",
+    ),
+    rule(
+        "missing_blobs_withdrawn",
+        Directed::FullStore,
+        "a proxy that finds the reserve released drops the values whose blobs are missing",
     ),
     rule(
         "no_lease_after_losing_all",

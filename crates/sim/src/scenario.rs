@@ -190,6 +190,8 @@ pub enum Directed {
     LateOpening,
     /// The expiry of a parked value changes, and everything is killed.
     ParkedExpiry,
+    /// A parked value is deleted while the store is full, and everything is killed.
+    FullStore,
 }
 
 impl Directed {
@@ -237,6 +239,7 @@ impl Directed {
         Self::SweptInReplay,
         Self::LateOpening,
         Self::ParkedExpiry,
+        Self::FullStore,
     ];
 
     /// How many proxies there are beside each other.

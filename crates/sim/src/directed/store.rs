@@ -159,3 +159,25 @@ pub(super) async fn parked_expiry(world: &Arc<World>) {
     ask(world, &run, EXPIRE).await;
     lose_everything(world, &run).await;
 }
+
+/// A parked value is deleted while the store is full, and everything is killed.
+pub(super) async fn full_store(world: &Arc<World>) {
+    let run = begin_parked(world).await;
+    let store = || world.bucket.as_ref().expect("a store").state();
+    // Without space, the reserve helps, or others take all that is freed.
+    store().fill(one_of(&[0, -100, -100]));
+    if ask(world, &run, DELETE).await == Completion::Unknown {
+        world.violation("a full store keeps a value from being deleted".into());
+    }
+    instances(world).iter().for_each(|it| end_node(world, it));
+    let next = start_after(world, &run);
+    pause(0, 20_000).await;
+    store().enlarge();
+    until_open(world, &next).await;
+    ask(world, &next, DELETE).await;
+    ask(world, &next, set(0)).await;
+    until(|| world.stored(0).is_some()).await;
+    if world.stored(0).is_none() {
+        world.violation("backups do not resume".into());
+    }
+}
