@@ -16,7 +16,7 @@ use crate::{
     values::Value,
 };
 
-fn backing_up(up: Options, store: impl ToString) -> Options {
+pub(crate) fn backing_up(up: Options, store: impl ToString) -> Options {
     let up = up
         .nodes(4)
         .code(2, 1)
@@ -29,14 +29,14 @@ fn parking(up: Options, store: impl ToString) -> Options {
     backing_up(up, store).env("INFINICACHE_PARK_AFTER", "1s")
 }
 
-async fn figure(cluster: &Cluster, name: &str) -> usize {
+pub(crate) async fn figure(cluster: &Cluster, name: &str) -> usize {
     cluster
         .metrics()
         .await
         .total(&format!("infinicache_proxy_{name}")) as usize
 }
 
-async fn until_figure(cluster: &Cluster, name: &str, expected: usize) {
+pub(crate) async fn until_figure(cluster: &Cluster, name: &str, expected: usize) {
     until(name, async || {
         (figure(cluster, name).await == expected).then_some(())
     })
@@ -51,7 +51,7 @@ async fn until_answer(raw: &mut Raw, command: &str, expected: &str) {
     .await;
 }
 
-async fn value_of(cluster: &Cluster, key: &str) -> Option<Value> {
+pub(crate) async fn value_of(cluster: &Cluster, key: &str) -> Option<Value> {
     let bytes: Option<Vec<u8>> = cluster.redis().await.get(key).await.unwrap();
     bytes.map(|it| Value::of(&it))
 }

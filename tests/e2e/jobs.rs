@@ -3,10 +3,12 @@
 use std::fs;
 
 use futures_util::future::join_all;
+use rustix::process::Signal;
 
 use crate::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, Options, until},
     measured::{assert_succeeded, infinicache},
+    processes::kill,
     scratch::Scratch,
     values::Value,
 };
@@ -58,6 +60,75 @@ async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_pro
         raw.ask(&format!("SET {prefix}0 1")).await,
         "-ERR the job of this key has ended"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_applies_from_when_it_has_started_until_it_has_ended() {
+    let scratch = Scratch::new("prompt-job");
+    let file = empty_policies(&scratch);
+    let with_jobs = |up: Options| up.nodes(6).code(3, 1).env("INFINICACHE_POLICY_FILE", &file);
+    let cluster = Cluster::start(|up| with_jobs(up).proxies(2)).await;
+    let (mut raw, proxies) = (cluster.raw().await, cluster.proxies().await);
+    for name in ["first", "second"] {
+        let prefix = job(
+            format!("start {name} --capacity 1MiB --latency-bound"),
+            &file,
+        )
+        .await;
+        for number in 0..5 {
+            let key = format!("{prefix}{number}");
+            raw.set(&key, &Value::new(number, 200_000)).await;
+            assert_ne!(raw.ask(&format!("TTL {key}")).await, ":-1");
+        }
+        let small = format!("{prefix}small");
+        raw.set(&small, &Value::new(9, 100_000)).await;
+        assert_eq!(raw.ask("DBSIZE").await, ":5");
+        assert_eq!(proxies.stat(&small).await.unwrap().code.to_string(), "1+1");
+
+        job(format!("end {name}"), &file).await;
+        assert_eq!(raw.ask("DBSIZE").await, ":0");
+        assert!(raw.ask(&format!("SET {small} 1")).await.starts_with("-ERR"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_or_lowered_quota_and_a_new_ttl_apply_to_earlier_values() {
+    let scratch = Scratch::new("late-job");
+    let file = empty_policies(&scratch);
+    let cluster =
+        Cluster::start(|up| up.nodes(3).code(2, 1).env("INFINICACHE_POLICY_FILE", &file)).await;
+    let mut raw = cluster.raw().await;
+    for key in ["other", "job/0", "job/1", "job/2", "job/3"] {
+        raw.set(key, &Value::new(1, 1_000)).await;
+    }
+    raw.ask("EXPIREAT job/2 9000000000").await;
+    for (quota, keys) in [(3_000, ":4"), (2_000, ":3")] {
+        let next = scratch.0.join("next");
+        fs::write(&next, format!("job/* ttl=1h quota={quota}")).unwrap();
+        fs::rename(next, &file).unwrap();
+        until("the quota applies", async || {
+            let has_ttl = raw.ask("TTL job/3").await != ":-1";
+            (has_ttl && raw.ask("DBSIZE").await == keys).then_some(())
+        })
+        .await;
+        raw.ask("TOUCH job/2 job/3").await;
+    }
+    assert_eq!(raw.ask("EXPIRETIME job/2").await, ":9000000000");
+    assert_eq!(raw.ask("TTL other").await, ":-1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_a_frozen_proxy_does_not_apply_is_an_error() {
+    let scratch = Scratch::new("frozen-job");
+    let file = empty_policies(&scratch);
+    let cluster =
+        Cluster::start(|up| up.nodes(3).code(2, 1).env("INFINICACHE_POLICY_FILE", &file)).await;
+    let proxy = cluster.proxy().await;
+    kill(proxy, Signal::STOP);
+    let output = infinicache("job start sort --timeout 100ms --policy-file", &[&file]).await;
+    kill(proxy, Signal::CONT);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stdout.starts_with(b"jobs/sort/"));
 }
 
 #[tokio::test]
