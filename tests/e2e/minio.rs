@@ -67,6 +67,34 @@ impl Minio {
             .env("AWS_SECRET_ACCESS_KEY", PASSWORD)
     }
 
+    /// Sets the hard quota of the bucket.
+    pub(crate) async fn set_quota(&self, bytes: u64) {
+        let url = format!(
+            "http://127.0.0.1:{}/minio/admin/v3/set-bucket-quota?bucket=bucket",
+            self.port
+        );
+        let output = Command::new("curl")
+            .args([
+                "--silent",
+                "--fail-with-body",
+                "--noproxy",
+                "*",
+                "--max-time",
+                "30",
+            ])
+            .args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--request", "PUT"])
+            .args(["--user", &format!("{USER}:{PASSWORD}")])
+            .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
+            .args([
+                "--json",
+                &format!(r#"{{"quota":{bytes},"size":{bytes},"quotatype":"hard"}}"#),
+                &url,
+            ])
+            .output();
+        let output = output.await.expect("curl");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         kill(self.process.id().unwrap().into(), signal);
     }

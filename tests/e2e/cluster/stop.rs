@@ -16,6 +16,21 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much of the log is shown if the test failed.
 const LAST_LINES: usize = 200;
 
+impl Cluster {
+    /// Sends a signal to `up`.
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(self.up.id().unwrap().into(), signal);
+    }
+
+    /// Sends a signal to `up`, waits for its successful exit, and returns the log.
+    pub(crate) async fn stop(&mut self, signal: Signal) -> String {
+        self.signal(signal);
+        let status = tokio::time::timeout(super::PATIENCE, self.up.wait()).await;
+        assert!(status.expect("the cache stops").unwrap().success());
+        self.logged()
+    }
+}
+
 impl Drop for Cluster {
     fn drop(&mut self) {
         let failed = thread::panicking();
