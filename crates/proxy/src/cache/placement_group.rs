@@ -16,6 +16,10 @@ use crate::pool::member::Member;
 /// Values that go to the same members.
 const VALUES_PER_GROUP: u32 = 256;
 
+/// A group of full members takes one value for each so many bytes of the smallest. Each eviction of a
+/// large value also frees room on other members, which must get their turn before the next one.
+const BYTES_PER_VALUE_WHEN_FULL: u64 = 512 << 10;
+
 /// For how long they do: members are made sure of when they are placed on.
 const GROUP_LIFETIME: Duration = Duration::from_millis(200);
 
@@ -60,12 +64,17 @@ impl PlacementGroups {
         has_room: impl Fn(&Member) -> bool,
         now: Instant,
     ) {
+        let roomy = members.iter().all(|it| has_room(it));
+        let smallest = members.iter().map(|it| it.memory.planned()).min();
+        let values = smallest
+            .filter(|_| !roomy)
+            .map_or(u64::MAX, |it| it / BYTES_PER_VALUE_WHEN_FULL);
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *current = Some(PlacementGroup {
             code,
-            roomy: members.iter().all(|it| has_room(it)),
+            roomy,
             members,
-            left: VALUES_PER_GROUP - 1,
+            left: values.clamp(1, VALUES_PER_GROUP.into()) as u32 - 1,
             until: now + GROUP_LIFETIME,
         });
     }
