@@ -317,12 +317,12 @@ impl Cache {
         found: &ObjectRef,
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
-        let length = range.end.min(found.0.size()).saturating_sub(range.start);
         let Ok(reader) = ValueReader::new(self, &found.0, range) else {
             self.0.holders.give_up_incomplete(&found.0);
             return Ok(None);
         };
         let mut reader = reader.eager();
+        let length = reader.remaining();
         let (have, need) = match reader.next().await {
             Ok(first) => {
                 if let Some(pieces) = &first {

@@ -1,6 +1,6 @@
 //! Metadata: which objects there are, and what keeps changes of them in order.
 //!
-//! - [`catalog`]: the objects, by key and in CLOCK order;
+//! - [`catalog`]: the objects, by key and by last use;
 //! - [`key_locks`]: one change of a key at a time;
 //! - [`key_changes`]: who wants to hear of them;
 //! - [`parts`]: values that are being written in pieces;
@@ -112,7 +112,7 @@ impl Metadata {
     pub(crate) fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.log
             .as_ref()
-            .filter(|_| !object.residence.is_backed_up() && !object.is_internal())?;
+            .filter(|_| !object.residence.is_backed_up() && self.catalog.is_visible(object))?;
         let after = self.policies.backup_after(object.key());
         self.age(object).checked_sub(after)
     }

@@ -78,6 +78,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::ChangedInRestore
         | Directed::FencedWriter
         | Directed::SweptInReplay
+        | Directed::FullStore
         | Directed::ParkedExpiry => store::swarm("0s"),
         _ => small((5, 1, 1)),
     }
@@ -130,5 +131,6 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ParkedExpiry => store::parked_expiry(world).await,
         Directed::Pieces => internal_objects::pieces(world).await,
         Directed::Flush => internal_objects::flush(world).await,
+        Directed::FullStore => store::full_store(world).await,
     }
 }

@@ -194,6 +194,8 @@ pub enum Directed {
     Pieces,
     /// The proxy is killed after an asynchronous flush.
     Flush,
+    /// A parked value is deleted while the store is full, and everything is killed.
+    FullStore,
 }
 
 impl Directed {
@@ -243,6 +245,7 @@ impl Directed {
         Self::ParkedExpiry,
         Self::Pieces,
         Self::Flush,
+        Self::FullStore,
     ];
 
     /// How many proxies there are beside each other.

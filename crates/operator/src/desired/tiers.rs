@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
-const POLICIES: &str = "infinicache.io/policies";
+pub(crate) const POLICIES: &str = "infinicache.io/policies";
 
 /// The store and the policies of a spec, as proxies read them.
 #[derive(Clone, Debug)]

@@ -44,6 +44,19 @@ impl ValueReader {
         }
     }
 
+    /// Returns how many bytes are still to come.
+    pub(crate) fn remaining(&self) -> u64 {
+        match &self.0 {
+            Layout::Whole(reader) => reader.remaining(),
+            Layout::Parts(reader) => {
+                let ends = reader.extents.front().zip(reader.extents.back());
+                ends.map_or(0, |((first, _), (last, _))| {
+                    last.range.end - first.range.start
+                })
+            }
+        }
+    }
+
     /// Returns the next bytes, or `None` at the end of the range.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         match &mut self.0 {

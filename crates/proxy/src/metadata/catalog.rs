@@ -7,7 +7,7 @@
 //!
 //! - [`object`]: one object, and how it outlives its key while it is read; [`expiration`]: when it
 //!   expires; `reference_bit`: whether it was used; `residence`: whether it is outside the pool;
-//! - `ring`: all objects in CLOCK order, by expiry and by tenant; `tally`: how much there is;
+//! - `ring`: all objects by last use, by expiry and by tenant; `tally`: how much there is;
 //! - [`flushes`]: which of them are gone for clients, but not deleted yet;
 //! - [`victims`]: which of them are to be evicted, and [`shortfall`]: for how many bytes.
 
@@ -20,7 +20,6 @@ mod reference_bit;
 mod residence;
 mod ring;
 pub(crate) mod shortfall;
-mod slot_set;
 mod tally;
 pub(crate) mod victims;
 
@@ -40,6 +39,7 @@ use self::{
 };
 pub(crate) use self::{
     object::{ChunkReclaimer, Object, ObjectRef},
+    ring::Scope,
     tally::{KeyCount, Tally},
 };
 use super::{
@@ -121,6 +121,11 @@ impl Catalog {
             let is_other = |other: &Arc<Flush>| !Arc::ptr_eq(other, flush);
             self.flushes.change(|all| all.retain(is_other));
         }
+    }
+
+    /// Returns whether `object` is neither internal nor flushed.
+    pub(crate) fn is_visible(&self, object: &Object) -> bool {
+        !object.is_internal() && !self.is_flushed(object)
     }
 
     /// Returns whether `object` only waits to be deleted after a flush.
@@ -211,7 +216,7 @@ impl Catalog {
                 // No backup is recorded meanwhile.
                 let is_logged = object.residence.backup().is_some();
                 if let Some(copy) = object.residence.copy().filter(|_| is_logged) {
-                    moved.residence.set_copy(copy.clone());
+                    moved.residence.set_copy(copy);
                 }
                 let mut ring = self.ring();
                 ring.insert(moved);
@@ -249,7 +254,7 @@ impl Catalog {
         };
         let removed = self.objects.remove_if(object.key(), is_it).is_some();
         if removed {
-            let is_visible = !object.is_internal() && !self.is_flushed(object);
+            let is_visible = self.is_visible(object);
             self.ring().remove(object);
             if is_visible {
                 self.key_changes.changed(object.key(), why);
@@ -297,13 +302,9 @@ impl Catalog {
         removed
     }
 
-    /// The object of a tenant that is to be evicted next of those that `may_go`.
-    pub(crate) fn next_of(
-        &self,
-        prefix: &Prefix,
-        may_go: impl Fn(&Arc<Object>) -> bool,
-    ) -> Option<Arc<Object>> {
-        self.ring().next_of(prefix, may_go)
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    pub(crate) fn visit_coldest(&self, scope: Scope<'_>, visit: impl FnMut(&Arc<Object>) -> bool) {
+        self.ring().visit_coldest(scope, visit);
     }
 
     /// There are these tenants from now on, and no others: it is known what each of them has.
