@@ -38,6 +38,7 @@ use self::{
 };
 use crate::{
     database::Database,
+    internal_key::InternalKey,
     key_space::KeySpace,
     policies::Policies,
     pool_clock::PoolClock,
@@ -150,6 +151,15 @@ impl Metadata {
             quota,
         };
         self.quotas.all().into_iter().map(usage).collect()
+    }
+
+    /// Returns the head that needs `object`, if that is a part of a current value.
+    pub(crate) fn head_of(&self, object: &Object) -> Option<Arc<Object>> {
+        let InternalKey::Part(key, part) = InternalKey::decode(object.key())? else {
+            return None;
+        };
+        let head = self.catalog.peek(&key)?;
+        head.parts()?.has(part).then_some(head)
     }
 
     /// Whether the value of a key may cover earlier ones, which would be found in its place.

@@ -209,6 +209,7 @@ impl Metrics {
         );
         let removals = [
             "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked", "migrated",
+            "part",
         ];
         begin(&self.removals, &removals);
         for result in ["woken", "kept_awake", "resumed", "failed"] {

@@ -101,6 +101,10 @@ impl<T> PerTenant<T> {
         self.0.iter()
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&Prefix, &mut T)> {
+        self.0.iter_mut()
+    }
+
     pub(crate) fn get(&self, prefix: &Prefix) -> Option<&T> {
         self.0.get(prefix)
     }

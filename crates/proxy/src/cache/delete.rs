@@ -20,7 +20,9 @@ use super::quorum_call::{Quorum, QuorumCaller, UNKNOWN_OUTCOME};
 use crate::{
     gc_queue::{GcQueue, GcTask},
     hot_cache::HotCache,
-    metadata::{Metadata, catalog::Object, tombstones::KeyTombstones},
+    metadata::{
+        Metadata, catalog::Object, key_changes::Change as KeyChange, tombstones::KeyTombstones,
+    },
     metrics::Metrics,
     pool::{Membership, member::Member},
 };
@@ -200,6 +202,13 @@ impl Deletes {
         // The caller holds it once. If it is read by others, its memory is not to be freed yet.
         if Arc::strong_count(object) > 1 {
             self.delete_outstanding(object, &quorum);
+        }
+    }
+
+    /// Deletes a part that no value needs, if it is still in the catalog.
+    pub(crate) fn delete_part(&self, part: &Arc<Object>) {
+        if self.metadata.catalog.remove(part, KeyChange::Evicted) {
+            self.delete_in_background(part, "part");
         }
     }
 

@@ -43,7 +43,10 @@ impl Cache {
         // change of an old value would have to be merged later anyway.
         let is_cheap = self.is_small(size) || size <= length.max(LEAST_COST) || end > 2 * size;
         let is_old = object.parts().is_none() && self.metadata().age(object) >= Self::MERGE_AFTER;
-        if is_cheap || is_old || object.residence.is_parked() {
+        // The rewrite refuses it with the usual error.
+        let mut quotas = self.metadata().quotas.of(object.key());
+        let is_too_large = quotas.any(|quota| quota.most.is_some_and(|most| end > most));
+        if is_cheap || is_old || is_too_large || object.residence.is_parked() {
             return Ok(false);
         }
         self.writes().check_length(end)?;
@@ -52,7 +55,7 @@ impl Cache {
             Some(parts) => parts.clone(),
             None => match self.begin_chain(current).await {
                 Ok(parts) => parts,
-                // The rewrite knows better what to do about a full quota, or a value that is lost.
+                // The rewrite knows better what to do about a full pool, or a value that is lost.
                 Err(Error::OutOfMemory(_) | Error::Lost { .. }) => return Ok(false),
                 Err(error) => return Err(error),
             },
@@ -63,6 +66,7 @@ impl Cache {
         let key = parts.chain().key_of(piece.id);
         self.put(&key, bytes.clone(), &Terms::default()).await?;
         self.commit_head(parts).await?;
+        self.writes().reservations.enforce_quotas(object.key());
         Ok(true)
     }
 

@@ -21,6 +21,8 @@ use crate::{
         open_writes::OpenWrite,
         pressure::Pressures,
     },
+    database::Database,
+    internal_key::InternalKey,
     metadata::{
         Metadata,
         catalog::{
@@ -144,7 +146,7 @@ impl Reservations {
             .metadata
             .quotas
             .of(&write.key)
-            .filter(|_| !write.migrates)
+            .filter(|_| !write.migrates && !Database::is_internal(&write.key))
         {
             let size = write.size.unwrap_or(bytes);
             if quota.most.is_some_and(|most| size > most) {
@@ -186,18 +188,30 @@ impl Reservations {
     pub(crate) fn evict_over_quota(&self) -> bool {
         let mut has_evicted = false;
         for quota in self.metadata.quotas.bounded() {
-            let is_over = Some(self.metadata.catalog.tally(&quota.prefix).bytes) > quota.most;
-            has_evicted |= is_over && self.evict_next(&quota.prefix, None).is_ok();
+            has_evicted |= self.is_exceeded(&quota) && self.evict_next(&quota.prefix, None).is_ok();
         }
         has_evicted
+    }
+
+    /// Evicts other values until the quotas of `key` hold, after its value has grown by a piece.
+    pub(super) fn enforce_quotas(&self, key: &[u8]) {
+        for quota in self.metadata.quotas.of(key) {
+            while self.is_exceeded(&quota) && self.evict_next(&quota.prefix, Some(key)).is_ok() {}
+        }
+    }
+
+    fn is_exceeded(&self, quota: &Quota) -> bool {
+        let bytes = self.metadata.catalog.tally(&quota.prefix).bytes;
+        quota.most.is_some_and(|most| bytes > most)
     }
 
     /// Evicts the least recently used value with a prefix, but not that of the key `spared`.
     fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata.catalog.visit_coldest(scope, |object| {
-            let class = self.eviction_class(object, spared, false);
-            if matches!(class, EvictionClass::Now | EvictionClass::Last) {
+            // Internal objects count for no quota.
+            let class = (!object.is_internal()).then(|| self.eviction_class(object, spared, false));
+            if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                 victim = Some(object.clone());
             }
             victim.is_none()
@@ -264,6 +278,9 @@ impl Reservations {
             self.backups.request(victim);
             return false;
         }
+        if victim.is_internal() {
+            return self.evict_part(victim);
+        }
         debug!(size = victim.size(), "evicted");
         let leases = &self.metadata.read_leases;
         if victim.residence.is_backed_up() {
@@ -279,6 +296,16 @@ impl Reservations {
         true
     }
 
+    /// Evicts or parks the value that needs `part`, and then deletes the part. Returns like [`Self::evict`].
+    fn evict_part(&self, part: &Arc<Object>) -> bool {
+        let head = self.metadata.head_of(part);
+        if head.is_some_and(|head| !self.evict(&head, false)) {
+            return false;
+        }
+        self.deletes.delete_part(part);
+        true
+    }
+
     /// Whether `object` may be evicted for a write of `key`.
     fn eviction_class(
         &self,
@@ -291,6 +318,12 @@ impl Reservations {
             return EvictionClass::Never;
         }
         if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
+            return EvictionClass::Later;
+        }
+        // A part goes with its value, so not while that is being changed.
+        if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key())
+            && self.metadata.may_cover(&owner)
+        {
             return EvictionClass::Later;
         }
         let is_unread = object.residence.is_read_for_backup() || Catalog::would_free(object, 0);

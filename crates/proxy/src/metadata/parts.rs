@@ -43,6 +43,8 @@ pub(crate) struct Chain {
 pub(crate) struct Parts {
     chain: Arc<Chain>,
     count: usize,
+    /// The ids of the first and the last part.
+    first: u64,
     last: u64,
     size: u64,
     base_size: u64,
@@ -72,6 +74,7 @@ impl Chains {
         Parts {
             chain,
             count: 1,
+            first: base.id.id,
             last: base.id.id,
             size: base.length,
             base_size: base.length,
@@ -118,6 +121,11 @@ impl Parts {
     /// Returns the id of the last part.
     pub(crate) fn last(&self) -> u64 {
         self.last
+    }
+
+    /// Returns whether a part of the same key is among these. Ids grow with time.
+    pub(crate) fn has(&self, part: PartId) -> bool {
+        (self.first..=self.last).contains(&part.id)
     }
 
     pub(crate) fn chain(&self) -> &Arc<Chain> {

@@ -15,7 +15,6 @@ use crate::{
     cache::Cache,
     metadata::{
         catalog::{Object, ObjectRef},
-        key_changes::Change,
         parts::Chain,
     },
 };
@@ -47,9 +46,7 @@ async fn collect(cache: &Cache) {
             for key in batch {
                 // A migration may swap the object between the two calls.
                 while let Some(part) = metadata.catalog.peek(key) {
-                    if metadata.catalog.remove(&part, Change::Evicted) {
-                        deletes.delete_in_background(&part, "replaced");
-                    }
+                    deletes.delete_part(&part);
                 }
             }
             for key in batch {

@@ -4,7 +4,7 @@
 //! lock on the replaced file is granted when the change is in effect, or immediately if no proxy runs.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{File, TryLockError},
     io::Write,
     os::unix::fs::MetadataExt,
     path::Path,

@@ -138,10 +138,8 @@ impl Ring {
         let flushed = self.tally(prefix).only(database);
         self.flushed += flushed.keys();
         self.tally.subtract_keys(&flushed);
-        let overlapping = self.tenants.iter().map(|(tenant, _)| tenant.clone());
-        let overlapping: Vec<Prefix> = overlapping.filter(|it| it.overlaps(prefix)).collect();
-        for tenant in overlapping {
-            if let Some(Holding { tally, .. }) = self.tenants.get_mut(&tenant) {
+        for (tenant, Holding { tally, .. }) in self.tenants.iter_mut() {
+            if tenant.overlaps(prefix) {
                 let is_within = tenant.len() >= prefix.len();
                 let gone = if is_within {
                     tally.only(database)
