@@ -65,7 +65,7 @@ pub enum Command {
     /// Starts a proxy that speaks Redis, and the nodes behind it: real
     /// processes that are started when they are needed and stopped when they
     /// hold nothing. Ctrl-C stops everything.
-    Up(up::Up),
+    Up(Box<up::Up>),
 
     /// Upload a file or a directory
     ///

@@ -34,7 +34,7 @@ mod flush;
 pub(crate) mod handover;
 mod metered_source;
 pub(crate) mod migration;
-mod object_reader;
+pub(crate) mod object_reader;
 mod open;
 mod pieces;
 mod placement;
@@ -48,15 +48,14 @@ mod small;
 pub(crate) mod value_reader;
 
 use std::{
-    ops::Range,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, ReadError, Source,
-    Terms, Upload, overwrite, upload,
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, Source, Terms, Upload,
+    overwrite, upload,
 };
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
@@ -68,6 +67,7 @@ use infinicache_wire::{
 };
 use tracing::warn;
 
+pub(crate) use self::reconcile::page;
 use self::{
     chunk_holders::ChunkHolders,
     commit::Commits,
@@ -78,9 +78,7 @@ use self::{
     quorum_call::QuorumCaller,
     reconcile::Reconciler,
     reservation::Reservations,
-    value_reader::ValueReader,
 };
-pub(crate) use self::{object_reader::ObjectReader, reconcile::page};
 use crate::{
     capacity::open_writes::{OpenWrites, RoomFor},
     gc_queue::GcQueue,
@@ -303,58 +301,6 @@ impl Cache {
     /// The keys that this handle holds.
     pub(crate) fn held(&self) -> &HeldKeys {
         &self.1
-    }
-
-    /// Begins to read a range of a value; its first pieces are there when this returns.
-    ///
-    /// # Errors
-    ///
-    /// Whatever keeps the first pieces from coming, but not a loss: that is `None`, as a miss is.
-    /// Members that cannot be reached are worth waiting for: they come back, or turn out to be
-    /// lost, and only then is it known which of the two the value is.
-    pub(crate) async fn read(
-        &self,
-        found: &ObjectRef,
-        range: Range<u64>,
-    ) -> Result<Option<ObjectReader>, ReadError> {
-        let Ok(reader) = ValueReader::new(self, &found.0, range) else {
-            self.0.holders.give_up_incomplete(&found.0);
-            return Ok(None);
-        };
-        let mut reader = reader.eager();
-        let length = reader.remaining();
-        let (have, need) = match reader.next().await {
-            Ok(first) => {
-                if let Some(pieces) = &first {
-                    self.keep_hot(&found.0, pieces);
-                }
-                return Ok(Some(ObjectReader {
-                    reader,
-                    write: found.0.write(),
-                    length,
-                    first,
-                    metrics: self.0.metrics.clone(),
-                }));
-            }
-            Err(Error::Lost { have, need }) => (have, need),
-            Err(error) => return Err(error.into()),
-        };
-        if found.0.is_dead() {
-            let text = "the value is replaced again and again";
-            return Err(ReadError::Replaced(Error::Unreachable(text.into())));
-        }
-        // They have moved while they were asked for: the object has enough of them. If a part is lost,
-        // the next attempt finds it missing.
-        if found.0.chunks_left() >= need || found.0.parts().is_some() {
-            let text = "the value's chunks keep moving";
-            return Err(ReadError::Unsettled(Error::Unreachable(text.into())));
-        }
-        if !found.0.residence.is_backed_up() {
-            warn!(object = ?found.0, have, need, "read of a lost value");
-            self.0.metrics.served().read_lost();
-        }
-        self.0.holders.give_up_lost(&found.0);
-        Ok(None)
     }
 
     /// Sends a value to the nodes; it becomes the one of its key at [`Upload::commit`]. The terms of

@@ -25,6 +25,7 @@ mod hub;
 mod invoke;
 mod key_flags;
 mod large_keys;
+mod named_keys;
 mod observe;
 mod outcome;
 mod pattern;

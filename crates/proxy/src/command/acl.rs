@@ -24,7 +24,6 @@ use super::{
     error_reply::{Answer, ErrorReply},
     permit,
     reply::{Reply, bulk, hexadecimal, ok},
-    runtime_changes,
     session::{Client, ServerContext},
     spec::admits,
     store::Store,
@@ -85,7 +84,9 @@ pub(super) async fn run<S: Store>(
             }
             let changed = accounts.change(&args[2], &args[3..]);
             changed.map_err(|bad| ErrorReply::quoting(format!("ERR {bad}")))?;
-            runtime_changes::record_users(state, &args[2..3]);
+            state
+                .runtime_changes
+                .record_users(state.store.now(), &args[2..3]);
             ok()
         }
         AclSubcommand::GetUser => match accounts.user(&args[2]) {
@@ -100,7 +101,9 @@ pub(super) async fn run<S: Store>(
             let mut names = args[2..].to_vec();
             names.retain(|name| accounts.user(name).is_some());
             let removed = accounts.remove(&names);
-            runtime_changes::record_users(state, &names);
+            state
+                .runtime_changes
+                .record_users(state.store.now(), &names);
             BytesFrame::Integer(removed as i64)
         }
         AclSubcommand::List => array(accounts.users().lines().map(bytes)),

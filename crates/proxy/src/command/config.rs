@@ -22,7 +22,7 @@ use super::{
     error_reply::ErrorReply,
     pattern::{Case, matches},
     reply::{Reply, ok},
-    runtime_changes,
+    runtime_changes::Settings,
     session::ServerContext,
     store::Store,
     subcommand,
@@ -48,7 +48,10 @@ pub(super) fn run<S: Store>(state: &ServerContext<S>, args: &[Bytes]) -> Result<
     match subcommand::find("config", &ACTIONS, args)? {
         ConfigSubcommand::Get => Ok(Reply::Map(get(state, &args[2..]))),
         ConfigSubcommand::Set => {
-            runtime_changes::change_settings(state, &args[2..])?;
+            let set = || set(state, &args[2..]);
+            state
+                .runtime_changes
+                .change_settings(state.store.now(), set)?;
             Ok(ok().into())
         }
         ConfigSubcommand::ResetStat => {
@@ -79,10 +82,7 @@ fn get<S>(state: &ServerContext<S>, patterns: &[Bytes]) -> BytesFrame {
 }
 
 /// Sets all parameters in `args`, or none. Returns the name and the new value of each that can change.
-pub(super) fn set<S>(
-    state: &ServerContext<S>,
-    args: &[Bytes],
-) -> Result<Vec<(&'static str, String)>, ErrorReply> {
+pub(super) fn set<S>(state: &ServerContext<S>, args: &[Bytes]) -> Result<Settings, ErrorReply> {
     let parameters = parameters::all(state);
     if !args.len().is_multiple_of(2) {
         return Err(ErrorReply::SYNTAX);

@@ -57,21 +57,6 @@ pub(super) fn run<S: Store, R: Input, W: Output>(
     ))
 }
 
-/// Describes the session again if users, settings or loaded scripts have changed.
-pub(super) fn refresh_description<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
-    let changes = session.presence.hub.changes();
-    let is_outdated =
-        |link: &FrontLink| !link.is_restoring && !link.is_running && link.described_at != changes;
-    if !session.front.as_deref().is_some_and(is_outdated) {
-        return;
-    }
-    let description = description::describe(session);
-    if let Some(link) = &mut session.front {
-        link.described_at = changes;
-        link.describe(description);
-    }
-}
-
 /// The proxy serves this connection only once the other side proves that it knows the pool's secret.
 pub(crate) fn expect_peer<S: Store, R, W>(session: &mut RedisSession<S, R, W>) {
     session.proof.is_needed = true;

@@ -1,8 +1,11 @@
-//! Decides whether a connection must close because its user has lost a permission.
+//! Closes a connection whose user has lost a permission that it uses.
 //!
 //! Commands are checked one by one. This covers what keeps running after its command has returned.
 
+use std::mem;
+
 use bytes::Bytes;
+use infinicache_connection::{Input, Output};
 use infinicache_wire::{control, front};
 
 use super::{
@@ -12,8 +15,25 @@ use super::{
     store::{Resources, Store},
 };
 
+impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
+    /// Ends the session if its user has lost the permission for something that it has started.
+    pub(super) fn check_permissions(&mut self) {
+        let changes = self.presence.hub.changes();
+        if mem::replace(&mut self.checked_at, changes) == changes || !is_revoked(self) {
+            return;
+        }
+        self.presence.is_closing = true;
+        if self.is_sending() {
+            self.presence.client.close("permission revoked");
+        } else {
+            // The reply to the command that revoked it may still be queued.
+            self.presence.client.inbox.close();
+        }
+    }
+}
+
 /// Returns whether the session's user could no longer start something that the session has started.
-pub(super) fn is_revoked<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> bool {
+fn is_revoked<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> bool {
     let has_transfers = !session.owned.is_nothing();
     let (account, presence) = (&session.client.account, &session.presence);
     let is_known = session.is_known();

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -15,12 +15,18 @@ use infinicache_wire::front::FrontCommand;
 use sha2::{Digest, Sha256};
 
 use super::{
-    access::users::Users, config, error_reply::ErrorReply, session::ServerContext, store::Store,
+    access::{accounts::Accounts, users::Users},
+    hub::Hub,
 };
 
+/// Names of parameters, and their new values.
+pub(super) type Settings = Vec<(&'static str, String)>;
+
 /// The parameters and users that commands have changed.
-#[derive(Debug, Default)]
-pub(super) struct RuntimeChanges(Mutex<Changes>);
+pub(super) struct RuntimeChanges {
+    hub: Arc<Hub>,
+    changes: Mutex<Changes>,
+}
 
 #[derive(Debug, Default)]
 struct Changes {
@@ -44,130 +50,140 @@ pub(super) struct RestoreCommands {
 
 impl Changes {
     /// Returns a time for a change that is later than all before.
-    fn next_time(&mut self, now_ms: u64) -> u64 {
-        self.latest = now_ms.max(self.latest.saturating_add(1));
-        self.latest
+    fn next_time(&self, now_ms: u64) -> u64 {
+        now_ms.max(self.latest.saturating_add(1))
     }
 
-    fn set<S>(
-        &mut self,
-        state: &ServerContext<S>,
-        pairs: &[Bytes],
-        at: u64,
-    ) -> Result<(), ErrorReply> {
-        let changed = config::set(state, pairs)?.into_iter();
+    fn record(&mut self, at: u64, settings: Settings, users: &[Bytes]) {
+        let settings = settings.into_iter();
         self.settings
-            .extend(changed.map(|(name, value)| (name, (at, value))));
+            .extend(settings.map(|(name, value)| (name, (at, value))));
+        self.users
+            .extend(users.iter().map(|name| (Bytes::copy_from_slice(name), at)));
         self.latest = self.latest.max(at);
-        state.hub.announce_change();
+    }
+}
+
+impl RuntimeChanges {
+    pub(super) fn new(hub: Arc<Hub>) -> Self {
+        let changes = Mutex::default();
+        Self { hub, changes }
+    }
+
+    /// Calls `set`, and records the parameters that it has changed.
+    pub(super) fn change_settings<E>(
+        &self,
+        now_ms: u64,
+        set: impl FnOnce() -> Result<Settings, E>,
+    ) -> Result<(), E> {
+        let mut changes = self.lock();
+        let at = changes.next_time(now_ms);
+        changes.record(at, set()?, &[]);
+        self.hub.announce_change();
         Ok(())
     }
-}
 
-/// Runs `CONFIG SET` with these names and values.
-pub(super) fn change_settings<S: Store>(
-    state: &ServerContext<S>,
-    pairs: &[Bytes],
-) -> Result<(), ErrorReply> {
-    let mut changes = lock(state);
-    let at = changes.next_time(state.store.now());
-    changes.set(state, pairs, at)
-}
-
-/// Records that a command has changed or deleted these users.
-pub(super) fn record_users<S: Store>(state: &ServerContext<S>, names: &[Bytes]) {
-    let mut changes = lock(state);
-    let at = changes.next_time(state.store.now());
-    let stamped = names.iter().map(|name| (Bytes::copy_from_slice(name), at));
-    changes.users.extend(stamped);
-    state.hub.announce_change();
-}
-
-/// Applies a parameter that was set `at` an earlier leader, if the caller `may`. Returns whether this
-/// proxy now has that value or a later one.
-pub(super) fn restore_setting<S>(
-    state: &ServerContext<S>,
-    at: u64,
-    pair: &[Bytes],
-    may: bool,
-) -> bool {
-    let mut changes = lock(state);
-    let known = str::from_utf8(&pair[0])
-        .ok()
-        .and_then(|name| changes.settings.get(name));
-    known.is_some_and(|(known, _)| *known >= at) || may && changes.set(state, pair, at).is_ok()
-}
-
-/// Applies a user that was changed `at` an earlier leader. Returns whether this proxy now has that user or
-/// a later one.
-///
-/// Refuses if the ACL or password file has changed since: reloading it would have replaced the user.
-pub(super) fn restore_user<S: Store>(
-    state: &ServerContext<S>,
-    at: u64,
-    base: &[u8],
-    name: &Bytes,
-    rules: &[u8],
-) -> bool {
-    let (mut changes, accounts) = (lock(state), state.accounts());
-    if changes.users.get(name).is_some_and(|known| *known >= at) {
-        return true;
+    /// Records that a command has changed or deleted these users.
+    pub(super) fn record_users(&self, now_ms: u64, names: &[Bytes]) {
+        let mut changes = self.lock();
+        let at = changes.next_time(now_ms);
+        changes.record(at, Settings::new(), names);
+        self.hub.announce_change();
     }
-    if digest(&accounts.configured()) != base {
-        return false;
+
+    /// Calls `set` for a parameter that was set `at` an earlier leader, unless it has that value or a
+    /// later one. Returns whether it has one now.
+    pub(super) fn restore_setting(
+        &self,
+        at: u64,
+        name: &[u8],
+        set: impl FnOnce() -> Option<Settings>,
+    ) -> bool {
+        let mut changes = self.lock();
+        let known = str::from_utf8(name)
+            .ok()
+            .and_then(|name| changes.settings.get(name));
+        if known.is_some_and(|(known, _)| *known >= at) {
+            return true;
+        }
+        let Some(settings) = set() else { return false };
+        changes.record(at, settings, &[]);
+        self.hub.announce_change();
+        true
     }
-    if rules.is_empty() {
-        accounts.remove(std::slice::from_ref(name));
-    } else {
-        let rules = rules
-            .split(|byte| *byte == b' ')
-            .map(Bytes::copy_from_slice);
-        let rules: Vec<Bytes> = ["reset".into()].into_iter().chain(rules).collect();
-        if accounts.change(name, &rules).is_err() {
+
+    /// Applies a user that was changed `at` an earlier leader. Returns whether this proxy now has that
+    /// user or a later one.
+    ///
+    /// Refuses if the ACL or password file has changed since: reloading it would have replaced the user.
+    pub(super) fn restore_user(
+        &self,
+        accounts: &Accounts,
+        at: u64,
+        base: &[u8],
+        name: &Bytes,
+        rules: &[u8],
+    ) -> bool {
+        let (mut changes, names) = (self.lock(), std::slice::from_ref(name));
+        if changes.users.get(name).is_some_and(|known| *known >= at) {
+            return true;
+        }
+        if digest(&accounts.configured()) != base {
             return false;
         }
+        if rules.is_empty() {
+            accounts.remove(names);
+        } else {
+            let rules = rules
+                .split(|byte| *byte == b' ')
+                .map(Bytes::copy_from_slice);
+            let rules: Vec<Bytes> = ["reset".into()].into_iter().chain(rules).collect();
+            if accounts.change(name, &rules).is_err() {
+                return false;
+            }
+        }
+        changes.record(at, Settings::new(), names);
+        self.hub.announce_change();
+        true
     }
-    changes.users.insert(Bytes::copy_from_slice(name), at);
-    changes.latest = changes.latest.max(at);
-    state.hub.announce_change();
-    true
-}
 
-/// Returns the commands that repeat all changes.
-pub(super) fn commands<S: Store>(state: &ServerContext<S>) -> RestoreCommands {
-    let (mut changes, announced) = (lock(state), state.hub.changes());
-    if let Some((_, commands)) = changes.encoded.as_ref().filter(|(at, _)| *at == announced) {
-        return commands.clone();
+    /// Returns the commands that repeat all changes.
+    pub(super) fn commands(&self, accounts: &Accounts) -> RestoreCommands {
+        let (mut changes, announced) = (self.lock(), self.hub.changes());
+        if let Some((_, commands)) = changes.encoded.as_ref().filter(|(at, _)| *at == announced) {
+            return commands.clone();
+        }
+        let settings = changes
+            .settings
+            .iter()
+            .map(|(name, (at, value))| FrontCommand::Setting {
+                at: *at,
+                name: Bytes::from_static(name.as_bytes()),
+                value: value.clone().into(),
+            });
+        let commands = RestoreCommands {
+            settings: encode(settings),
+            users: encode(changed_users(accounts, &changes.users)),
+        };
+        changes.encoded = Some((announced, commands.clone()));
+        commands
     }
-    let settings = changes
-        .settings
-        .iter()
-        .map(|(name, (at, value))| FrontCommand::Setting {
-            at: *at,
-            name: Bytes::from_static(name.as_bytes()),
-            value: value.clone().into(),
-        });
-    let commands = RestoreCommands {
-        settings: encode(settings),
-        users: encode(changed_users(state, &changes.users)),
-    };
-    changes.encoded = Some((announced, commands.clone()));
-    commands
+
+    fn lock(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Returns the users among `changed` that differ from the configured ones.
-fn changed_users<S: Store>(
-    state: &ServerContext<S>,
-    changed: &BTreeMap<Bytes, u64>,
-) -> Vec<FrontCommand> {
+fn changed_users(accounts: &Accounts, changed: &BTreeMap<Bytes, u64>) -> Vec<FrontCommand> {
     if changed.is_empty() {
         return Vec::new();
     }
-    let configured = state.accounts().configured();
+    let configured = accounts.configured();
     let base = digest(&configured);
     let configured = BTreeMap::from_iter(configured);
     let command = |(name, at): (&Bytes, &u64)| {
-        let user = state.accounts().user(name);
+        let user = accounts.user(name);
         (user.as_deref() != configured.get(name)).then(|| FrontCommand::Account {
             at: *at,
             base: base.clone(),
@@ -189,12 +205,4 @@ fn encode(commands: impl IntoIterator<Item = FrontCommand>) -> Bytes {
         request::encode(&mut encoded, &command.encode());
     }
     encoded.freeze()
-}
-
-fn lock<S>(state: &ServerContext<S>) -> MutexGuard<'_, Changes> {
-    state
-        .runtime_changes
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
 }

@@ -24,14 +24,13 @@ use super::{
     backlog::{Backlog, Item, PendingValue, Sending},
     encoding_bounds::EncodingBounds,
     error_reply::ErrorReply,
-    front::{self, link::FrontLink, peer::Proof},
+    front::{link::FrontLink, peer::Proof},
     hub::{Hub, monitors::SeenCommand},
     latency::LatencyMonitor,
     observe::{CommandRecord, CommandResult, Observe},
     outcome::ToSend,
     presence::{Presence, ReplyMode},
     reply::{Reply, hexadecimal},
-    revocation,
     runtime_changes::RuntimeChanges,
     script::library::Scripts,
     send::ReplySender,
@@ -87,6 +86,7 @@ impl<S: Store> ServerContext<S> {
         let hub = Arc::new(Hub::new(store.key_changes()));
         Self {
             store,
+            runtime_changes: RuntimeChanges::new(hub.clone()),
             hub,
             observer,
             accounts: Accounts::default(),
@@ -99,7 +99,6 @@ impl<S: Store> ServerContext<S> {
             slow_log: Arc::default(),
             latency: LatencyMonitor::default(),
             encodings: EncodingBounds::default(),
-            runtime_changes: RuntimeChanges::default(),
             secret: None,
         }
     }
@@ -204,7 +203,7 @@ pub(crate) struct RedisSession<S: Store, R, W> {
     /// Whether the peer knows the pool's secret.
     pub(super) proof: Proof,
     /// The number of [changes](Hub::changes) at which its permissions were last checked.
-    checked_at: u64,
+    pub(super) checked_at: u64,
     /// How the command that is being run was answered.
     pub(super) result: CommandResult,
     /// Bytes of values that went in and out with it.
@@ -322,21 +321,6 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         })
     }
 
-    /// Ends the session if its user has lost the permission for something that it has started.
-    fn check_permissions(&mut self) {
-        let changes = self.presence.hub.changes();
-        if mem::replace(&mut self.checked_at, changes) == changes || !revocation::is_revoked(self) {
-            return;
-        }
-        self.presence.is_closing = true;
-        if self.backlog.as_ref().is_some_and(Backlog::is_sending) {
-            self.presence.client.close("permission revoked");
-        } else {
-            // The reply to the command that revoked it may still be queued.
-            self.presence.client.inbox.close();
-        }
-    }
-
     /// Waits for a command. Without one, whether others have called the session, which else ends.
     async fn wait(&mut self) -> Result<(Option<Command>, bool), Error> {
         let mut is_called = false;
@@ -365,7 +349,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             };
             match self.connection.next_command(stop).await {
                 // It is being sent what it has asked for.
-                Err(Error::Idle(_)) if self.backlog.as_ref().is_some_and(Backlog::is_sending) => {}
+                Err(Error::Idle(_)) if self.is_sending() => {}
                 // It waits for what others do.
                 Err(Error::Idle(_)) if self.presence.listens() => {}
                 // It may have a write open, and send its units over other connections.
@@ -374,6 +358,11 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             }
         };
         Ok((command, is_called))
+    }
+
+    /// Returns whether a task is sending replies that the client is slow to read.
+    pub(super) fn is_sending(&self) -> bool {
+        self.backlog.as_ref().is_some_and(Backlog::is_sending)
     }
 
     /// Whether the client has yet to be sent replies that it does not read.
@@ -393,7 +382,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
 
     /// Queues the marks that the client's front is due, if there is a front.
     fn mark_for_front(&mut self) {
-        front::refresh_description(self);
+        self.refresh_description();
         if let Some(front) = &mut self.front {
             front.mark(&mut self.connection, || self.store.committed());
         }

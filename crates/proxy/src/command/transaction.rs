@@ -21,7 +21,6 @@ use infinicache_connection::{Error, Input, Output};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
-pub(super) use self::queue::named_keys;
 use self::{queue::CommandQueue, state::Transaction, watched::WatchedKeys};
 use super::{
     arguments::keys,

@@ -121,7 +121,7 @@ impl FinalBackup {
         let mut proxies = self.cache.settings().proxies.clone();
         let is_pool_deleted = !self.cache.nodes().platform().empty_for().is_zero();
         if is_pool_deleted || proxies.wait_for(|it| !all_stop(it)).await.is_err() {
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 

@@ -8,7 +8,7 @@ use infinicache_tiers::{BlockCache, BlockReader, TierError};
 use tracing::warn;
 
 use crate::{
-    cache::{self, Cache, ObjectReader},
+    cache::{self, Cache, object_reader::ObjectReader},
     metadata::{catalog::Object, key_changes::Change},
 };
 

@@ -29,6 +29,7 @@ use super::super::{
     call::Call,
     error_reply::{Answer, ErrorReply},
     hub::monitors::SeenCommand,
+    named_keys::named_keys,
     outcome::{Done, Outcome, ToSend},
     permit, pipeline,
     presence::Presence,
@@ -39,7 +40,6 @@ use super::super::{
     spec::{Spec, Verb, admits},
     store::{ScriptTurn, Store, StoredValue, ValueStream},
     table,
-    transaction::named_keys,
 };
 use crate::{database::Database, metadata::key_changes};
 

@@ -7,11 +7,11 @@ use infinicache_wire::front::FrontCommand;
 use super::super::{
     hub::tracking::{Tracking, TrackingMode},
     presence::{Presence, ReplyMode},
-    runtime_changes,
     session::RedisSession,
     spec::Topic,
     store::Store,
 };
+use super::link::FrontLink;
 use crate::database::Database;
 
 /// Longest description: that of a client with some thousand subscriptions.
@@ -40,11 +40,32 @@ impl Description {
     }
 }
 
+impl<S: Store, R, W> RedisSession<S, R, W> {
+    /// Describes the session again if users, settings or loaded scripts have changed.
+    pub(in crate::command) fn refresh_description(&mut self) {
+        let changes = self.presence.hub.changes();
+        let is_outdated = |link: &FrontLink| {
+            !link.is_restoring && !link.is_running && link.described_at != changes
+        };
+        if !self.front.as_deref().is_some_and(is_outdated) {
+            return;
+        }
+        let description = describe(self);
+        if let Some(link) = &mut self.front {
+            link.described_at = changes;
+            link.describe(description);
+        }
+    }
+}
+
 /// Returns the commands that restore a session, or `None` if it has to end with this proxy.
 pub(super) fn describe<S: Store, R, W>(session: &RedisSession<S, R, W>) -> Option<Bytes> {
     let (client, presence) = (&session.client, &session.presence);
     let mut description = Description::default();
-    let changes = runtime_changes::commands(&session.state);
+    let changes = session
+        .state
+        .runtime_changes
+        .commands(session.state.accounts());
     // Password hashes are for fronts that know the pool's secret. Clients of others have to reconnect.
     if !changes.users.is_empty() && !session.proof.is_given {
         return None;

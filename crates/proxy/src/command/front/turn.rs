@@ -16,13 +16,12 @@ use tokio::time;
 use super::{
     super::{
         access::accounts::Accounts,
-        auth, dispatch,
+        auth, config, dispatch,
         error_reply::ErrorReply,
         hub::message::Message,
         observe::CommandResult,
         presence::ReplyMode,
         reply::{Flow, ok},
-        runtime_changes,
         session::RedisSession,
         spec::{Spec, TransactionVerb, Verb},
         store::Store,
@@ -228,21 +227,16 @@ async fn run_own<S: Store, R: Input, W: Output>(
             let place = (session.store.database(), key);
             session.transaction.continue_from(&place, &stamp);
         }
-        FrontCommand::Setting { at, name, value } => {
-            let call = ["CONFIG".into(), "SET".into(), name, value];
-            let may =
-                is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
-            let is_restored = runtime_changes::restore_setting(&session.state, at, &call[2..], may);
-            fail_unless(session, is_restored);
-        }
+        FrontCommand::Setting { at, name, value } => restore_setting(session, at, name, value),
         FrontCommand::Account {
             at,
             base,
             name,
             rules,
         } => {
-            let is_restored = is_peer(session)
-                && runtime_changes::restore_user(&session.state, at, &base, &name, &rules);
+            let (changes, accounts) = (&session.state.runtime_changes, session.state.accounts());
+            let is_restored =
+                is_peer(session) && changes.restore_user(accounts, at, &base, &name, &rules);
             fail_unless(session, is_restored);
         }
         FrontCommand::Missed => session.transaction.miss(),
@@ -280,6 +274,23 @@ fn prove<S: Store, R: Input, W: Output>(
 fn log_in<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, name: &Bytes) {
     let is_known = is_peer(session) && auth::log_in_by_name(session, name);
     fail_unless(session, is_known);
+}
+
+/// Applies a parameter if the front or the session's user may. It is enough if another session has.
+fn restore_setting<S: Store, R, W>(
+    session: &mut RedisSession<S, R, W>,
+    at: u64,
+    name: Bytes,
+    value: Bytes,
+) {
+    let call = ["CONFIG".into(), "SET".into(), name, value];
+    let may = is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
+    let set = || may.then(|| config::set(&session.state, &call[2..]).ok())?;
+    let is_restored = session
+        .state
+        .runtime_changes
+        .restore_setting(at, &call[2], set);
+    fail_unless(session, is_restored);
 }
 
 /// Returns whether a front that knows the pool's secret is restoring the session.

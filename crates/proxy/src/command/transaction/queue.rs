@@ -10,7 +10,8 @@ use super::super::{
     error_reply::ErrorReply,
     large_keys,
     mset::{self, ReceivedMSet},
-    rename, select,
+    named_keys::named_keys,
+    select,
     set::{self, ReceivedSet},
     spec::{Spec, ValueVerb, Verb},
     store::Store,
@@ -106,20 +107,6 @@ impl<S: Store> Queued<S> {
             *database = select::database(&args[1]).unwrap_or(here);
         }
     }
-}
-
-/// Returns the keys that a command names when it runs in the database `here`.
-pub(in crate::command) fn named_keys<'a>(
-    spec: &'a Spec,
-    args: &'a [Bytes],
-    here: Database,
-) -> impl Iterator<Item = (Database, Bytes)> + 'a {
-    let elsewhere = match spec.verb {
-        Verb::Values(ValueVerb::Copy | ValueVerb::Move) => rename::elsewhere(here, args),
-        _ => None,
-    };
-    let keys = spec.keys.among(args);
-    keys.map(move |key| (here, key.clone())).chain(elsewhere)
 }
 
 impl<S: Store> CommandQueue<S> {

@@ -165,7 +165,10 @@ impl Object {
     /// Returns the parts of the value if this is a head.
     pub(crate) fn parts(&self) -> Option<&Parts> {
         // Checking the size first keeps ordinary reads within the first two cache lines.
-        (self.stored_size() == 0).then(|| self.parts.as_deref())?
+        if self.stored_size() > 0 {
+            return None;
+        }
+        self.parts.as_deref()
     }
 
     /// Returns whether its key is an [internal](crate::internal_key) one.
