@@ -213,7 +213,12 @@ async fn a_node_serves_its_health_and_metrics() {
         );
     }
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
-        let prefixes = ["infinicache_node_", "infinicache_build_info", "process_"];
+        let prefixes = [
+            "infinicache_node_",
+            "infinicache_build_info",
+            "infinicache_files_stale",
+            "process_",
+        ];
         assert!(prefixes.iter().any(|it| line.starts_with(it)), "{line}");
     }
 }

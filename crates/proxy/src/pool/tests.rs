@@ -209,7 +209,9 @@ impl Pool {
 
     fn counted(&self, what: &str) -> u64 {
         let text = self.nodes.0.records.metrics.render(|_| {});
-        let line = text.lines().find(|line| line.starts_with(what));
+        // A deprecated label may follow the one that is asked for.
+        let series = what.trim_end_matches('}');
+        let line = text.lines().find(|line| line.starts_with(series));
         let count = line.and_then(|line| line.rsplit(' ').next());
         count.expect("it is shown from the start").parse().unwrap()
     }
