@@ -163,8 +163,8 @@ async fn a_replica_takes_over_with_the_latest_valid_files() {
     write(&files, "policies", "b/* ttl=1h\n");
     until_metric(next.admin, "infinicache_files_stale", 0.0).await;
     until("the follower has reloaded both files", async || {
-        // The leader reloads each file twice: as a replica, and for its term.
-        (events(&cluster, "file_reloaded").len() >= 6).then_some(())
+        // Both replicas reload both files, and the leader's term the users.
+        (events(&cluster, "file_reloaded").len() >= 5).then_some(())
     })
     .await;
 

@@ -232,7 +232,7 @@ async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
         platform.mount(keys);
         let processes = platform.pods() + 1;
         until("all have heard of it", async || {
-            let heard = platform.logged("what is in the files has changed");
+            let heard = platform.logged("file_reloaded");
             (heard == step * processes).then_some(())
         })
         .await;

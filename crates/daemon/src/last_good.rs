@@ -17,6 +17,8 @@ pub struct LastGood<T>(Arc<Mutex<Option<Parsed<T>>>>);
 struct Parsed<T> {
     text: Vec<u8>,
     value: Arc<T>,
+    /// The error that was logged since the file was last valid.
+    logged: Option<String>,
 }
 
 impl<T> LastGood<T> {
@@ -34,30 +36,42 @@ impl<T> LastGood<T> {
         parse: impl FnOnce(&[u8], Option<&T>) -> anyhow::Result<T>,
     ) -> anyhow::Result<Arc<T>> {
         let mut last = self.lock();
-        if let Some(last) = &*last {
+        if let Some(last) = &mut *last {
             if last.text == text {
+                last.logged = None;
                 return Ok(last.value.clone());
             }
             ensure_complete(&text, &last.text)?;
         }
         let value = Arc::new(parse(&text, last.as_ref().map(|it| &*it.value))?);
-        Ok(last.insert(Parsed { text, value }).value.clone())
+        let logged = None;
+        Ok(last
+            .insert(Parsed {
+                text,
+                value,
+                logged,
+            })
+            .value
+            .clone())
     }
 
-    /// Logs `error` and returns the last valid value instead.
+    /// Logs `error`, unless it was the last one, and returns the last valid value instead.
     ///
     /// # Errors
     ///
     /// Returns `error` if the file has never been valid.
     pub fn fall_back(&self, error: anyhow::Error) -> anyhow::Result<Arc<T>> {
-        let Some(last) = &*self.lock() else {
+        let Some(last) = &mut *self.lock() else {
             return Err(error);
         };
-        warn!(
-            event = "file_stale",
-            error = format!("{error:#}"),
-            "cannot reload the file; keeping its last valid content"
-        );
+        let error = format!("{error:#}");
+        if last.logged.as_ref() != Some(&error) {
+            warn!(
+                event = "file_stale",
+                error, "cannot reload the file; keeping its last valid content"
+            );
+            last.logged = Some(error);
+        }
         Ok(last.value.clone())
     }
 
