@@ -21,6 +21,7 @@ use crate::{
     pages,
     platform::start_run,
     redis::Redis,
+    successor,
     world::{Run, WAKES, World},
 };
 
@@ -250,8 +251,9 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
         };
         let listed = listed.get(&member).copied().unwrap_or(0);
         if held != Some(listed) {
+            let chunks = successor::chunk_ids(&instance);
             found.push(format!(
-                "node {} holds {held:?} chunks, {listed} are listed for {member:?}",
+                "node {} holds {held:?} chunks, {listed} are listed for {member:?}: {chunks:?}",
                 instance.id
             ));
         }

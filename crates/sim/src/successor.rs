@@ -56,17 +56,9 @@ impl Responder {
     /// `None` if it has not begun.
     fn of(instance: Instance, key: &[u8]) -> Option<Self> {
         let link = instance.inside.get()?.clone();
-        let mut chunks = Vec::new();
-        let mut after = None;
-        while let Reply::Done { bytes, .. } = link.call(Request::Inventory { after }) {
-            let entries = inventory::read_page(bytes).expect("a node tells what it holds");
-            let Some(last) = entries.last() else { break };
-            after = Some(last.chunk);
-            let labelled = entries
-                .into_iter()
-                .filter_map(|it| Some((it.clone(), label::decode(it.label).ok()?)));
-            chunks.extend(labelled.filter(|(_, label)| label.key == key));
-        }
+        let labelled = inventory_of(&link).into_iter();
+        let labelled = labelled.filter_map(|it| Some((it.clone(), label::decode(it.label).ok()?)));
+        let chunks = labelled.filter(|(_, label)| label.key == key).collect();
         Some(Self {
             instance,
             link,
@@ -93,6 +85,23 @@ impl Responder {
             _ => None,
         }
     }
+}
+
+fn inventory_of(link: &LocalLink) -> Vec<InventoryEntry> {
+    let (mut all, mut after) = (Vec::new(), None);
+    while let Reply::Done { bytes, .. } = link.call(Request::Inventory { after }) {
+        let entries = inventory::read_page(bytes).expect("a node tells what it holds");
+        let Some(last) = entries.last() else { break };
+        after = Some(last.chunk);
+        all.extend(entries);
+    }
+    all
+}
+
+/// Returns the complete chunks of an instance, as logs name them.
+pub(crate) fn chunk_ids(instance: &Instance) -> Vec<String> {
+    let entries = instance.inside.get().into_iter().flat_map(inventory_of);
+    entries.map(|entry| entry.chunk.to_string()).collect()
 }
 
 /// The instances that hold chunks of a key.

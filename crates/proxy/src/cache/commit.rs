@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     capacity::open_writes::OpenWrite,
-    gc_queue::GcQueue,
+    gc_queue::{GcQueue, GcTask},
     metadata::{
         Metadata,
         catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
@@ -372,6 +372,17 @@ impl Commits {
         self.quorum.call_at_once(request, &mut finish).await;
         let spare = write.code.parity();
         self.quorum.call(spare, request, &mut finish).await;
+        // If the write was aborted meanwhile, its `Free` may have been lost with a link while this call
+        // completed the chunk over the next one.
+        if self.writes.open().get(write.id).is_none() {
+            for (index, member) in (0..).zip(members) {
+                let chunk = ChunkId {
+                    write: write.id,
+                    index,
+                };
+                self.reclaimer.push(GcTask::Free(chunk, member.id));
+            }
+        }
         let incomplete = finish.quorum.incomplete();
         if incomplete.is_empty() {
             return Ok(incomplete);
