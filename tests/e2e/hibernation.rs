@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Certificates, Cluster, Options, PATIENCE, until},
+    cluster::{Certificates, Cluster, Options, PATIENCE, SECRET, until},
     fronts::Front,
     resp::Raw,
     scratch::Scratch,
@@ -260,10 +260,15 @@ async fn a_stalled_read_or_write_keeps_it_awake() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_client_of_a_front_lets_it_sleep_and_keeps_its_session() {
-    let cluster = Cluster::start(hibernating).await;
-    let front = Front::start(&cluster).await;
+    let cluster = Cluster::start(|up| hibernating(up).env("INFINICACHE_SECRET", SECRET)).await;
+    let front = Front::start_with(&cluster, &[("INFINICACHE_SECRET", SECRET)]).await;
     let mut client = front.raw().await;
-    assert_eq!(client.ask("SELECT 2").await, "+OK");
+    // In one piece, so that the cache cannot fall asleep in between.
+    let session = "SELECT 2\r\nCONFIG SET slowlog-max-len 7\r\nACL SETUSER app on >pw ~* +@all\r\nAUTH app pw";
+    assert_eq!(client.ask(session).await, "+OK");
+    for _ in 0..3 {
+        assert_eq!(client.line().await, "+OK");
+    }
     cluster.until_asleep().await;
     tokio::select! {
         () = until_an_idle_cache_sleeps() => {}
@@ -273,4 +278,9 @@ async fn an_idle_client_of_a_front_lets_it_sleep_and_keeps_its_session() {
     let mut direct = cluster.raw().await;
     assert_eq!(direct.ask("SELECT 2").await, "+OK");
     assert_eq!(direct.ask("EXISTS key").await, ":1");
+    assert_eq!(direct.ask("AUTH app pw").await, "+OK");
+    direct.ask("CONFIG GET slowlog-max-len").await;
+    for expected in ["$15", "slowlog-max-len", "$1", "7"] {
+        assert_eq!(direct.line().await, expected);
+    }
 }

@@ -118,6 +118,21 @@ async fn a_value_that_loses_a_part_to_eviction_is_a_miss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_pool_keeps_the_early_pieces_of_an_active_upload() {
+    let cluster = Cluster::start(|up| up.nodes(6).memory("8MiB")).await;
+    let (mut redis, value) = (cluster.redis().await, Value::new(1, 100 * (16 << 10)));
+    let filler = Value::new(2, 1 << 20).bytes();
+    for start in (0..value.size).step_by(16 << 10) {
+        let () = query(&mut redis, "SET", (start, &filler)).await;
+        let end = start + (16 << 10);
+        let length: u64 = query(&mut redis, "APPEND", ("k", value.part(start, end))).await;
+        assert_eq!(length, end);
+    }
+    assert!(dbsize(&mut redis).await < 50);
+    value.assert_is(&query::<Vec<u8>>(&mut redis, "GET", "k").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_in_pieces_is_backed_up_whole() {
     let store = Scratch::new("pieces");
     let cluster = Cluster::start(|up| {

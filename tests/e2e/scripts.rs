@@ -42,6 +42,11 @@ async fn transfers_to_undeclared_keys_neither_deadlock_nor_show_in_part() {
         &ACCOUNTS.map(|it| (it, 0)),
     )
     .await;
+    // Earlier runs that declare both keys must not make later ones careless.
+    let mut redis = cluster.redis().await;
+    for _ in 0..20 {
+        let () = query(&mut redis, "EVAL", (TRANSFER, 2, "a", "b", "b")).await;
+    }
     let is_over = AtomicBool::new(false);
     let client = async |number: usize| {
         let (mut redis, mut random) = (cluster.redis().await, Random::new(&number.to_string()));

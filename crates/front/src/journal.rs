@@ -176,8 +176,8 @@ impl Journal {
     }
 
     /// Returns whether the session needs no proxy until its next command: it waits for no reply or
-    /// message, and has only settings that any proxy restores.
-    pub(crate) fn is_dormant(&self) -> bool {
+    /// message, and has only settings that can be restored later. For users that takes the pool's secret.
+    pub(crate) fn is_dormant(&self, has_secret: bool) -> bool {
         let Some(mut rest) = self.session.as_deref().filter(|_| self.commands.is_empty()) else {
             return false;
         };
@@ -187,6 +187,8 @@ impl Journal {
                 (b"HELLO" | b"SELECT", _)
                 | (b"SCRIPT", b"LOAD")
                 | (b"CLIENT", b"SETNAME" | b"SETINFO") => {}
+                (name, _) if name == FrontCommand::SETTING.as_bytes() => {}
+                (name, _) if has_secret && FrontCommand::names_user(name) => {}
                 _ => return false,
             }
             rest = &rest[length..];

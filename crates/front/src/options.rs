@@ -20,6 +20,8 @@ pub struct FrontOptions {
     pub drain_timeout: Duration,
     /// How long a client waits for a proxy that serves it.
     pub failover_wait: Duration,
+    /// Whether it knows the pool's secret, so that it can restore the sessions of all users.
+    pub has_secret: bool,
     /// Whether clients are accepted. While they are not, those that are connected are served on, and
     /// others may be accepted from the same socket by who else listens there.
     pub accepts: watch::Receiver<bool>,
@@ -41,6 +43,7 @@ impl Default for FrontOptions {
             deadline: Duration::from_secs(30),
             drain_timeout: Duration::from_secs(20),
             failover_wait: Duration::from_secs(10),
+            has_secret: false,
             accepts: watch::channel(true).1,
             leader_tls_port: watch::channel(None).1,
             counters: Arc::default(),

@@ -119,7 +119,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 return Err(SessionError::Bound("the session cannot be restored"));
             }
             // The cache may be falling asleep, and an idle client must not wake it again.
-            let is_dormant = ended == Ended::Away && lock(self.journal).is_dormant();
+            let is_dormant =
+                ended == Ended::Away && lock(self.journal).is_dormant(self.options.has_secret);
             if is_dormant && leader.is_external() && !self.commands.has_some() {
                 let is_asked = draining.run_until_cancelled(self.commands.is_asked()).await;
                 if !is_asked.transpose()?.unwrap_or(false) {

@@ -3,13 +3,14 @@
 //! - [`catalog`]: the objects, by key and by last use;
 //! - [`key_locks`]: one change of a key at a time;
 //! - [`key_changes`]: who wants to hear of them;
-//! - [`parts`]: values that are being written in pieces;
+//! - [`parts`]: values that are being written in pieces; [`heads`]: when they were last used;
 //! - [`tombstones`]: deleted values that a later run could still find;
 //! - [`read_leases`]: remote reads that keep an object from being freed;
 //! - [`quotas`]: how much each tenant may have;
 //! - [`removals`]: the latest values that are gone.
 
 pub(crate) mod catalog;
+pub(crate) mod heads;
 pub(crate) mod key_changes;
 pub(crate) mod key_locks;
 pub(crate) mod parts;
@@ -30,6 +31,7 @@ use infinicache_tiers::Log;
 
 use self::{
     catalog::{Catalog, Object, ObjectRef, Tally},
+    heads::Heads,
     key_locks::{HeldKeys, KeyLocks},
     parts::Chains,
     quotas::{QuotaOwner, Quotas},
@@ -54,6 +56,7 @@ pub(crate) struct Metadata {
     pub(crate) catalog: Catalog,
     pub(crate) key_locks: KeyLocks,
     pub(crate) chains: Chains,
+    pub(crate) heads: Heads,
     pub(crate) tombstones: Arc<Tombstones>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
@@ -84,6 +87,7 @@ impl Metadata {
             catalog: Catalog::default(),
             key_locks: KeyLocks::default(),
             chains: Chains::default(),
+            heads: Heads::default(),
             tombstones,
             read_leases: ReadLeases::default(),
             quotas: Quotas::default(),

@@ -51,6 +51,7 @@ impl Front {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
             let (first, probe, reach) = self.servers.pool(secret.clone())?;
+            let has_secret = secret.is_some();
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
@@ -58,6 +59,7 @@ impl Front {
             info!(address = %listener.local_addr()?, proxy = %first, "serving");
             let options = FrontOptions {
                 failover_wait: self.failover_wait,
+                has_secret,
                 ..FrontOptions::default()
             };
             let entrances = vec![Arc::new(listener).into()];

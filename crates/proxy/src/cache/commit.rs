@@ -278,6 +278,7 @@ impl Commits {
             self.reclaimer.clone(),
         )
         .with_parts(commit_record.parts.clone());
+        self.metadata.heads.insert(&object);
         object.residence.set_class(write.class);
         self.writes.return_unused(&write, &object);
         let replaced = match &commit_record.same {

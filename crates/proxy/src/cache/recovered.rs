@@ -39,6 +39,7 @@ impl ChunkHolders {
             }
             let parts = internal.parts_of(&recovered);
             let object = Object::found(recovered, self.reclaimer.clone()).with_parts(parts);
+            self.metadata.heads.insert(&object);
             holders.clear();
             object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
             for (index, member) in &holders {

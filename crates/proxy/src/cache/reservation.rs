@@ -320,11 +320,12 @@ impl Reservations {
         if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
             return EvictionClass::Later;
         }
-        // A part goes with its value, so not while that is being changed.
-        if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key())
-            && self.metadata.may_cover(&owner)
-        {
-            return EvictionClass::Later;
+        // A part goes with its value: not while that is being changed, nor before it is the coldest.
+        if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key()) {
+            let last_use = self.metadata.heads.stamp(&owner).unwrap_or(0);
+            if object.reference_bit().raise(last_use) || self.metadata.may_cover(&owner) {
+                return EvictionClass::Later;
+            }
         }
         let is_unread = object.residence.is_read_for_backup() || Catalog::would_free(object, 0);
         let leases = self.metadata.read_leases.count(object.write());

@@ -4,7 +4,7 @@
 //! ```
 //!
 //! A script is atomic: it locks the keys that it declares before it starts and any other key at its
-//! first use, and keeps all locks until it ends. [`KeyUse`](super::script::library::KeyUse) decides which
+//! first use, and keeps all locks until it ends. `script::key_use` decides which
 //! scripts run concurrently.
 //!
 //! A script has a thread of its own, which has the client's task run its commands.
@@ -33,12 +33,13 @@ const UNKNOWN: ErrorReply = ErrorReply::text("NOSCRIPT No matching script. Pleas
 
 /// Returns the turn that the script in `args` needs.
 pub(super) fn turn(scripts: &Scripts, form: EvalForm, args: &[Bytes]) -> ScriptTurn {
-    let digest = if form.is_by_digest {
-        Digest::parse(&args[1])
+    let script = if form.is_by_digest {
+        Digest::parse(&args[1]).and_then(|digest| scripts.get(digest))
     } else {
-        Some(Digest::of(&args[1]))
+        Some(Script::new(args[1].clone()))
     };
-    digest.map_or(ScriptTurn::Concurrent, |it| scripts.key_use(it).turn())
+    // An unknown script may be loaded earlier in the same transaction.
+    script.map_or(ScriptTurn::Exclusive, |it| scripts.turn(&it))
 }
 
 /// Runs a script.

@@ -4,6 +4,7 @@
 //!
 //! Manages the [library]: the scripts that can be called by their digest, and those that are running.
 
+mod key_use;
 pub(super) mod library;
 mod preserved;
 

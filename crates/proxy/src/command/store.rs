@@ -280,7 +280,7 @@ pub(crate) enum KeyHistory {
 /// Whether a script runs concurrently with other scripts of its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScriptTurn {
-    /// It is expected to use only the keys that it declares.
+    /// It uses only the keys that it declares.
     Concurrent,
     /// It may lock more keys while it runs. Such scripts take turns, so they cannot deadlock.
     Exclusive,

@@ -146,7 +146,7 @@ pub(crate) async fn finish_flushes(cache: Cache) {
     let mut failures = 0;
     loop {
         time::sleep(FLUSH_PAUSE.wait(failures)).await;
-        if cache.is_open().is_err() {
+        if cache.metadata().catalog.flushes().is_empty() || cache.is_open().is_err() {
             continue;
         }
         stall_point("finish_flushes").await;

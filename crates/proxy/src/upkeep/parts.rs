@@ -41,6 +41,7 @@ async fn collect(cache: &Cache) {
     loop {
         time::sleep(COLLECT_EVERY).await;
         let chains = metadata.chains.take_unused(may_go);
+        chains.iter().for_each(|it| metadata.heads.forget(it.key()));
         let keys: Vec<_> = chains.iter().flat_map(|it| it.part_keys()).collect();
         for batch in keys.chunks(BATCH) {
             for key in batch {
@@ -57,7 +58,7 @@ async fn collect(cache: &Cache) {
     }
 }
 
-/// Drops values that lack a part, and keeps the parts of values in use from looking cold.
+/// Drops values that have lost a part with its nodes.
 async fn check(cache: &Cache) {
     loop {
         time::sleep(CHECK_EVERY).await;
@@ -76,17 +77,9 @@ async fn check(cache: &Cache) {
 }
 
 fn check_parts(cache: &Cache, head: &Arc<Object>) {
-    let metadata = cache.metadata();
-    let is_in_use = head.reference_bit().idle() <= 2 * CHECK_EVERY;
-    for key in head.parts().into_iter().flat_map(|parts| parts.keys()) {
-        let part = if is_in_use {
-            metadata.find(&key)
-        } else {
-            metadata.peek(&key)
-        };
-        if part.is_none() {
-            return cache.holders().give_up_incomplete(head);
-        }
+    let mut keys = head.parts().into_iter().flat_map(|parts| parts.keys());
+    if keys.any(|key| cache.metadata().catalog.peek(&key).is_none()) {
+        cache.holders().give_up_incomplete(head);
     }
 }
 

@@ -67,9 +67,11 @@ impl FrontCommand {
     /// The first word of [`Self::Again`].
     pub const AGAIN: &str = "IC.AGAIN";
 
+    /// The first word of [`Self::Setting`].
+    pub const SETTING: &str = "IC.SETTING";
+
     const USER: &str = "IC.USER";
     const CERTIFICATE: &str = "IC.CERTIFICATE";
-    const SETTING: &str = "IC.SETTING";
     const ACCOUNT: &str = "IC.ACCOUNT";
     const MISSED: &str = "IC.MISSED";
     const SINCE: &str = "IC.SINCE";
@@ -86,6 +88,11 @@ impl FrontCommand {
         Self::AHEAD,
         Self::BEGIN,
     ];
+
+    /// Returns whether `name` is the first word of [`Self::User`] or [`Self::Account`].
+    pub fn names_user(name: &[u8]) -> bool {
+        name == Self::USER.as_bytes() || name == Self::ACCOUNT.as_bytes()
+    }
 
     /// Its words.
     pub fn encode(&self) -> Vec<Bytes> {

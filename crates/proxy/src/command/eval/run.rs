@@ -35,7 +35,7 @@ use super::super::{
     presence::Presence,
     read::{self, Reading},
     reply::Reply,
-    script::library::{BUSY, KeyUse, LONGEST_WAIT, Running},
+    script::library::{BUSY, LONGEST_WAIT, Running},
     session::{Client, ServerContext},
     spec::{Spec, Verb, admits},
     store::{ScriptTurn, Store, StoredValue, ValueStream},
@@ -78,11 +78,10 @@ impl Invocation<'_> {
             presence,
             ..
         } = call;
-        let key_use = state.scripts.key_use(self.script.digest);
         let turn = match client.context {
             // `EXEC` has taken the turn together with its keys.
             Context::Transaction => ScriptTurn::Concurrent,
-            _ => key_use.turn(),
+            _ => state.scripts.turn(&self.script),
         };
         let declared = self.keys.iter().map(|key| (store.database(), key.clone()));
         let declared: Vec<_> = declared.collect();
@@ -117,7 +116,6 @@ impl Invocation<'_> {
             is_read_only: self.is_read_only,
             may_take_memory: self.may_take_memory,
             running: &running,
-            key_use: &key_use,
             locked: declared.into_iter().collect(),
             lock_memory: 0,
         };
@@ -132,10 +130,7 @@ impl Invocation<'_> {
             thread.await
         };
         match time::timeout_at(deadline.into(), answering).await {
-            Ok(Ok(answer)) => {
-                key_use.count_run();
-                Ok(answer)
-            }
+            Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err(ErrorReply::text("ERR the script failed")),
             Err(_) => {
                 running.stop.now(TOO_LONG);
@@ -170,7 +165,6 @@ struct Commands<'a, S: Store> {
     is_read_only: bool,
     may_take_memory: bool,
     running: &'a Arc<Running>,
-    key_use: &'a KeyUse,
     /// The keys that the script has declared or used.
     locked: HashSet<(Database, Bytes)>,
     lock_memory: usize,
@@ -244,12 +238,7 @@ impl<S: Store> Commands<'_, S> {
     /// Locks the keys of a command until the script ends.
     async fn lock(&mut self, store: &S, spec: &Spec, args: &[Bytes]) -> Result<(), ErrorReply> {
         let mut keys: Vec<_> = named_keys(spec, args, store.database()).collect();
-        // `KEYS`, `SCAN` and the like depend on keys that nothing declares.
-        let uses_all_keys = keys.is_empty() && matches!(spec.verb, Verb::Values(_));
         keys.retain(|key| !self.locked.contains(key));
-        if uses_all_keys || !keys.is_empty() {
-            self.key_use.mark_undeclared();
-        }
         let bytes: usize = keys.iter().map(|(_, key)| key.len() + LOCK_OVERHEAD).sum();
         self.lock_memory += bytes;
         if self.lock_memory > LOCK_MEMORY {

@@ -1,10 +1,9 @@
 //! The scripts that clients can call by their digest, and those that are running.
 
 use std::{
-    convert::Infallible,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -16,6 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     super::{error_reply::ErrorReply, store::ScriptTurn},
+    key_use,
     preserved::PreservedScripts,
 };
 
@@ -34,17 +34,10 @@ pub(in crate::command) const LONGEST_WAIT: Duration = Duration::from_secs(30);
 pub(in crate::command) const BUSY: ErrorReply =
     ErrorReply::text("BUSY too many scripts are running");
 
-/// For how many scripts the [`KeyUse`] is remembered.
-const KEY_USES: usize = 10_000;
-
-/// Runs with declared keys only, after which a script stops taking turns.
-const TRUSTED_AFTER: u64 = 16;
-
 /// All that is known of scripts.
 #[derive(Debug)]
 pub(in crate::command) struct Scripts {
-    texts: Cache<Digest, Bytes, Weight>,
-    key_uses: Cache<Digest, Arc<KeyUse>>,
+    texts: Cache<Digest, (Bytes, ScriptTurn), Weight>,
     pub(in crate::command) preserved: PreservedScripts,
     running: Mutex<Vec<Weak<Running>>>,
     pub(in crate::command) slots: Arc<Semaphore>,
@@ -58,41 +51,11 @@ pub(in crate::command) struct Running {
     pub(in crate::command) has_written: AtomicBool,
 }
 
-/// Whether the earlier runs of a script used keys that they had not declared.
-///
-/// Two scripts that lock keys while they run can deadlock, and a script that has written cannot be
-/// rolled back. So scripts take turns until they have proved to use declared keys only. Atomicity does
-/// not depend on this guess: if it is wrong and two scripts do deadlock, their time limit ends them.
-#[derive(Debug, Default)]
-pub(in crate::command) struct KeyUse {
-    runs: AtomicU64,
-    has_undeclared: AtomicBool,
-}
-
-impl KeyUse {
-    /// Returns the turn that the next run needs.
-    pub(in crate::command) fn turn(&self) -> ScriptTurn {
-        if self.runs.load(Relaxed) < TRUSTED_AFTER || self.has_undeclared.load(Relaxed) {
-            ScriptTurn::Exclusive
-        } else {
-            ScriptTurn::Concurrent
-        }
-    }
-
-    pub(in crate::command) fn count_run(&self) {
-        self.runs.fetch_add(1, Relaxed);
-    }
-
-    pub(in crate::command) fn mark_undeclared(&self) {
-        self.has_undeclared.store(true, Relaxed);
-    }
-}
-
 #[derive(Clone, Debug)]
 struct Weight;
 
-impl Weighter<Digest, Bytes> for Weight {
-    fn weight(&self, _: &Digest, text: &Bytes) -> u64 {
+impl Weighter<Digest, (Bytes, ScriptTurn)> for Weight {
+    fn weight(&self, _: &Digest, (text, _): &(Bytes, ScriptTurn)) -> u64 {
         OVERHEAD + text.len() as u64
     }
 }
@@ -101,7 +64,6 @@ impl Default for Scripts {
     fn default() -> Self {
         Self {
             texts: Cache::with_weighter(1_000, MEMORY, Weight),
-            key_uses: Cache::new(KEY_USES),
             preserved: PreservedScripts::default(),
             running: Mutex::default(),
             slots: Arc::new(Semaphore::new(AT_ONCE)),
@@ -112,15 +74,14 @@ impl Default for Scripts {
 impl Scripts {
     /// The script of a digest, if its text is known.
     pub(in crate::command) fn get(&self, digest: Digest) -> Option<Script> {
-        let text = self.texts.get(&digest)?;
+        let (text, _) = self.texts.get(&digest)?;
         Some(Script { text, digest })
     }
 
-    /// Returns how the earlier runs of a script used keys.
-    pub(in crate::command) fn key_use(&self, digest: Digest) -> Arc<KeyUse> {
-        let new = || Ok::<_, Infallible>(Arc::default());
-        let Ok(key_use) = self.key_uses.get_or_insert_with(&digest, new);
-        key_use
+    /// Returns the turn that a script needs.
+    pub(in crate::command) fn turn(&self, script: &Script) -> ScriptTurn {
+        let kept = self.texts.get(&script.digest);
+        kept.map_or_else(|| key_use::turn(&script.text), |(_, turn)| turn)
     }
 
     /// Remembers a script.
@@ -128,7 +89,8 @@ impl Scripts {
         if self.texts.get(&script.digest).is_none() {
             // A copy of its own, or the text would hold the read buffer that it came in.
             let text = Bytes::copy_from_slice(&script.text);
-            self.texts.insert(script.digest, text);
+            self.texts
+                .insert(script.digest, (text, key_use::turn(&script.text)));
         }
     }
 

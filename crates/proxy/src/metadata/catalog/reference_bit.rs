@@ -47,6 +47,11 @@ impl ReferenceBit {
         self.used.store(other.used.load(Relaxed), Relaxed);
     }
 
+    /// Ranks the object no lower than `stamp`. Returns whether it ranked lower.
+    pub(crate) fn raise(&self, stamp: u64) -> bool {
+        self.stamp.fetch_max(stamp, Relaxed) < stamp
+    }
+
     /// Orders an object that an earlier proxy wrote by the time of that write. Its reads are unknown.
     pub(crate) fn rank_by_write(&self, version: Version) {
         self.stamp.store(version.counter.min(FIRST_STAMP), Relaxed);
