@@ -66,7 +66,7 @@ impl Drop for Redis {
 fn compare(script: &str, args: impl Strategy<Value = Vec<Vec<u8>>>) {
     let redis = RefCell::new(Redis::start());
     let ours = Script::new(script.to_owned().into());
-    let compared = TestRunner::default().run(&args, |args| {
+    let compared = TestRunner::deterministic().run(&args, |args| {
         let args: Vec<Bytes> = args.into_iter().map(Bytes::from).collect();
         let ours = run(&ours, &[], &args, &Stop::default(), |_| BytesFrame::Null);
         prop_assert_eq!(ours, redis.borrow_mut().eval(script, &args));
@@ -176,9 +176,16 @@ fn json_is_written_and_read_as_it_is_set() {
 fn any_bytes_are_the_same_message_pack_or_none() {
     let kinds = prop_oneof![any::<u8>(), 0x80..0xe0_u8, Just(1)];
     let bytes = prop::collection::vec(kinds, 1..20).prop_map(|bytes| vec![bytes]);
+    // The order of a map that has a table as a key depends on that table's address.
     let script = "local read = {pcall(cmsgpack.unpack, ARGV[1])} \
         if not read[1] then return 'refused' end \
-        return {#read, cmsgpack.pack(unpack(read)), cmsgpack.unpack_one(ARGV[1]), \
+        local function has_table_key(value) \
+            for key, inner in pairs(type(value) == 'table' and value or {}) do \
+                if type(key) == 'table' or has_table_key(inner) then return true end \
+            end \
+        end \
+        local packed = cmsgpack.pack(unpack(read)) \
+        return {#read, has_table_key(read) and #packed or packed, cmsgpack.unpack_one(ARGV[1]), \
         (cmsgpack.unpack_limit(ARGV[1], 2, 1))}";
     compare(script, bytes);
 }
