@@ -103,10 +103,16 @@ mod tests {
             \r\n# Keyspace\r\ndb2:keys=3,expires=1,avg_ttl=0\r\n";
         assert_eq!(text, expected);
         assert_eq!(rendered(&["NOSUCH"], Figures::default()), "");
-        let default = rendered(&[], Figures::default());
+        // Only the headings are compared: CPU time advances between two calls.
+        let headings = |wanted: &[&str]| {
+            let text = rendered(wanted, Figures::default());
+            let headings = text.lines().filter(|line| line.starts_with('#'));
+            headings.collect::<String>()
+        };
+        let default = headings(&[]);
         assert!(default.contains("# Errorstats") && !default.contains("# Commandstats"));
-        assert_eq!(rendered(&["DEFAULT"], Figures::default()), default);
-        assert!(rendered(&["ALL"], Figures::default()).contains("# Latencystats"));
+        assert_eq!(headings(&["DEFAULT"]), default);
+        assert!(headings(&["ALL"]).contains("# Latencystats"));
     }
 
     #[test]
