@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Secret, control::NodeStatus};
 
+/// Annotation on the Knative Services of memory nodes: the number of nodes that the operator may create.
+/// While fewer exist, a write waits for new nodes before it evicts.
+pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
+
 /// How a cache is, as its proxy sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,6 +23,8 @@ pub struct CacheReport {
     pub objects: u64,
     /// How many of them are on no node.
     pub parked_objects: u64,
+    /// Bytes of the parked values.
+    pub parked_bytes: u64,
     /// The backing store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreReport>,
@@ -47,8 +53,21 @@ pub struct CacheReport {
     pub repair_backlog_bytes: u64,
     /// Chunks that were rebuilt, since the proxy started.
     pub repaired_chunks: u64,
-    /// Values that were lost since then.
+    /// Values lost since then, including those that the proxy found lost when it took over.
     pub lost_objects: u64,
+    /// Identifies the leader's term: the counters restart when it changes. 0 if not reported.
+    pub epoch: u64,
+    /// Whether the leader reached too few nodes to recover the content, and started empty.
+    pub restarted_empty: bool,
+    /// Number of the degraded objects that lack no chunk, and only wait to leave a draining node.
+    pub evacuating_objects: u64,
+    /// Seconds since a value was last evicted because the pool had no room, if that has happened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_eviction_seconds: Option<u64>,
+    /// Number of memory nodes that the proxy needs now or soon. The operator creates that many, up to
+    /// `nodes.max`. Proxies of 0.1.0 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wanted_nodes: Option<usize>,
     /// What was moved in the last minutes, the latest last.
     pub throughput: Vec<ThroughputSample>,
     /// The last commands that took long, the latest first.
