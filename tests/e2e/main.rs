@@ -36,7 +36,7 @@
 //! - `restart`: the proxy fails;
 //! - `classes`, `backing_store`, `origin`: what is behind memory; `jobs`: policies with an end;
 //! - `full_store`, `final_backup`, `eviction`: a store or a pool without room, and a cache that stops;
-//! - `shrunken`: nodes that are gone for good;
+//! - `growth`: a pool that grows and shrinks with its content; `shrunken`: nodes that are gone for good;
 //! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
 //! - `hibernation`: proxies that end while the cache is idle;
 //! - `feature_pairs`: features together; `last_good_files`: proxies that start with a broken file;
@@ -86,6 +86,7 @@ mod flush;
 mod fronts;
 mod frozen;
 mod full_store;
+mod growth;
 mod half_written;
 mod hibernation;
 mod jobs;

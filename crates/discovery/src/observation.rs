@@ -25,6 +25,8 @@ pub struct ServiceSeen {
     pub class: NodeClass,
     /// Whether the platform says that it can.
     pub ready: bool,
+    /// How many memory nodes an operator may create for the pool, if this Service says so.
+    pub max_nodes: Option<usize>,
 }
 
 /// A process of the platform.

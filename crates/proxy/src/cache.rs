@@ -7,7 +7,7 @@
 //! It is made of parts, each of which owns what it decides:
 //!
 //! - `open`: a write gets members, and room on them; `placement`: which members; `reservation`:
-//!   what goes for it;
+//!   what goes for it; `room`: when it waits for the pool to grow instead;
 //! - `small`: a small value is stored in one exchange; `placement_group`: on the members of a
 //!   placement group;
 //! - `commit`: members complete their chunks, then the metadata changes;
@@ -44,6 +44,7 @@ mod reconcile;
 mod recovered;
 mod recovered_internal;
 mod reservation;
+mod room;
 mod small;
 pub(crate) mod value_reader;
 
@@ -62,7 +63,7 @@ use infinicache_host::{fail_point, watch};
 use infinicache_membership::Epoch;
 use infinicache_tiers::Log;
 use infinicache_wire::{
-    MemberId, NodeClass, Request, Version, WriteId,
+    MemberId, Request, Version, WriteId,
     control::{Opened, Placed, ProxyStatus},
 };
 use tracing::warn;
@@ -73,6 +74,7 @@ use self::{
     commit::Commits,
     delete::{ChunkDisposal, Deletes},
     metered_source::MeteredSource,
+    migration::Migration,
     open::Writes,
     placement::{Placement, PlacementPolicy},
     quorum_call::QuorumCaller,
@@ -80,7 +82,11 @@ use self::{
     reservation::Reservations,
 };
 use crate::{
-    capacity::open_writes::{OpenWrites, RoomFor},
+    capacity::{
+        growth::{Growth, GrowthPolicy},
+        open_writes::{OpenWrites, RoomFor},
+        sizing::Widths,
+    },
     gc_queue::GcQueue,
     hot_cache::HotCache,
     metadata::{
@@ -106,6 +112,10 @@ pub(crate) struct Settings {
     pub(crate) epoch: Epoch,
     /// What a node is thought to hold before one has told.
     pub(crate) presumed_capacity: u64,
+    /// The fewest nodes that values are kept on. `None` means the full width of the code.
+    pub(crate) min_nodes: Option<usize>,
+    /// How long a write may wait for the pool to grow before it evicts.
+    pub(crate) scale_up_wait: Duration,
     /// How long placing a write may take, wakes and all.
     pub(crate) place_deadline: Duration,
     /// The longest value that is stored in one exchange, and kept in the hot cache.
@@ -121,10 +131,10 @@ pub(crate) struct Settings {
 
 /// The cache. Clones are handles to the same.
 ///
-/// One that [holds](Self::hold) keys may change them as if it were alone. One with a class opens
-/// [migrations](migration) to it.
+/// One that [holds](Self::hold) keys may change them as if it were alone. One with a [`Migration`]
+/// opens its writes as that.
 #[derive(Clone)]
-pub(crate) struct Cache(Arc<CacheParts>, HeldKeys, Option<NodeClass>);
+pub(crate) struct Cache(Arc<CacheParts>, HeldKeys, Option<Migration>);
 
 struct CacheParts {
     settings: Settings,
@@ -185,17 +195,25 @@ impl Cache {
             deadline: settings.place_deadline,
             seed: settings.epoch.get(),
         };
+        let growth = GrowthPolicy {
+            widths: Widths::new(settings.code, settings.min_nodes),
+            wait_limit: settings.scale_up_wait,
+            presumed_capacity: settings.presumed_capacity,
+        };
+        let growth = Arc::new(Growth::new(growth, nodes.clone()));
         let placement = Placement::new(
             policy,
+            growth.clone(),
             nodes.clone(),
             settings.policies.clone(),
             latencies.clone(),
         );
-        let reservations = Reservations::new(metadata.clone(), deletes.clone());
+        let reservations = Reservations::new(metadata.clone(), deletes.clone(), growth.clone());
         let writes = Writes {
             open: Arc::new(OpenWrites::new(settings.epoch.clone())),
             placement: Arc::new(placement),
             reservations: Arc::new(reservations),
+            growth,
             deletes: deletes.clone(),
             reclaimer: reclaimer.clone(),
             metrics: metrics.clone(),
@@ -498,8 +516,8 @@ impl Pool for Cache {
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let key = Bytes::copy_from_slice(key);
-        if let Some(class) = self.2 {
-            return Box::pin(self.0.writes.open_migration(key, size, class)).await;
+        if let Some(migration) = self.2 {
+            return Box::pin(self.0.writes.open_migration(key, size, migration)).await;
         }
         self.0
             .writes

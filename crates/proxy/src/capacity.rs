@@ -11,8 +11,10 @@
 //! was waited for in vain counts as pinned.
 
 pub(crate) mod backup_requests;
+pub(crate) mod growth;
 pub(crate) mod open_writes;
 pub(crate) mod pressure;
+pub(crate) mod sizing;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -66,7 +68,7 @@ impl Share {
 )]
 pub(crate) struct InsufficientCapacity {
     pub(crate) member: Arc<Member>,
-    needed: u64,
+    pub(crate) needed: u64,
     free: u64,
     capacity: u64,
     retired: u64,
@@ -82,6 +84,8 @@ pub(crate) enum Outlook {
     BeingFreed,
     /// There will be once the victims are backed up, and can be parked.
     BeingBackedUp,
+    /// There may be once the pool has grown, or its chunks are rebalanced.
+    Growing,
     /// There will be if what may not go at this moment may later.
     Uncertain,
     /// What may ever go is too little.
@@ -89,7 +93,7 @@ pub(crate) enum Outlook {
 }
 
 impl InsufficientCapacity {
-    fn on(share: &Share, needed: u64, outlook: Outlook) -> Self {
+    pub(crate) fn on(share: &Share, needed: u64, outlook: Outlook) -> Self {
         let member = share.member.clone();
         Self {
             needed,
@@ -141,6 +145,25 @@ impl CapacityPlanner {
             members.iter().for_each(|member| member.memory.take(bytes));
         }
         is_free
+    }
+
+    /// Takes the bytes of each share if all that it needs later is free too, with `headroom` to spare.
+    ///
+    /// # Errors
+    ///
+    /// The first share that lacks room. Nothing is taken then.
+    pub(crate) fn reserve_leaving<'a>(
+        &self,
+        shares: &'a [Share],
+        headroom: impl Fn(&Share) -> u64,
+    ) -> Result<(), &'a Share> {
+        let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lacks_room = |it: &&Share| it.member.memory.free() < it.in_all + headroom(it);
+        if let Some(share) = shares.iter().find(lacks_room) {
+            return Err(share);
+        }
+        shares.iter().for_each(|it| it.member.memory.take(it.bytes));
+        Ok(())
     }
 
     /// Takes the bytes of each share, evicting what must go of what may.

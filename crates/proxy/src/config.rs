@@ -86,6 +86,24 @@ pub struct Config {
     )]
     pub parity: usize,
 
+    /// Keep values on as few as this many nodes, but at least parity + 1, while they fit. The code widens
+    /// as the content grows. By default, large values always use data + parity nodes
+    #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
+    pub min_nodes: Option<usize>,
+
+    /// How long a write waits for new nodes or rebalancing before it evicts; 0 evicts immediately
+    #[arg(long, env = "INFINICACHE_SCALE_UP_WAIT", default_value = "20s", value_parser = parse_duration)]
+    pub scale_up_wait: Duration,
+
+    /// Rate limit for moving chunks to emptier nodes and for re-encoding values, each; client traffic
+    /// counts against it. 0 disables both
+    #[arg(
+        long,
+        env = "INFINICACHE_REBALANCE_BYTES_PER_SECOND",
+        default_value = "256MiB"
+    )]
+    pub rebalance_bytes_per_second: ByteSize,
+
     /// Largest value
     #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES", default_value = "16GiB")]
     pub max_object_bytes: ByteSize,

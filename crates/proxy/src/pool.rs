@@ -33,7 +33,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod listener;
 pub(crate) mod member;
 mod member_link;
-mod member_memory;
+pub(crate) mod member_memory;
 mod members;
 mod membership;
 mod node_list;

@@ -349,10 +349,17 @@ fn run_upkeep(
     for _ in 0..config.evacuations {
         tasks.spawn(upkeep::evacuation::run(cache(), queue(), rate));
     }
-    tasks.spawn(upkeep::scale_down::run(
-        cache(),
+    let (scale_down, rate) = (
         settings::scale_down(config),
-    ));
+        config.rebalance_bytes_per_second.0,
+    );
+    let limiter = (rate > 0).then(|| RateLimiter::new(cache().metrics().clone(), rate, 1));
+    if cache().writes().growth.widths().are_elastic() {
+        tasks.spawn(upkeep::reencode::run(cache(), scale_down, limiter.clone()));
+    }
+    tasks.spawn(upkeep::rebalance::run(cache(), queue(), limiter));
+    tasks.spawn(upkeep::scale_up::run(cache()));
+    tasks.spawn(upkeep::scale_down::run(cache(), scale_down));
     tasks.spawn(upkeep::pool_deletion::run(cache()));
     tasks.spawn(upkeep::scrub::run(cache(), config.scrub_bytes_per_second.0));
 }

@@ -109,6 +109,8 @@ async fn fill(world: Arc<World>, id: u32) {
                 if_absent: false,
                 after: 0,
             }
+        } else if world.swarm.is_elastic {
+            Invocation::Delete { key }
         } else {
             Invocation::Get { key }
         };

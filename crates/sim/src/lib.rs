@@ -115,6 +115,8 @@ fn play(scenario: &Scenario) -> Outcome {
             };
             let swarm = if scenario.has_classes {
                 swarm.with_classes()
+            } else if scenario.is_elastic {
+                swarm.elastic()
             } else {
                 swarm
             };

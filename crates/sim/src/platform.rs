@@ -226,6 +226,12 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
     ];
     let beside_others = beside_others.into_iter().filter(|_| world.has_replicas());
     let mut options = ProxyFlags::parse_from(flags.into_iter().chain(beside_others)).options;
+    // Clients give up sooner than real ones.
+    options.proxy.scale_up_wait = Duration::from_secs(3);
+    if world.swarm.is_elastic {
+        options.proxy.min_nodes = Some(0);
+        options.proxy.consolidate_after = Duration::from_secs(2);
+    }
     if let (Some(store), Some(bucket)) = (world.swarm.store, &world.bucket) {
         let tiers = &mut options.proxy.tiers;
         tiers.bucket = Some(Arc::new(bucket.clone()));

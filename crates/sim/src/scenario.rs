@@ -13,6 +13,8 @@ pub struct Scenario {
     pub has_store: bool,
     /// Whether it has nodes with disks behind those in memory.
     pub has_classes: bool,
+    /// Whether its pool starts on few nodes, and widens and narrows its code with the content.
+    pub is_elastic: bool,
     /// The history that a teller sets, instead of a drawn one.
     pub directed: Option<Directed>,
     /// The fail points that are on.
@@ -30,6 +32,7 @@ impl Scenario {
             replicas: 1,
             has_store: false,
             has_classes: false,
+            is_elastic: false,
             directed: None,
             left_out: Vec::new(),
             log: false,
@@ -56,6 +59,15 @@ impl Scenario {
     pub fn with_classes(self) -> Self {
         Self {
             has_classes: true,
+            ..self
+        }
+    }
+
+    /// Makes the pool start on few nodes and grow.
+    #[must_use]
+    pub fn elastic(self) -> Self {
+        Self {
+            is_elastic: true,
             ..self
         }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Swarm {
     pub(crate) parity: usize,
     /// What each node may hold.
     pub(crate) node_memory: u64,
+    /// Whether the code widens and narrows with the content.
+    pub(crate) is_elastic: bool,
     /// Whether proxies keep small values in memory.
     pub(crate) has_hot_cache: bool,
     /// How far the clock of a later run may be behind.
@@ -166,6 +168,7 @@ impl Swarm {
             data,
             parity,
             node_memory: 64 << 20,
+            is_elastic: false,
             has_hot_cache: false,
             skew: 0,
             dead_after: "40s",
@@ -238,6 +241,21 @@ impl Swarm {
         }
     }
 
+    /// Returns the same with an elastic code, and so little memory that values are re-encoded and moved.
+    pub(crate) fn elastic(self) -> Self {
+        let node_memory = match self.theme {
+            Theme::IdlePool => self.node_memory,
+            _ => one_of(&[320 << 10, 640 << 10]),
+        };
+        Self {
+            is_elastic: true,
+            sizes: Weighted::new(&[(Size::Small, 2), (Size::Medium, 15), (Size::Large, 3)]),
+            pause: self.pause.max(2_500),
+            node_memory,
+            ..self
+        }
+    }
+
     pub(crate) fn has_disk(&self, name: usize) -> bool {
         name + self.disks >= self.names
     }
@@ -276,6 +294,7 @@ impl Swarm {
             data,
             parity,
             node_memory: if is_tight { 1 << 20 } else { 64 << 20 },
+            is_elastic: false,
             has_hot_cache: chance(50),
             // Where all nodes may go at once, no node may be left that knows the time of the run before.
             skew: match faults {

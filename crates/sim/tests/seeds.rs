@@ -148,6 +148,13 @@ fn nothing_is_wrong_with_classes_of_nodes() {
 }
 
 #[test]
+fn nothing_is_wrong_while_the_pool_grows_and_shrinks() {
+    for replicas in [1, 2] {
+        hold_all(|it| it.with_replicas(replicas).elastic(), moves_values);
+    }
+}
+
+#[test]
 fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
     hold_all(
         |it| it.with_classes().with_store().with_replicas(2),

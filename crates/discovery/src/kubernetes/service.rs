@@ -1,7 +1,10 @@
 //! What is read of an object: no more than is used, and nothing taken for granted.
 
 use http::Uri;
-use infinicache_wire::class::{CLASS_LABEL, ParseClassError};
+use infinicache_wire::{
+    cache_report::MAX_NODES_ANNOTATION,
+    class::{CLASS_LABEL, ParseClassError},
+};
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
@@ -36,10 +39,14 @@ pub(super) fn read_service(object: &DynamicObject) -> Result<ServiceSeen, Unusab
     });
     let url = url.ok_or_else(|| Unusable::Url(text.chars().take(200).collect()))?;
     let class = object.labels().get(CLASS_LABEL).map(|it| it.parse());
+    let max_nodes = object.annotations().get(MAX_NODES_ANNOTATION);
     Ok(ServiceSeen {
         url,
         class: class.transpose()?.unwrap_or_default(),
         ready: is_ready(object),
+        max_nodes: max_nodes
+            .and_then(|it| it.parse::<u16>().ok())
+            .map(usize::from),
     })
 }
 

@@ -23,6 +23,7 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
             .filter(|node| node.member.is_some() && node.class.is_memory())
     };
     let all = cache.metadata().catalog.tally(&Prefix::default());
+    let last_eviction = cache.writes().reservations.since_last_eviction();
     CacheReport {
         closed: closed(cache),
         objects: all.keys(),
@@ -36,6 +37,8 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
         capacity_bytes: awake().map(|node| node.capacity).sum(),
         used_bytes: awake().map(|node| node.used).sum(),
         released: released(cache),
+        wanted_nodes: Some(cache.writes().growth.update(|it| it.wanted_nodes())),
+        last_eviction_seconds: last_eviction.map(|it| it.as_secs()),
         nodes,
         repair_backlog_bytes: queue.bytes(),
         repaired_chunks: cache.metrics().upkeep().repaired_chunks(),

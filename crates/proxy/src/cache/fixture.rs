@@ -34,6 +34,8 @@ impl OneNode {
             max_object_bytes: 1 << 30,
             epoch: Epoch::beginning(1, 0),
             presumed_capacity: 1 << 30,
+            min_nodes: None,
+            scale_up_wait: Duration::ZERO,
             place_deadline: Duration::from_secs(8),
             small_value: 16 << 10,
             hot_cache_bytes: 1 << 20,

@@ -14,6 +14,14 @@ use tracing::{Instrument, debug_span};
 use super::{Cache, value_reader::ValueReader};
 use crate::metadata::{catalog::Object, key_locks::HeldKeys};
 
+/// Where a value is rewritten.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Migration {
+    pub(super) class: NodeClass,
+    /// Whether it fails rather than evict other values or reduce the parity.
+    pub(super) is_optional: bool,
+}
+
 /// Writes an object to nodes of `class`, with the code that there are enough for; whether that took
 /// its place.
 ///
@@ -25,19 +33,38 @@ pub(crate) async fn migrate(
     object: &Arc<Object>,
     class: NodeClass,
 ) -> Result<bool, Error> {
+    let is_optional = false;
+    run(cache, object, Migration { class, is_optional }).await
+}
+
+/// Like [`migrate`] to memory, but evicts nothing and keeps the full parity.
+///
+/// # Errors
+///
+/// Also [`Error::OutOfMemory`] if there is no free room for a second copy.
+pub(crate) async fn reencode_in_free_room(
+    cache: &Cache,
+    object: &Arc<Object>,
+) -> Result<bool, Error> {
+    let (class, is_optional) = (NodeClass::Memory, true);
+    run(cache, object, Migration { class, is_optional }).await
+}
+
+async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Result<bool, Error> {
+    let class = migration.class;
     if object.is_dead() {
         return Ok(false);
     }
     let (from, size) = (cache.holders().class_of(object), object.size());
     let source = ValueReader::new(cache, object, 0..size)?.into_source();
-    let target = Cache(cache.0.clone(), HeldKeys::default(), Some(class));
+    let target = Cache(cache.0.clone(), HeldKeys::default(), Some(migration));
     let span = debug_span!("migration", write = %object.write(), size, %class);
     let sending = Box::pin(upload(&target, object.key(), Some(size), source)).instrument(span);
     let pressure = cache.writes().reservations.pressures.of(from);
     let upload = tokio::select! {
         biased;
         upload = sending => upload?,
-        () = pressure.blocked.notified(), if from != class => return Ok(false),
+        () = pressure.blocked.notified(), if from != class || migration.is_optional => return Ok(false),
     };
     let is_moved = commit_in_place(cache, upload, object).await?;
     if is_moved && from != class {

@@ -13,10 +13,13 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::debug;
 
-use super::{delete::Deletes, placement::Placement, reservation::Reservations};
+use super::{
+    delete::Deletes, migration::Migration, placement::Placement, reservation::Reservations,
+};
 use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
+        growth::Growth,
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, RoomFor},
     },
     gc_queue::{GcQueue, GcTask},
@@ -31,6 +34,7 @@ pub(crate) struct Writes {
     pub(super) open: Arc<OpenWrites>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) reservations: Arc<Reservations>,
+    pub(crate) growth: Arc<Growth>,
     pub(super) deletes: Deletes,
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) metrics: Arc<Metrics>,
@@ -72,6 +76,11 @@ impl Writes {
         if classes.len() > 1 && size.is_some_and(|size| self.is_overbooked(classes[0], size)) {
             classes.rotate_left(1);
         }
+        let narrowed = self.placement.code_if_narrowed(&key, classes[0], size);
+        let mut admitted = match narrowed {
+            Some(code) => Some(Box::pin(self.growth.admit(code, size)).await),
+            None => None,
+        };
         let mut refusal = None;
         // What a class cannot take overflows to the next.
         for class in classes {
@@ -82,6 +91,10 @@ impl Writes {
                 };
                 let write =
                     OpenWrite::new(self.open.next_id(), key.clone(), code, size, blind, members);
+                if let Some((admission, waiting_since)) = admitted.take() {
+                    let mut state = write.state();
+                    (state.admission, state.waiting_since) = (Some(admission), waiting_since);
+                }
                 self.open_write(write.with_room_for(room_for)).await
             };
             match opening.await {
@@ -119,16 +132,20 @@ impl Writes {
                 .is_some_and(|others| others.saturating_add(size) > half)
     }
 
-    /// Opens the write by which the value of `key` migrates to nodes of `class`.
+    /// Opens the write by which the value of `key` migrates.
     pub(super) async fn open_migration(
         &self,
         key: Bytes,
         size: Option<u64>,
-        class: NodeClass,
+        Migration { class, is_optional }: Migration,
     ) -> Result<Opened, Error> {
         let (code, members) = self.place(&key, size, class, &[]).await?;
+        if is_optional && code.parity() < self.placement.full_code(&key, size).parity() {
+            return Err(Error::Unreachable("too few nodes for its parity".into()));
+        }
         let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
         write.migrates = true;
+        write.is_optional = is_optional;
         let from = self
             .deletes
             .metadata
@@ -171,8 +188,14 @@ impl Writes {
     pub(super) async fn open_write(&self, write: OpenWrite) -> Result<Opened, Error> {
         let (id, code, first) = (write.id, write.code, write.first());
         let ids = write.state().members.iter().map(|it| it.id).collect();
-        self.open.insert(Arc::new(write));
-        let reserved = match self.ensure_capacity(id, first).await {
+        let write = Arc::new(write);
+        self.open.insert(write.clone());
+        let reserved = if write.is_optional {
+            self.take_all_unused(&write)
+        } else {
+            self.ensure_capacity(id, first).await
+        };
+        let reserved = match reserved {
             Ok(reserved) => reserved,
             Err(error) => {
                 self.give_up(id);
@@ -292,6 +315,10 @@ impl Writes {
                 in_all: total.max(share) - taken,
             };
             let shares: Vec<Share> = state.members.iter().map(of_member).collect();
+            if let Some(outcome) = self.take_while_growing(&write, &mut state, &shares) {
+                let outcome = outcome.inspect(|()| write.has_taken(&mut state, share));
+                return Ok(outcome.map(|()| ahead));
+            }
             if write.size != Some(ahead)
                 && let Some(full) = shares.iter().find(|it| !it.is_free())
                 && self.is_crowded(&write)

@@ -26,6 +26,10 @@ use tracing::debug;
 
 use super::placement_group::PlacementGroups;
 use crate::{
+    capacity::{
+        growth::Growth,
+        sizing::{WAKE_PERCENT, within},
+    },
     metadata::catalog::Object,
     policies::Policies,
     pool::{Nodes, Usable, member::Member},
@@ -33,9 +37,6 @@ use crate::{
 
 /// How long a placement waits in all for nodes to wake while enough others may be awake.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Nodes that sleep are woken for new chunks only once those awake are this full.
-const WATERMARK_PERCENT: u64 = 80;
 
 /// One in so many overwrites is placed anew, so that a key which is written again and again gets to
 /// new nodes, hosts and zones too.
@@ -57,6 +58,7 @@ pub(super) struct PlacementPolicy {
 /// Chooses members.
 pub(crate) struct Placement {
     policy: PlacementPolicy,
+    growth: Arc<Growth>,
     nodes: Nodes,
     policies: Arc<Policies>,
     latencies: Arc<LatencyTracker>,
@@ -68,12 +70,14 @@ pub(crate) struct Placement {
 impl Placement {
     pub(super) fn new(
         policy: PlacementPolicy,
+        growth: Arc<Growth>,
         nodes: Nodes,
         policies: Arc<Policies>,
         latencies: Arc<LatencyTracker>,
     ) -> Self {
         Self {
             policy,
+            growth,
             nodes,
             policies,
             latencies,
@@ -116,7 +120,29 @@ impl Placement {
         class: NodeClass,
         size: Option<u64>,
     ) -> Result<Code, Error> {
-        self.narrowed(self.policies.code(key, size, self.policy.code), class)
+        let mut code = self.full_code(key, size);
+        if class.is_memory() {
+            code = within(code, self.growth.width());
+        }
+        self.narrowed(code, class)
+    }
+
+    /// Returns the code for a value of `key` in a pool of full width.
+    pub(crate) fn full_code(&self, key: &[u8], size: Option<u64>) -> Code {
+        self.policies.code(key, size, self.policy.code)
+    }
+
+    /// Returns the full code of a value if the pool has not grown wide enough for it.
+    pub(super) fn code_if_narrowed(
+        &self,
+        key: &[u8],
+        class: NodeClass,
+        size: Option<u64>,
+    ) -> Option<Code> {
+        let width = self.growth.width();
+        let is_narrow = class.is_memory() && width < self.policy.code.width();
+        let code = is_narrow.then(|| self.full_code(key, size));
+        code.filter(|code| code.width() > width)
     }
 
     /// The code and the members of an object in memory, if they suit the value of `size` bytes that is
@@ -127,7 +153,7 @@ impl Placement {
         size: u64,
     ) -> Option<(Code, Vec<Arc<Member>>)> {
         let (key, code, now) = (before.key(), before.code(), clock::now());
-        let suits = self.policies.code(key, Some(size), self.policy.code) == code
+        let suits = within(self.full_code(key, Some(size)), self.growth.width()) == code
             || self.code_for(key, NodeClass::Memory, Some(size)).ok()? == code;
         if !suits
             || self
@@ -245,16 +271,45 @@ impl Placement {
         Ok(members)
     }
 
+    /// Draws one of the `members` that `is_wanted`, for a chunk of a value whose other chunks are on
+    /// `others`. Returns `None` if only another one would keep the spread over hosts and zones.
+    pub(crate) fn choose<'a>(
+        &self,
+        members: &[&'a Arc<Member>],
+        is_wanted: impl Fn(&Member) -> bool,
+        others: &[Arc<Member>],
+        parity: usize,
+    ) -> Option<&'a Arc<Member>> {
+        let candidate = |member: &Arc<Member>| {
+            let (Site { host, zone }, free) = (member.site(), member.memory.free());
+            let rank = u8::from(!is_wanted(member));
+            Candidate {
+                host,
+                zone,
+                free,
+                rank,
+            }
+        };
+        let candidates: Vec<_> = members.iter().copied().map(candidate).collect();
+        let beside: Vec<_> = others.iter().map(candidate).collect();
+        let seed = self.draws.fetch_add(1, Relaxed) ^ self.policy.seed;
+        let drawn = *place(&candidates, &beside, 1, parity, seed)?.first()?;
+        (candidates[drawn].rank == 0).then_some(members[drawn])
+    }
+
     /// Wakes as many nodes as `bytes` of values of `key` would take; how many these are.
     pub(crate) async fn warm(&self, key: &[u8], bytes: u64) -> Result<usize, Error> {
         let class = self.classes_for(key)[0];
+        if let Some(code) = self.code_if_narrowed(key, class, None) {
+            self.growth.prepare_for(code, bytes);
+        }
         let code = self.code_for(key, class, None)?;
         let mut usable = self.nodes.availability().usable_in(class);
         usable.sort_by_key(|it| self.candidate(it).rank);
         let mut left = (bytes / code.data() as u64).saturating_mul(code.width() as u64);
         let needed = usable.iter().enumerate().take_while(|(at, it)| {
             let is_needed = left > 0 || *at < code.width();
-            left = left.saturating_sub(self.candidate(it).free / 100 * WATERMARK_PERCENT);
+            left = left.saturating_sub(self.candidate(it).free / 100 * WAKE_PERCENT);
             is_needed
         });
         let until = clock::now() + self.policy.deadline;
@@ -327,7 +382,7 @@ impl Placement {
             };
         };
         let is_slow = self.latencies.is_slow(member.id, clock::now());
-        let is_full = member.memory.used() > member.memory.capacity() / 100 * WATERMARK_PERCENT;
+        let is_full = member.memory.used() > member.memory.capacity() / 100 * WAKE_PERCENT;
         let site = member.site();
         Candidate {
             host: site.host,

@@ -3,8 +3,8 @@
 use std::{
     cell::{Cell, LazyCell},
     pin::pin,
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
 };
 
 use infinicache_engine::Error;
@@ -18,6 +18,7 @@ use crate::{
     capacity::{
         CapacityPlanner, InsufficientCapacity, Outlook, Share,
         backup_requests::{BackupRequests, awaits_backup},
+        growth::Growth,
         open_writes::OpenWrite,
         pressure::Pressures,
     },
@@ -60,13 +61,17 @@ pub(crate) struct Reservations {
     planner: CapacityPlanner,
     pub(crate) pressures: Pressures,
     pub(crate) backups: BackupRequests,
+    growth: Arc<Growth>,
+    last_eviction: Mutex<Option<Instant>>,
     metadata: Arc<Metadata>,
     deletes: Deletes,
 }
 
 impl Reservations {
-    pub(super) fn new(metadata: Arc<Metadata>, deletes: Deletes) -> Self {
+    pub(super) fn new(metadata: Arc<Metadata>, deletes: Deletes, growth: Arc<Growth>) -> Self {
         Self {
+            growth,
+            last_eviction: Mutex::default(),
             planner: CapacityPlanner::default(),
             pressures: Pressures::default(),
             backups: BackupRequests::default(),
@@ -78,6 +83,22 @@ impl Reservations {
     /// Takes `bytes` on each member if they are free on all; whether they were.
     pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         self.planner.reserve_unused(members, bytes)
+    }
+
+    /// See [`CapacityPlanner::reserve_leaving`].
+    pub(super) fn reserve_leaving<'a>(
+        &self,
+        shares: &'a [Share],
+        headroom: impl Fn(&Share) -> u64,
+    ) -> Result<(), &'a Share> {
+        self.planner.reserve_leaving(shares, headroom)
+    }
+
+    /// Returns how long ago a value last had to leave its nodes for lack of room.
+    pub(crate) fn since_last_eviction(&self) -> Option<Duration> {
+        let last = self.last_eviction.lock();
+        let last = *last.unwrap_or_else(PoisonError::into_inner);
+        last.map(|at| clock::now() - at)
     }
 
     /// Takes each share, evicting what must go: the value of `key` itself only for a `blind` write.
@@ -92,9 +113,10 @@ impl Reservations {
         blind: bool,
         mut evicted: impl FnMut(&Object),
     ) -> Result<(), InsufficientCapacity> {
-        let mut is_backing_up = false;
+        let (mut is_backing_up, mut has_evicted) = (false, false);
         let evict = |victim: Arc<Object>| {
             if self.evict(&victim, victim.key() == key) {
+                has_evicted |= victim.key() != key;
                 evicted(&victim);
             } else {
                 is_backing_up = true;
@@ -115,6 +137,10 @@ impl Reservations {
             };
         let catalog = &self.metadata.catalog;
         let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
+        if has_evicted {
+            let last = self.last_eviction.lock();
+            *last.unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+        }
         if is_backing_up {
             self.back_up_coldest(Scope::Level(shares[0].member.class.level()));
         }
@@ -365,7 +391,7 @@ impl Reservations {
         &self,
         attempt: impl Fn() -> Result<Result<T, InsufficientCapacity>, Error>,
     ) -> Result<T, Error> {
-        let began = clock::now();
+        let mut began = clock::now();
         let mut deadline = began + CAPACITY_DEADLINE;
         let mut pause = FIRST_CAPACITY_PAUSE;
         loop {
@@ -375,6 +401,12 @@ impl Reservations {
             };
             let is_late = clock::now() >= deadline;
             match insufficient.outlook {
+                Outlook::Growing => {
+                    let (member, bytes) = (&insufficient.member, insufficient.needed);
+                    Box::pin(self.growth.wait_for_room(member, bytes)).await;
+                    began = clock::now();
+                    deadline = began + CAPACITY_DEADLINE;
+                }
                 Outlook::BeingBackedUp => {
                     self.backups.wait(began).await;
                     deadline = clock::now() + CAPACITY_DEADLINE;

@@ -21,6 +21,7 @@ use infinicache_host::{
 use infinicache_membership::{Epoch, label};
 use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
 
+use super::growth::Admission;
 use crate::{metadata::parts::Parts, metadata::quotas::Incoming, pool::member::Member};
 
 /// A write that no client goes on with for this long is aborted.
@@ -49,6 +50,8 @@ pub(crate) struct OpenWrite {
     pub(crate) migrates: bool,
     /// Whether that value could stay where it is, farther away: no other is lost for it.
     pub(crate) promotes: bool,
+    /// Whether it takes free room only, all at once.
+    pub(crate) is_optional: bool,
     /// Length of the value, if it is known.
     pub(crate) size: Option<u64>,
     /// Its terms will not depend on the value that the key has: that may go to make room.
@@ -77,6 +80,10 @@ pub(crate) struct OpenWriteState {
     pub(crate) keeps_version: bool,
     /// The parts of the value, if this writes its head.
     pub(crate) parts: Option<Parts>,
+    /// When it first had to wait for the pool to grow.
+    pub(crate) waiting_since: Option<Instant>,
+    /// Counts it among the large values in flight.
+    pub(crate) admission: Option<Admission>,
     touched: Instant,
 }
 
@@ -117,6 +124,8 @@ impl OpenWrite {
             finishing: false,
             keeps_version: false,
             parts: None,
+            waiting_since: None,
+            admission: None,
             touched: clock::now(),
         };
         Self {
@@ -126,6 +135,7 @@ impl OpenWrite {
             class,
             migrates: false,
             promotes: false,
+            is_optional: false,
             size,
             blind,
             room_for: RoomFor::Arrived,

@@ -25,6 +25,11 @@ pub(crate) struct UpkeepMetrics {
     evacuated: Family<ByRoute, Counter>,
     evacuated_bytes: Counter,
     evacuation_failures: Counter,
+    rebalanced: Counter,
+    rebalanced_bytes: Counter,
+    write_waits: Counter,
+    code_width: Gauge<u64, AtomicU64>,
+    wanted_nodes: Gauge<u64, AtomicU64>,
     scrubbed_bytes: Counter,
     scrub_faults: Counter,
     scaled_down: Counter,
@@ -56,6 +61,21 @@ impl UpkeepMetrics {
             help,
             self.evacuation_failures.clone(),
         );
+        let help = "Chunks moved from full nodes to emptier ones";
+        registry.register("rebalanced_chunks", help, self.rebalanced.clone());
+        let help = "Bytes of chunks moved from full nodes to emptier ones";
+        registry.register_with_unit(
+            "rebalanced",
+            help,
+            Unit::Bytes,
+            self.rebalanced_bytes.clone(),
+        );
+        let help = "Writes that lacked room and waited for new nodes or rebalancing";
+        registry.register("scale_up_waits", help, self.write_waits.clone());
+        let help = "Nodes that a new large value is spread across";
+        registry.register("code_width", help, self.code_width.clone());
+        let help = "Memory nodes that the cache needs now or soon";
+        registry.register("wanted_nodes", help, self.wanted_nodes.clone());
         let help = "Bytes of chunks read and verified in the background";
         registry.register_with_unit("scrubbed", help, Unit::Bytes, self.scrubbed_bytes.clone());
         let help = "Chunks found missing or corrupt by that";
@@ -111,6 +131,20 @@ impl UpkeepMetrics {
 
     pub(crate) fn evacuation_failed(&self) {
         self.evacuation_failures.inc();
+    }
+
+    pub(crate) fn rebalanced(&self, bytes: u64) {
+        self.rebalanced.inc();
+        self.rebalanced_bytes.inc_by(bytes);
+    }
+
+    pub(crate) fn write_waited(&self) {
+        self.write_waits.inc();
+    }
+
+    pub(crate) fn sized(&self, code_width: usize, wanted_nodes: usize) {
+        self.code_width.set(code_width as u64);
+        self.wanted_nodes.set(wanted_nodes as u64);
     }
 
     pub(crate) fn scrubbed(&self, bytes: u64) {

@@ -15,6 +15,11 @@ use tokio::sync::{Notify, futures::Notified};
 /// the node a little later than what takes it.
 const PLANNED_PERCENT: u64 = 97;
 
+/// Returns the bytes that can be placed on a node of this capacity.
+pub(crate) fn planned_bytes(capacity: u64) -> u64 {
+    capacity / 100 * PLANNED_PERCENT
+}
+
 /// What is placed on a member, and what it has room for.
 #[derive(Debug)]
 pub(crate) struct MemberMemory {
@@ -74,7 +79,7 @@ impl MemberMemory {
 
     /// Bytes that can be placed on it in all.
     pub(crate) fn planned(&self) -> u64 {
-        self.capacity / 100 * PLANNED_PERCENT
+        planned_bytes(self.capacity)
     }
 
     /// Bytes that can still be placed on it.

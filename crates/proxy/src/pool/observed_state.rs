@@ -25,6 +25,7 @@ struct ObservedState {
     observed: watch::Sender<Observed>,
     /// Since when there have been no names, as far as is known.
     empty_since: Option<Instant>,
+    max_nodes: usize,
 }
 
 /// How much of the platform has been observed.
@@ -55,6 +56,8 @@ impl ObservedPlatform {
     /// This was observed, and by that there are so many names in the pool.
     pub(super) fn set(&self, seen: Observation, listed: usize) {
         let mut state = self.state();
+        let limits = seen.services.values().filter_map(|it| it.max_nodes);
+        state.max_nodes = limits.max().unwrap_or(0);
         state.pods = seen.pods;
         let observed = if seen.all_pods {
             Observed::Pods
@@ -66,6 +69,11 @@ impl ObservedPlatform {
             0 => state.empty_since.or(Some(clock::now())),
             _ => None,
         };
+    }
+
+    /// Returns how many memory nodes an operator may create in all, or 0 if there is no operator.
+    pub(crate) fn max_nodes(&self) -> usize {
+        self.state().max_nodes
     }
 
     /// For how long there have been no names in the pool, as the platform tells.

@@ -121,6 +121,8 @@ pub(super) fn cache(
         max_object_bytes: config.max_object_bytes.0,
         epoch,
         presumed_capacity: config.node_memory.0,
+        min_nodes: config.min_nodes,
+        scale_up_wait: config.scale_up_wait,
         place_deadline: config.wake_deadline + PLACING,
         small_value: config.small_value_max.0,
         hot_cache_bytes: config.small_values_bytes.0,

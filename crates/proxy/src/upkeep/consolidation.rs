@@ -5,7 +5,7 @@
 //! than a lower watermark, and that has been so for a while, the least filled
 //! one becomes *surplus*: it takes no new chunks, what it holds moves to the
 //! others, and nothing keeps its platform from stopping it then. One at a time,
-//! and never below the nodes that the widest object needs. Between the two
+//! without a pause between them, and never below the nodes that the widest object needs. Between the two
 //! marks nothing happens, so neither undoes what the other did.
 
 use std::time::{Duration, Instant};
@@ -49,6 +49,8 @@ pub(crate) enum Decision {
 pub(crate) struct Consolidation {
     low_since: Option<Instant>,
     releasing: Option<(MemberId, Instant)>,
+    /// Nodes in use at the last observation.
+    in_use: usize,
 }
 
 impl Consolidation {
@@ -63,9 +65,9 @@ impl Consolidation {
         if let Some((member, since)) = self.releasing {
             let surplus = awake.iter().find(|it| it.member == member && it.surplus);
             match surplus {
-                // It may have gone, been emptied, or be needed by a write.
+                Some(it) if it.used == 0 => self.releasing = None,
+                // It has gone, or a write needs it.
                 None => self.rest(),
-                Some(it) if it.used == 0 => self.rest(),
                 Some(_) if now >= since + policy.drain_timeout => {
                     self.rest();
                     return Decision::Keep(member);
@@ -73,23 +75,25 @@ impl Consolidation {
                 Some(_) => return Decision::Nothing,
             }
         }
-        let staying: Vec<&Awake> = awake.iter().filter(|it| !it.surplus).collect();
-        let least = staying.iter().min_by_key(|it| (it.used, it.member));
-        let Some(least) = least.filter(|_| staying.len() > floor) else {
+        // A node that holds nothing goes to sleep by itself.
+        let staying = awake.iter().filter(|it| !it.surplus && it.used > 0);
+        let staying: Vec<&Awake> = staying.collect();
+        let has_grown = staying.len() > std::mem::replace(&mut self.in_use, staying.len());
+        let Some(least) = staying.iter().min_by_key(|it| (it.used, it.member)) else {
             self.low_since = None;
             return Decision::Nothing;
         };
         let used: u64 = awake.iter().map(|it| it.used).sum();
         let others = staying.iter().filter(|it| it.member != least.member);
         let left: u64 = others.map(|it| it.capacity).sum();
-        // A node that holds nothing is let go by itself.
-        let fits = used <= left / 100 * policy.low_percent && left > 0;
-        if !fits || least.used == 0 {
+        if used > left / 100 * policy.low_percent {
             self.low_since = None;
             return Decision::Nothing;
         }
-        let since = *self.low_since.get_or_insert(now);
-        if now < since + policy.calm {
+        // The time counts at the floor too, so that nodes go as soon as the code has narrowed.
+        let since = self.low_since.filter(|_| !has_grown).unwrap_or(now);
+        self.low_since = Some(since);
+        if now < since + policy.calm || staying.len() <= floor {
             return Decision::Nothing;
         }
         self.releasing = Some((least.member, now));
@@ -193,10 +197,24 @@ mod tests {
         let later = now + seconds(100);
         assert_eq!(pool.observe(later, &POLICY, &nodes, 1), Decision::Nothing);
         nodes[1].used = 0;
-        assert_eq!(pool.observe(later, &POLICY, &nodes, 1), Decision::Nothing);
-        let due = later + POLICY.calm;
-        let decision = pool.observe(due, &POLICY, &nodes, 1);
+        let decision = pool.observe(later, &POLICY, &nodes, 1);
         assert_eq!(decision, Decision::Release(MemberId(0)));
+    }
+
+    #[test]
+    fn nodes_are_released_as_soon_as_the_floor_drops() {
+        let nodes = nodes(&[100, 50, 100, 0]);
+        let (mut pool, now, decision) = calm(&nodes, 3);
+        assert_eq!(decision, Decision::Nothing);
+        let decision = pool.observe(now, &POLICY, &nodes, 2);
+        assert_eq!(decision, Decision::Release(MemberId(1)));
+    }
+
+    #[test]
+    fn a_node_that_was_just_put_to_use_restarts_the_delay() {
+        let (mut pool, now, _) = calm(&nodes(&[100, 100, 100]), 3);
+        let grown = nodes(&[100, 100, 100, 1]);
+        assert_eq!(pool.observe(now, &POLICY, &grown, 3), Decision::Nothing);
     }
 
     #[test]

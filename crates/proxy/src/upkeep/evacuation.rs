@@ -86,32 +86,47 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         };
         let target = target(cache, object, &source).await?;
         reserve_capacity(cache, object, index, &target).await?;
-        let reply = copy(cache, object, index, &source, &target).await;
-        if object.is_dead() {
-            // Overwritten or deleted meanwhile: there is nothing left to move.
-            settle(cache, object, index, &target, false).await;
+        let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
             break;
-        }
-        let (route, entered) = match reply {
-            Reply::Done { .. } => ("direct", settle(cache, object, index, &target, true).await),
-            reply => {
-                let (from, to) = (source.id, target.id);
-                debug!(%from, %to, ?reply, "chunk not copied from node to node");
-                let restored = restore(cache, object, vec![(index, target)]).await?;
-                ("relayed", !restored.is_empty())
-            }
         };
-        if !entered {
-            if object.is_dead() {
-                break;
-            }
-            return Err(Error::Unreachable("the chunk could not be moved".into()));
-        }
         let bytes = ObjectRef(object.clone()).geometry().chunk_len(index);
         cache.metrics().upkeep().evacuated(route, bytes);
         moved += bytes;
     }
     Ok(moved)
+}
+
+/// Moves a chunk to a member on which room has been taken for it. Returns the route, `direct` or
+/// `relayed`, or `None` if the object was overwritten or deleted meanwhile.
+///
+/// # Errors
+///
+/// If the chunk stays where it is. The room is given back.
+pub(super) async fn move_chunk(
+    cache: &Cache,
+    object: &Arc<Object>,
+    index: usize,
+    source: &Member,
+    target: Arc<Member>,
+) -> Result<Option<&'static str>, Error> {
+    let reply = copy(cache, object, index, source, &target).await;
+    if object.is_dead() {
+        settle(cache, object, index, &target, false).await;
+        return Ok(None);
+    }
+    let (route, entered) = match reply {
+        Reply::Done { .. } => ("direct", settle(cache, object, index, &target, true).await),
+        reply => {
+            let (from, to) = (source.id, target.id);
+            debug!(%from, %to, ?reply, "chunk not copied from node to node");
+            let restored = restore(cache, object, vec![(index, target)]).await?;
+            ("relayed", !restored.is_empty())
+        }
+    };
+    if !entered && !object.is_dead() {
+        return Err(Error::Unreachable("the chunk could not be moved".into()));
+    }
+    Ok(entered.then_some(route))
 }
 
 /// Who is to take a chunk from `source`.

@@ -71,6 +71,21 @@ struct QueueState {
     arrivals: u64,
     /// Of all entries.
     bytes: u64,
+    /// Entries that exist only because of a [`Claim`].
+    claims: usize,
+}
+
+/// Keeps the workers away from an object until it is dropped.
+pub(crate) struct Claim<'a>(&'a RepairQueue, &'a Arc<Object>);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.claims -= 1;
+        let waits = state.done(self.1, QueueKind::Draining);
+        drop(state);
+        self.0.tell(waits);
+    }
 }
 
 #[derive(Default)]
@@ -209,7 +224,24 @@ impl RepairQueue {
 
     /// How many objects lack chunks, or are about to.
     pub(crate) fn len(&self) -> usize {
-        self.state().entries.len()
+        let state = self.state();
+        state.entries.len().saturating_sub(state.claims)
+    }
+
+    /// Takes an object that is not queued, in order to move one of its chunks.
+    pub(crate) fn claim<'a>(&'a self, object: &'a Arc<Object>) -> Option<Claim<'a>> {
+        let mut state = self.state();
+        if object.lacks_chunks() || state.entries.contains_key(&address(object)) {
+            return None;
+        }
+        let entry = QueueEntry {
+            taken: Some(object.chunks_left()),
+            margin: object.code().parity(),
+            ..QueueEntry::default()
+        };
+        state.entries.insert(address(object), entry);
+        state.claims += 1;
+        Some(Claim(self, object))
     }
 
     /// How many chunks the most degraded of them can still lose.

@@ -81,7 +81,9 @@ impl ClassSize {
                 self.floor.insert((now, widest)).1
             }
         };
-        match self.consolidation.observe(now, policy, &awake, widest) {
+        let min_nodes = cache.settings().min_nodes.filter(|_| class.is_memory());
+        let floor = widest.max(min_nodes.unwrap_or(0));
+        match self.consolidation.observe(now, policy, &awake, floor) {
             Decision::Nothing => {}
             Decision::Release(member) => {
                 info!(%member, awake = awake.len(), widest, "the pool needs fewer nodes: one is emptied");

@@ -142,6 +142,11 @@ impl Object {
         &self.key
     }
 
+    /// Returns the position that it has or had in the catalog.
+    pub(crate) fn slot(&self) -> usize {
+        self.slot.load(Relaxed) as usize
+    }
+
     pub(crate) fn version(&self) -> Version {
         self.version
     }

@@ -42,6 +42,7 @@ impl Pool {
     /// The node, as its platform tells of it.
     fn service(&self) -> ServiceSeen {
         ServiceSeen {
+            max_nodes: None,
             class: NodeClass::Memory,
             url: self.url.clone(),
             ready: true,

@@ -1,0 +1,230 @@
+//! Decides how many nodes a pool needs, and across how many a value is spread. Pure: no I/O or clock.
+//!
+//! A small pool uses a narrow code, because a value keeps one node awake for each of its chunks. The
+//! *width* grows in steps of a half (3, 4, 6, 9, 12 for 10+2), so that the content is rewritten only a
+//! few times on the way.
+
+use std::{
+    iter,
+    time::{Duration, Instant},
+};
+
+use infinicache_erasure::Code;
+
+/// The next step is taken when the nodes of the current one are this full.
+const WIDEN_PERCENT: u64 = 60;
+
+/// Nodes are requested from the operator so that the content would fill them this far.
+const REQUEST_PERCENT: u64 = 70;
+
+/// Sleeping nodes are woken when those that are awake are this full.
+pub(crate) const WAKE_PERCENT: u64 = 80;
+
+/// Nodes beyond the full code, so that values keep their width while two are down.
+const SPARE_NODES: usize = 2;
+
+/// Writes stop waiting for nodes when none has arrived for this long. They may be unschedulable.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The widths that a pool may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Widths {
+    min: usize,
+    pub(crate) full: usize,
+}
+
+impl Widths {
+    /// Without `min_nodes` there is only the full width.
+    pub(crate) fn new(code: Code, min_nodes: Option<usize>) -> Self {
+        let full = code.width();
+        let min = min_nodes.map_or(full, |nodes| nodes.clamp(code.parity() + 1, full));
+        Self { min, full }
+    }
+
+    /// Returns whether there is more than one.
+    pub(crate) fn are_elastic(self) -> bool {
+        self.min < self.full
+    }
+
+    /// Returns them in ascending order.
+    pub(crate) fn steps(self) -> impl Iterator<Item = usize> {
+        let next = move |&width: &usize| {
+            (width < self.full).then(|| (width * 3 / 2).clamp(width + 1, self.full))
+        };
+        iter::successors(Some(self.min), next)
+    }
+
+    /// Returns the smallest that `fits`, or the full width.
+    pub(crate) fn smallest(self, mut fits: impl FnMut(usize) -> bool) -> usize {
+        self.steps().find(|&width| fits(width)).unwrap_or(self.full)
+    }
+}
+
+/// Returns `code` with as many data chunks as fit on `width` nodes. Its parity never shrinks.
+pub(crate) fn within(code: Code, width: usize) -> Code {
+    code.for_nodes(width.max(code.parity() + 1)).unwrap_or(code)
+}
+
+/// Returns whether a chunk of a value of `size` bytes leaves a node enough room to rewrite the value.
+pub(crate) fn chunk_fits(size: u64, code: Code, node_bytes: u64) -> bool {
+    size / code.data() as u64 <= node_bytes / 4
+}
+
+/// The memory nodes of a pool at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Supply {
+    /// Nodes that take chunks.
+    pub(crate) awake: usize,
+    /// Nodes that are asleep or starting, or that the operator may still create.
+    pub(crate) coming: usize,
+    /// Nodes whose wakes fail.
+    pub(crate) failed: usize,
+    /// Bytes that one node can hold.
+    pub(crate) node_bytes: u64,
+    /// Bytes on all nodes, parity included.
+    pub(crate) used: u64,
+}
+
+impl Supply {
+    /// Returns how many nodes `bytes` would fill to `percent`.
+    pub(crate) fn nodes_for(&self, bytes: u64, percent: u64) -> usize {
+        let nodes = bytes.div_ceil((self.node_bytes / 100 * percent).max(1));
+        usize::try_from(nodes).unwrap_or(usize::MAX)
+    }
+
+    fn has_more_nodes_than(&self, before: &Self) -> bool {
+        self.awake > before.awake || self.awake + self.coming > before.awake + before.coming
+    }
+}
+
+/// The size of a pool, and the size that it is heading for.
+#[derive(Debug)]
+pub(crate) struct Sizing {
+    widths: Widths,
+    supply: Supply,
+    /// The width of new values. It follows `target` as nodes wake, so that no write waits for a cold
+    /// start while there is room.
+    width: usize,
+    target: usize,
+    /// Nodes that a blocked write has asked for, until they are awake.
+    requested: usize,
+    /// Since when the content has fitted a width below the target, and the largest such width.
+    narrower: Option<(Instant, usize)>,
+    /// Since when writes have been waiting for a node, and the supply at that time.
+    waiting: Option<(Instant, Supply)>,
+    /// The supply with which no more room could be made.
+    exhausted: Option<Supply>,
+}
+
+impl Sizing {
+    pub(crate) fn new(widths: Widths) -> Self {
+        Self {
+            widths,
+            supply: Supply::default(),
+            width: widths.min,
+            target: widths.min,
+            requested: 0,
+            narrower: None,
+            waiting: None,
+            exhausted: None,
+        }
+    }
+
+    pub(crate) fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Returns whether writes should evict without waiting.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.exhausted.is_some()
+    }
+
+    /// Returns how many nodes should exist, awake or not.
+    pub(crate) fn wanted_nodes(&self) -> usize {
+        let spare = SPARE_NODES * usize::from(self.target == self.widths.full);
+        let for_content = self.supply.nodes_for(self.supply.used, REQUEST_PERCENT);
+        (self.target + spare).max(for_content).max(self.requested) + self.supply.failed
+    }
+
+    /// Returns how many nodes should be woken now.
+    pub(crate) fn nodes_to_wake(&self) -> usize {
+        let for_width = self.target * usize::from(self.width < self.target);
+        // An empty or small pool wakes its nodes with its writes, not here.
+        let for_content = self.supply.nodes_for(self.supply.used, WAKE_PERCENT);
+        let needed = for_width.max(for_content).max(self.requested);
+        needed.saturating_sub(self.supply.awake)
+    }
+
+    /// Records the current state of the nodes.
+    pub(crate) fn observe(&mut self, supply: Supply) {
+        self.supply = supply;
+        let needed = supply.nodes_for(supply.used, WIDEN_PERCENT);
+        let step = self.widths.smallest(|width| width >= needed);
+        if step > self.target {
+            self.request_width(step);
+        }
+        self.width = self.width.max(self.target.min(supply.awake));
+        if supply.awake >= self.requested {
+            self.requested = 0;
+        }
+        self.waiting
+            .take_if(|(_, then)| supply.awake < then.awake || supply.has_more_nodes_than(then));
+        self.exhausted.take_if(|then| {
+            then.used = then.used.max(supply.used);
+            then.awake = then.awake.min(supply.awake);
+            supply.has_more_nodes_than(then) || then.used - supply.used >= supply.node_bytes / 2
+        });
+    }
+
+    /// Raises the target to at least `width`, and postpones narrowing.
+    pub(crate) fn request_width(&mut self, width: usize) {
+        self.target = self.target.max(width.min(self.widths.full));
+        self.narrower = None;
+    }
+
+    /// Continues with the width of the values that an earlier leader left.
+    pub(crate) fn resume(&mut self, width: usize) {
+        self.request_width(width);
+        self.width = self.width.max(width.min(self.widths.full));
+    }
+
+    /// Records that the content would fit `width`, and narrows once that has been true for `delay`.
+    pub(crate) fn content_fits(&mut self, now: Instant, width: usize, delay: Duration) {
+        if width >= self.target {
+            self.narrower = None;
+            return;
+        }
+        let (since, largest) = self.narrower.get_or_insert((now, width));
+        *largest = width.max(*largest);
+        if now >= *since + delay {
+            self.target = *largest;
+            self.width = self.width.min(self.target);
+            self.narrower = None;
+        }
+    }
+
+    /// Returns whether a write should wait for another node. The first call starts the timeout.
+    pub(crate) fn expects_node(&mut self, now: Instant) -> bool {
+        self.supply.coming > 0
+            && now < self.waiting.get_or_insert((now, self.supply)).0 + NODE_TIMEOUT
+    }
+
+    /// Records that a write lacks room and that no chunk can move: asks for another node, or gives up.
+    pub(crate) fn blocked(&mut self, now: Instant) {
+        if self.expects_node(now) {
+            let awake = self.supply.awake;
+            self.requested = awake + 1;
+            self.request_width(self.widths.smallest(|width| width > awake));
+        } else {
+            self.exhausted = Some(self.supply);
+        }
+    }
+
+    /// Records that chunks have moved or shrunk, so there may be room again.
+    pub(crate) fn made_room(&mut self) {
+        self.exhausted = None;
+    }
+}
+
+#[cfg(test)]
+mod tests;

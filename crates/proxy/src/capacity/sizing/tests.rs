@@ -1,0 +1,118 @@
+use super::*;
+
+const DELAY: Duration = Duration::from_secs(120);
+
+fn widths(data: usize, parity: usize, min_nodes: Option<usize>) -> Widths {
+    Widths::new(Code::new(data, parity).unwrap(), min_nodes)
+}
+
+/// Returns `awake` of 14 nodes of 1,000 bytes.
+fn supply(awake: usize, used: u64) -> Supply {
+    Supply {
+        awake,
+        coming: 14 - awake,
+        failed: 0,
+        node_bytes: 1000,
+        used,
+    }
+}
+
+fn sizing(awake: usize, used: u64) -> Sizing {
+    let mut sizing = Sizing::new(widths(10, 2, Some(0)));
+    sizing.observe(supply(awake, used));
+    sizing
+}
+
+#[test]
+fn widths_run_from_the_fewest_safe_nodes_to_the_full_code() {
+    let steps = |data, parity, min| widths(data, parity, min).steps().collect::<Vec<_>>();
+    assert_eq!(steps(10, 2, Some(0)), [3, 4, 6, 9, 12]);
+    assert_eq!(steps(10, 2, Some(5)), [5, 7, 10, 12]);
+    assert_eq!(steps(10, 2, Some(20)), [12]);
+    assert_eq!(steps(10, 2, None), [12]);
+    assert_eq!(steps(3, 0, Some(0)), [1, 2, 3]);
+}
+
+#[test]
+fn a_narrow_code_keeps_its_parity() {
+    let code = |text: &str| text.parse::<Code>().unwrap();
+    assert_eq!(within(code("10+2"), 4), code("2+2"));
+    assert_eq!(within(code("4+3"), 3), code("1+3"));
+    assert_eq!(within(code("2+2"), 12), code("2+2"));
+}
+
+#[test]
+fn an_empty_pool_wants_three_nodes_and_wakes_none() {
+    let sizing = sizing(0, 0);
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (3, 0));
+}
+
+#[test]
+fn the_code_widens_only_when_the_new_nodes_are_awake() {
+    assert_eq!(sizing(3, 1800).wanted_nodes(), 3);
+    let mut sizing = sizing(3, 1801);
+    let state = |it: &Sizing| (it.width(), it.wanted_nodes(), it.nodes_to_wake());
+    assert_eq!(state(&sizing), (3, 4, 1));
+    sizing.observe(supply(4, 1801));
+    assert_eq!(state(&sizing), (4, 4, 0));
+}
+
+#[test]
+fn a_wide_pool_wants_spare_nodes_and_replacements() {
+    let mut sizing = sizing(12, 6000);
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (14, 0));
+    sizing.observe(Supply {
+        failed: 2,
+        ..supply(12, 11_900)
+    });
+    assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (19, 3));
+}
+
+#[test]
+fn the_code_narrows_to_the_largest_need_of_the_whole_delay() {
+    let (mut sizing, start) = (sizing(12, 6000), Instant::now());
+    sizing.observe(supply(12, 100));
+    sizing.content_fits(start, 6, DELAY);
+    sizing.content_fits(start + DELAY / 2, 3, DELAY);
+    assert_eq!(sizing.width(), 12);
+    sizing.content_fits(start + DELAY, 3, DELAY);
+    sizing.observe(supply(12, 100));
+    assert_eq!(sizing.width(), 6);
+}
+
+#[test]
+fn a_request_restarts_the_delay() {
+    let (mut sizing, start) = (sizing(12, 6000), Instant::now());
+    sizing.content_fits(start, 3, DELAY);
+    sizing.request_width(12);
+    sizing.content_fits(start + DELAY, 3, DELAY);
+    assert_eq!(sizing.width(), 12);
+}
+
+#[test]
+fn writes_give_up_on_nodes_that_never_start_until_one_does() {
+    let (mut sizing, start) = (sizing(3, 3000), Instant::now());
+    sizing.blocked(start);
+    assert!(!sizing.is_exhausted());
+    sizing.blocked(start + NODE_TIMEOUT);
+    sizing.observe(supply(3, 2900));
+    assert!(sizing.is_exhausted() && !sizing.expects_node(start + 100 * NODE_TIMEOUT));
+    sizing.observe(supply(4, 2900));
+    assert!(!sizing.is_exhausted() && sizing.expects_node(start + 100 * NODE_TIMEOUT));
+}
+
+#[test]
+fn a_full_pool_evicts_until_its_limit_is_raised_or_its_content_shrinks() {
+    let raised = Supply {
+        coming: 6,
+        ..supply(14, 13_900)
+    };
+    for relief in [raised, supply(14, 13_400)] {
+        let mut sizing = sizing(14, 13_900);
+        sizing.blocked(Instant::now());
+        sizing.observe(supply(14, 13_600));
+        assert!(sizing.is_exhausted());
+        sizing.observe(relief);
+        assert!(!sizing.is_exhausted());
+    }
+}

@@ -1,0 +1,34 @@
+//! Wakes nodes ahead of demand, so that writes rarely wait for a cold start.
+
+use std::time::Duration;
+
+use infinicache_host::clock;
+use infinicache_wire::NodeClass;
+use tokio::time;
+
+use crate::cache::Cache;
+
+const TICK: Duration = Duration::from_millis(200);
+
+/// Runs for ever.
+pub(crate) async fn run(cache: Cache) {
+    let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
+    loop {
+        time::sleep(TICK).await;
+        if cache.is_open().is_err() {
+            continue;
+        }
+        let (to_wake, wanted) = growth.update(|it| (it.nodes_to_wake(), it.wanted_nodes()));
+        cache.metrics().upkeep().sized(growth.width(), wanted);
+        if to_wake == 0 {
+            continue;
+        }
+        let mut sleeping = availability.usable_in(NodeClass::Memory);
+        sleeping.retain(|node| node.member.is_none());
+        sleeping.sort_by_key(|node| (node.doubtful, !node.waking));
+        for node in sleeping.iter().take(to_wake) {
+            // This starts the wake without waiting for it.
+            availability.ensure(node.node, clock::now()).await;
+        }
+    }
+}
