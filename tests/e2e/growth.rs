@@ -18,7 +18,7 @@ const MIB: u64 = 1 << 20;
 const NODE: u64 = 24 * MIB;
 
 fn elastic(up: Options) -> Options {
-    up.memory("24MiB").env("INFINICACHE_MIN_NODES", 0)
+    up.memory("24MiB").min_nodes(0)
 }
 
 fn key(number: u32) -> String {

@@ -47,6 +47,10 @@ impl Options {
         self.arg("--data", data).arg("--parity", parity)
     }
 
+    pub(crate) fn min_nodes(self, count: usize) -> Self {
+        self.arg("--min-nodes", count)
+    }
+
     pub(crate) fn memory(self, size: &str) -> Self {
         self.arg("--memory", size)
     }

@@ -33,6 +33,8 @@ pub struct Plan {
     pub data: usize,
     /// Parity chunks.
     pub parity: usize,
+    /// The fewest nodes that values are kept on. `None` means the full width of the code.
+    pub min_nodes: Option<usize>,
     /// Memory of a node.
     pub memory: ByteSize,
     /// The nodes of other classes.
@@ -157,6 +159,9 @@ impl Plan {
                 .env
                 .extend(variables.map(|(name, value)| (name.into(), value)));
         }
+        if let Some(nodes) = self.min_nodes {
+            launcher = launcher.env("INFINICACHE_MIN_NODES", nodes);
+        }
         if let Some(most) = self.max_object_bytes {
             launcher = launcher.env("INFINICACHE_MAX_OBJECT_BYTES", most.0);
         }
@@ -222,6 +227,7 @@ pub(super) mod tests {
             nodes: 3,
             data: 2,
             parity: 1,
+            min_nodes: None,
             memory: ByteSize(1 << 20),
             idle_window: Duration::from_millis(1500),
             redis: "0.0.0.0:6378".parse().unwrap(),

@@ -59,6 +59,11 @@ pub struct Up {
     )]
     parity: usize,
 
+    /// Keep values on as few as this many nodes, but at least parity + 1, while they fit. The code widens
+    /// as the content grows. By default, large values always use data + parity nodes
+    #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
+    min_nodes: Option<usize>,
+
     /// Memory of a node
     #[arg(
         long,
@@ -248,6 +253,7 @@ impl Up {
             nodes,
             data,
             parity,
+            min_nodes: self.min_nodes,
             memory: self.memory,
             classes: self.classes,
             idle_window: self.idle_window,
