@@ -27,6 +27,9 @@ const PROBE: Duration = Duration::from_secs(5);
 /// How often a blocked log retries its batch while no client waits.
 const BLOCKED_RETRY: Duration = Duration::from_secs(2);
 
+/// How often the check of the fence is repeated. The pauses add up to at least 4 s.
+const FENCE_RETRIES: u32 = 9;
+
 /// Appends what is recorded in a [`Log`].
 #[derive(Debug)]
 pub struct LogWriter {
@@ -83,11 +86,7 @@ impl LogWriter {
             ));
         }
         replay.confirm(bucket).await?;
-        match bucket.create(&name(LOG, term), vec![opening]).await {
-            Ok(true) => return Err(NO_FENCE),
-            Ok(false) | Err(TierError::Full(_)) => {}
-            Err(error) => return Err(error),
-        }
+        check_fence(bucket, term, &opening).await?;
         // After the fence: the previous writer acknowledges no later deletion of a blob.
         let was_released = log.reserve.load(bucket).await?;
         while let Err(error) = Reserve::mark_in_use(bucket).await {
@@ -257,4 +256,22 @@ async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool,
         result => result?,
     };
     Ok(is_created || fail_point("conflicts_are_read") || bucket.get(&name, None).await? == batch)
+}
+
+/// Checks that the store refuses to create the opening batch a second time.
+///
+/// Some stores allow one write per second to a name. So only this request is retried: opening the log
+/// again would meet the same limit, and leave another batch that is never swept.
+async fn check_fence(bucket: &dyn Bucket, term: u64, opening: &Bytes) -> Result<(), TierError> {
+    let mut failures = FailureStreak::default();
+    loop {
+        match bucket.create(&name(LOG, term), vec![opening.clone()]).await {
+            Ok(true) => return Err(NO_FENCE),
+            Ok(false) | Err(TierError::Full(_)) => return Ok(()),
+            Err(error @ TierError::Unavailable(_)) if failures.0 < FENCE_RETRIES => {
+                failures.back_off("check the log's fence", &error).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
 }

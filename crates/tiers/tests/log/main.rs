@@ -1,6 +1,7 @@
 //! What a writer finds of those before it.
 
 mod full;
+mod rate_limit;
 
 use std::{sync::Arc, time::Duration};
 
