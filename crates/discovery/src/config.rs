@@ -1,6 +1,9 @@
 //! How nodes are found.
 
+use std::time::Duration;
+
 use clap::{Args, ValueEnum};
+use infinicache_daemon::parse_duration;
 
 /// How nodes are found, besides those that are named.
 #[derive(Args, Clone, Debug)]
@@ -27,6 +30,10 @@ pub struct Discovery {
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
     pub selector: String,
+
+    /// Give up silent nodes this long after Kubernetes has marked their host unreachable
+    #[arg(long, env = "INFINICACHE_HOST_DEAD_AFTER", default_value = "30s", value_parser = parse_duration)]
+    pub host_dead_after: Duration,
 }
 
 /// What starts the nodes, and can be asked for them.

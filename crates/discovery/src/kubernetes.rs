@@ -2,25 +2,29 @@
 
 mod cluster;
 mod lease;
+mod pod;
 mod service;
 #[cfg(test)]
 mod tests;
 mod watch;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use futures_util::{StreamExt, stream};
 use infinicache_witness::Witness;
+use k8s_openapi::jiff::Timestamp;
 use kube::{
     Api, Client,
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
 };
+use tokio::time;
 
 use self::{
     cluster::{Cluster, Sort},
     lease::LeaseWitness,
+    pod::Deadlines,
 };
 use crate::{config::Discovery, observation::Observation};
 
@@ -30,12 +34,16 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// How long it may be silent: more than a watch lasts.
 const SILENCE: Duration = Duration::from_secs(90);
 
+/// How often the deadlines of pods are checked.
+const DEADLINES_EVERY: Duration = Duration::from_secs(1);
+
 /// What is watched.
 #[derive(Clone)]
 pub struct Watched {
     client: Client,
     namespace: String,
     selector: String,
+    host_dead_after: Duration,
 }
 
 impl Watched {
@@ -61,6 +69,7 @@ impl Watched {
             client,
             namespace,
             selector: discovery.selector.clone(),
+            host_dead_after: discovery.host_dead_after,
         })
     }
 
@@ -90,9 +99,19 @@ impl Watched {
         );
         let mut cluster = Cluster::default();
         let mut told = None;
-        while let Some((sort, event)) = events.next().await {
-            cluster.apply(sort, event);
-            let Some(seen) = cluster.observation() else {
+        loop {
+            tokio::select! {
+                next = events.next() => match next {
+                    Some((sort, event)) => cluster.apply(sort, event),
+                    None => return,
+                },
+                () = time::sleep(DEADLINES_EVERY), if cluster.has_deadlines() => {}
+            }
+            let at = Deadlines {
+                now: Timestamp::try_from(SystemTime::now()).unwrap_or_default(),
+                host_dead_after: self.host_dead_after,
+            };
+            let Some(seen) = cluster.observation(at) else {
                 continue;
             };
             if told.as_ref() != Some(&seen) {

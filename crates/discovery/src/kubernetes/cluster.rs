@@ -9,8 +9,11 @@ use std::{collections::BTreeMap, fmt};
 use kube::{ResourceExt, api::DynamicObject, runtime::watcher::Event};
 use tracing::{debug, warn};
 
-use super::service::{Unusable, is_leaving, read_pod, read_service};
-use crate::observation::{Observation, PodSeen, ServiceSeen};
+use super::{
+    pod::{Deadlines, Pod},
+    service::{Unusable, is_leaving, read_service},
+};
+use crate::observation::{Observation, ServiceSeen};
 
 /// What is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +37,7 @@ impl fmt::Display for Sort {
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
     services: Listing<ServiceSeen>,
-    pods: Listing<PodSeen>,
+    pods: Listing<Pod>,
 }
 
 impl Cluster {
@@ -46,28 +49,41 @@ impl Cluster {
                     .then(|| service(object, known))
                     .flatten()
             }),
-            Sort::Pod => self.pods.apply(event, |object, _| read_pod(object)),
+            Sort::Pod => self.pods.apply(event, |object, _| Pod::read(object)),
         }
     }
 
     /// How it all looks, once all Services have been seen.
     ///
-    /// Pods of other Services are none of the pool's.
-    pub(super) fn observation(&self) -> Option<Observation> {
+    /// Pods of other Services are left out, and so are those without a node process.
+    pub(super) fn observation(&self, at: Deadlines) -> Option<Observation> {
         if !self.services.is_complete {
             return None;
         }
-        let services = self.services.seen.clone();
-        let pods = self.pods.seen.iter();
-        let pods = pods.filter(|(_, pod)| services.contains_key(&pod.node) || pod.leaving);
-        let pods = pods
-            .map(|(name, pod)| (name.clone(), pod.clone()))
+        let mut services = self.services.seen.clone();
+        let pods = self.pods.seen.iter().filter(|(_, pod)| pod.may_run(at));
+        let pods: BTreeMap<_, _> = pods
+            .filter(|(_, pod)| services.contains_key(&pod.seen.node) || pod.seen.leaving)
+            .map(|(name, pod)| (name.clone(), pod.seen.clone()))
             .collect();
+        // Knative goes on calling such a Service ready, and a write would wait for its wake in vain.
+        let all = self.pods.seen.values();
+        for blocking in all.filter(|pod| pod.blocks_its_service(at)) {
+            let node = &blocking.seen.node;
+            if let Some(service) = services.get_mut(node) {
+                service.ready &= pods.values().any(|it| it.node == *node && !it.leaving);
+            }
+        }
         Some(Observation {
             services,
             pods,
             all_pods: self.pods.is_complete,
         })
+    }
+
+    /// Returns whether the observation can change without an event.
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.pods.seen.values().any(Pod::has_deadline)
     }
 }
 
@@ -147,6 +163,11 @@ mod tests {
 
     use super::*;
 
+    const NOW: Deadlines = Deadlines {
+        now: k8s_openapi::jiff::Timestamp::UNIX_EPOCH,
+        host_dead_after: std::time::Duration::from_secs(30),
+    };
+
     fn object(document: Value) -> DynamicObject {
         serde_json::from_value(document).expect("an object")
     }
@@ -194,12 +215,12 @@ mod tests {
     }
 
     fn names(cluster: &Cluster) -> Vec<String> {
-        let seen = cluster.observation().expect("services were listed");
+        let seen = cluster.observation(NOW).expect("services were listed");
         seen.services.into_keys().collect()
     }
 
     fn seen(cluster: &Cluster, name: &str) -> ServiceSeen {
-        cluster.observation().unwrap().services[name].clone()
+        cluster.observation(NOW).unwrap().services[name].clone()
     }
 
     #[test]
@@ -208,9 +229,9 @@ mod tests {
         listed(&mut cluster, Sort::Pod, [object(pod("a-1", "a"))]);
         cluster.apply(Sort::Service, Event::Init);
         cluster.apply(Sort::Service, Event::InitApply(ready("a")));
-        assert_eq!(cluster.observation(), None);
+        assert_eq!(cluster.observation(NOW), None);
         cluster.apply(Sort::Service, Event::InitDone);
-        let seen = cluster.observation().unwrap();
+        let seen = cluster.observation(NOW).unwrap();
         assert_eq!(seen.services["a"].url.to_string(), format!("{}/", url("a")));
         assert!(seen.services["a"].ready);
         assert_eq!(seen.pods["a-1"].site.host, "host-1");
@@ -292,7 +313,7 @@ mod tests {
         let mut going = pod("a-1", "a");
         going["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!("z2");
         cluster.apply(Sort::Pod, Event::Apply(object(going.clone())));
-        let at = |cluster: &Cluster| cluster.observation().unwrap().pods.remove("a-1");
+        let at = |cluster: &Cluster| cluster.observation(NOW).unwrap().pods.remove("a-1");
         let staying = at(&cluster).unwrap();
         assert_eq!((&*staying.node, &*staying.site.zone), ("a", "z2"));
         assert!(!staying.leaving);
@@ -307,7 +328,7 @@ mod tests {
     fn all_pods_are_known_once_there_was_a_whole_list_of_them() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
-        let all_pods = |cluster: &Cluster| cluster.observation().unwrap().all_pods;
+        let all_pods = |cluster: &Cluster| cluster.observation(NOW).unwrap().all_pods;
         cluster.apply(Sort::Pod, Event::Init);
         cluster.apply(Sort::Pod, Event::InitApply(object(pod("a-1", "a"))));
         assert!(!all_pods(&cluster));
@@ -316,7 +337,7 @@ mod tests {
         // A later list that breaks off changes nothing.
         cluster.apply(Sort::Pod, Event::Init);
         assert!(all_pods(&cluster));
-        assert_eq!(cluster.observation().unwrap().pods.len(), 1);
+        assert_eq!(cluster.observation(NOW).unwrap().pods.len(), 1);
     }
 
     #[test]
@@ -327,9 +348,24 @@ mod tests {
             let mut evicted = pod("a-1", "a");
             evicted["status"]["phase"] = json!(phase);
             listed(&mut cluster, Sort::Pod, [object(evicted)]);
-            let pods = cluster.observation().unwrap().pods;
+            let pods = cluster.observation(NOW).unwrap().pods;
             assert_eq!(pods.len(), usize::from(phase == "Running"), "{phase}");
         }
+    }
+
+    #[test]
+    fn a_service_whose_only_pod_cannot_be_scheduled_is_not_ready() {
+        let mut cluster = Cluster::default();
+        listed(&mut cluster, Sort::Service, [ready("a")]);
+        let mut pending = pod("a-1", "a");
+        pending["spec"] = json!({});
+        let refused = json!([{ "type": "PodScheduled", "status": "False" }]);
+        pending["status"] = json!({ "phase": "Pending", "conditions": refused });
+        listed(&mut cluster, Sort::Pod, [object(pending)]);
+        assert!(cluster.observation(NOW).unwrap().pods.is_empty());
+        assert!(!seen(&cluster, "a").ready);
+        cluster.apply(Sort::Pod, Event::Apply(object(pod("a-2", "a"))));
+        assert!(seen(&cluster, "a").ready);
     }
 
     #[test]
@@ -347,7 +383,7 @@ mod tests {
             unplaced,
         ];
         listed(&mut cluster, Sort::Pod, pods.map(object));
-        let pods: Vec<_> = cluster.observation().unwrap().pods.into_keys().collect();
+        let pods: Vec<_> = cluster.observation(NOW).unwrap().pods.into_keys().collect();
         assert_eq!(pods, ["a-1", "a-2"]);
     }
 }

@@ -16,12 +16,16 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use kube::{Api, Error, api::PostParams};
+use tokio::time;
 
 /// Where the record is.
 const ANNOTATION: &str = "infinicache.io/leader";
 
 /// A write goes through etcd, so there are few.
 const LEASE: Duration = Duration::from_secs(6);
+
+/// How long a read or a write may take. The client itself waits for longer than a watch lasts.
+const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The `Lease` of a cache.
 #[derive(Clone)]
@@ -125,7 +129,7 @@ fn revision(metadata: &ObjectMeta) -> io::Result<Revision> {
 
 impl Witness for LeaseWitness {
     fn read(&self) -> BoxFuture<'_, io::Result<Option<(Record, Revision)>>> {
-        Box::pin(self.load())
+        Box::pin(async { time::timeout(DEADLINE, self.load()).await? })
     }
 
     fn compare_and_swap(
@@ -133,7 +137,7 @@ impl Witness for LeaseWitness {
         expected: Option<Revision>,
         record: Record,
     ) -> BoxFuture<'_, io::Result<Option<Revision>>> {
-        Box::pin(self.swap(expected, record))
+        Box::pin(async move { time::timeout(DEADLINE, self.swap(expected, record)).await? })
     }
 
     fn lease(&self) -> Duration {

@@ -61,6 +61,7 @@ impl Server {
             client: Client::new(service, "default"),
             namespace: "infinicache".into(),
             selector: "infinicache.io/pool=default".into(),
+            host_dead_after: Duration::from_secs(30),
         };
         let (tell, told) = mpsc::unbounded_channel();
         let failures = Arc::new(Mutex::new(Vec::new()));

@@ -1,0 +1,238 @@
+//! What the status of a pod says about its node process.
+//!
+//! A new leader waits for every pod that may hold chunks, so pods that cannot are left out of the
+//! observation: those whose node container does not run, and those on a dead host.
+
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kube::api::DynamicObject;
+use serde_json::Value;
+
+use super::service::read_pod;
+use crate::observation::PodSeen;
+
+/// How long a scheduled pod is expected to start by itself. Its status may lag behind its process.
+const STARTING: Duration = Duration::from_secs(10);
+
+/// The sidecar that Knative adds to each pod.
+const SIDECAR: &str = "queue-proxy";
+
+/// A pod, and the state of its node process.
+#[derive(Clone, Debug)]
+pub(super) struct Pod {
+    pub(super) seen: PodSeen,
+    state: PodState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PodState {
+    Running,
+    /// It has no host yet.
+    Unscheduled,
+    /// The scheduler has found no host for it.
+    Unschedulable,
+    /// It has a host, but its node container does not run. The time is that of its creation.
+    NotRunning(Timestamp),
+    /// Its host stopped reporting at this time.
+    Unreachable(Timestamp),
+    /// Its host stopped reporting, and Kubernetes has evicted it for that.
+    Evicted,
+}
+
+/// The time, and how long a host may be unreachable before its pods are given up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadlines {
+    pub(super) now: Timestamp,
+    pub(super) host_dead_after: Duration,
+}
+
+impl Deadlines {
+    fn has_passed(&self, span: Duration, since: Timestamp) -> bool {
+        Duration::try_from(self.now.duration_since(since)).is_ok_and(|age| age >= span)
+    }
+}
+
+impl Pod {
+    /// Reads a pod. Returns `None` if it belongs to no Service or has ended for good.
+    pub(super) fn read(object: &DynamicObject) -> Option<Self> {
+        let seen = read_pod(object)?;
+        let state = state(object, !seen.site.host.is_empty());
+        Some(Self { seen, state })
+    }
+
+    /// Returns whether its node process may be running.
+    pub(super) fn may_run(&self, at: Deadlines) -> bool {
+        match self.state {
+            PodState::Running => true,
+            PodState::Unscheduled | PodState::Unschedulable | PodState::Evicted => false,
+            PodState::NotRunning(created) => !at.has_passed(STARTING, created),
+            PodState::Unreachable(since) => !at.has_passed(at.host_dead_after, since),
+        }
+    }
+
+    /// Returns whether it cannot answer a wake, and keeps Knative from starting a pod that could.
+    pub(super) fn blocks_its_service(&self, at: Deadlines) -> bool {
+        let is_stuck = matches!(
+            self.state,
+            PodState::Unschedulable | PodState::Unreachable(_)
+        );
+        is_stuck && !self.may_run(at) && !self.seen.leaving
+    }
+
+    /// Returns whether [`Self::may_run`] can change without an event.
+    pub(super) fn has_deadline(&self) -> bool {
+        matches!(
+            self.state,
+            PodState::NotRunning(_) | PodState::Unreachable(_)
+        )
+    }
+}
+
+fn state(object: &DynamicObject, is_scheduled: bool) -> PodState {
+    let status = &object.data["status"];
+    let items = |field: &str| status[field].as_array().into_iter().flatten();
+    let condition = |name: &str, value: &str| {
+        items("conditions").find(|it| it["type"] == name && it["status"] == value)
+    };
+    let is_pending = status["phase"] == "Pending";
+    if is_pending && !is_scheduled {
+        return match condition("PodScheduled", "False") {
+            Some(_) => PodState::Unschedulable,
+            None => PodState::Unscheduled,
+        };
+    }
+    let containers = items("containerStatuses").filter(|it| it["name"] != SIDECAR);
+    let is_stopped = |it: &Value| {
+        let state = &it["state"];
+        state["waiting"].is_object() || state["terminated"].is_object()
+    };
+    if containers
+        .map(is_stopped)
+        .reduce(|one, other| one && other)
+        .unwrap_or(is_pending)
+    {
+        let created = object.metadata.creation_timestamp.as_ref();
+        return PodState::NotRunning(created.map_or(Timestamp::UNIX_EPOCH, |it| it.0));
+    }
+    // A kubelet clears `Ready` only together with `ContainersReady`, or for a readiness gate. The
+    // controller that finds a host silent clears `Ready` alone.
+    let is_by_kubelet = condition("ContainersReady", "False").is_some()
+        || object.data["spec"]["readinessGates"][0].is_object();
+    let Some(unready) = condition("Ready", "False").filter(|_| !is_by_kubelet) else {
+        return PodState::Running;
+    };
+    let disruption = condition("DisruptionTarget", "True");
+    if disruption.is_some_and(|it| it["reason"] == "DeletionByTaintManager") {
+        return PodState::Evicted;
+    }
+    let since = unready["lastTransitionTime"].as_str();
+    since
+        .and_then(|it| it.parse().ok())
+        .map_or(PodState::Running, PodState::Unreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const EPOCH: &str = "1970-01-01T00:00:00Z";
+
+    fn pod(spec: Value, status: Value) -> Pod {
+        let labels = json!({ "serving.knative.dev/service": "a" });
+        let metadata = json!({ "name": "a-1", "labels": labels, "creationTimestamp": EPOCH });
+        let document = json!({ "metadata": metadata, "spec": spec, "status": status });
+        Pod::read(&serde_json::from_value(document).unwrap()).unwrap()
+    }
+
+    fn scheduled(status: Value) -> Pod {
+        pod(json!({ "nodeName": "host" }), status)
+    }
+
+    fn at(seconds: i64) -> Deadlines {
+        Deadlines {
+            now: Timestamp::from_second(seconds).unwrap(),
+            host_dead_after: Duration::from_secs(30),
+        }
+    }
+
+    /// Returns after how many seconds the pod is no longer waited for.
+    fn given_up_after(pod: &Pod) -> Option<i64> {
+        (0..1000).find(|seconds| !pod.may_run(at(*seconds)))
+    }
+
+    fn conditions(conditions: &[(&str, &str)]) -> Value {
+        let condition = |(name, status): &(&str, &str)| {
+            let reason = "DeletionByTaintManager";
+            json!({ "type": name, "status": status, "reason": reason, "lastTransitionTime": EPOCH })
+        };
+        conditions.iter().map(condition).collect()
+    }
+
+    #[test]
+    fn a_pod_without_a_host_is_not_waited_for() {
+        let new = pod(json!({}), json!({ "phase": "Pending" }));
+        assert_eq!(given_up_after(&new), Some(0));
+        assert!(!new.blocks_its_service(at(0)), "each cold start begins so");
+        let refused = conditions(&[("PodScheduled", "False")]);
+        let refused = pod(
+            json!({}),
+            json!({ "phase": "Pending", "conditions": refused }),
+        );
+        assert_eq!(given_up_after(&refused), Some(0));
+        assert!(refused.blocks_its_service(at(0)));
+    }
+
+    #[test]
+    fn a_node_container_that_does_not_run_is_waited_for_briefly() {
+        let of = |phase: &str, node: &str, sidecar: &str| {
+            let containers = json!([
+                { "name": "node", "state": { node: {} } },
+                { "name": SIDECAR, "state": { sidecar: {} } },
+            ]);
+            given_up_after(&scheduled(
+                json!({ "phase": phase, "containerStatuses": containers }),
+            ))
+        };
+        assert_eq!(of("Pending", "waiting", "running"), Some(10));
+        assert_eq!(of("Running", "waiting", "running"), Some(10));
+        assert_eq!(of("Running", "terminated", "running"), Some(10));
+        assert_eq!(of("Pending", "running", "waiting"), None);
+        let silent = scheduled(json!({ "phase": "Pending" }));
+        assert_eq!(given_up_after(&silent), Some(10));
+    }
+
+    #[test]
+    fn only_a_silent_host_makes_an_unready_pod_count_as_gone() {
+        let status = |all: &[_]| json!({ "phase": "Running", "conditions": conditions(all) });
+        let silent = [("Ready", "False"), ("ContainersReady", "True")];
+        let mut stranded = scheduled(status(&silent));
+        assert_eq!(given_up_after(&stranded), Some(30));
+        assert!(stranded.may_run(at(-100)), "our clock is behind");
+        assert!(!stranded.blocks_its_service(at(29)) && stranded.blocks_its_service(at(30)));
+        stranded.seen.leaving = true;
+        assert!(!stranded.blocks_its_service(at(30)), "it gets a successor");
+
+        let evicted = [silent[0], silent[1], ("DisruptionTarget", "True")];
+        assert_eq!(given_up_after(&scheduled(status(&evicted))), Some(0));
+        let probe_fails = [("Ready", "False"), ("ContainersReady", "False")];
+        assert_eq!(given_up_after(&scheduled(status(&probe_fails))), None);
+        let gated = json!({ "nodeName": "host", "readinessGates": [{ "conditionType": "a" }] });
+        assert_eq!(given_up_after(&pod(gated, status(&silent))), None);
+    }
+
+    #[test]
+    fn a_malformed_status_gives_no_pod_up() {
+        let undated = json!([{ "type": "Ready", "status": "False", "lastTransitionTime": 7 }]);
+        for status in [
+            json!(null),
+            json!("Pending"),
+            json!({ "conditions": 3, "containerStatuses": [7, {}] }),
+            json!({ "conditions": undated }),
+        ] {
+            assert_eq!(given_up_after(&scheduled(status.clone())), None, "{status}");
+        }
+    }
+}
