@@ -212,6 +212,12 @@ impl RepairQueue {
         self.state().entries.len()
     }
 
+    /// Returns how many of them have all their chunks and `parity`: those only wait to be moved.
+    pub(crate) fn intact(&self, parity: usize) -> usize {
+        let is_intact = |entry: &&QueueEntry| entry.bytes == 0 && entry.margin >= parity;
+        self.state().entries.values().filter(is_intact).count()
+    }
+
     /// How many chunks the most degraded of them can still lose.
     pub(crate) fn least_margin(&self) -> Option<usize> {
         let state = self.state();
@@ -321,6 +327,16 @@ mod tests {
         let object = fixture::object("key", 2048, (2, 2), None);
         (0..lost).for_each(|member| assert!(object.lose(MemberId(member))));
         object
+    }
+
+    #[test]
+    fn an_object_on_a_draining_member_is_intact_until_it_loses_a_chunk() {
+        let queue = RepairQueue::default();
+        let objects = [object(0), object(1)];
+        for object in &objects {
+            queue.add(object, QueueKind::Draining);
+        }
+        assert_eq!((queue.len(), queue.intact(2), queue.intact(3)), (2, 1, 0));
     }
 
     #[test]

@@ -14,6 +14,8 @@ pub(crate) struct Tally {
     pub(crate) on_nodes: u64,
     /// Objects that are not.
     pub(crate) parked: u64,
+    /// Bytes of their values.
+    pub(crate) parked_bytes: u64,
     /// Objects of a tenant that were evicted.
     pub(crate) evicted: u64,
 }
@@ -36,6 +38,7 @@ impl Tally {
     pub(super) fn add(&mut self, object: &Object, is_visible: bool) {
         if object.residence.is_parked() {
             self.parked += 1;
+            self.parked_bytes += value_bytes(object);
         } else {
             self.on_nodes += 1;
             self.bytes += value_bytes(object);
@@ -50,6 +53,7 @@ impl Tally {
     pub(super) fn subtract(&mut self, object: &Object, is_visible: bool) {
         if object.residence.is_parked() {
             self.parked -= 1;
+            self.parked_bytes -= value_bytes(object);
         } else {
             self.on_nodes -= 1;
             self.bytes -= value_bytes(object);
