@@ -9,6 +9,7 @@
 //! - `reader`: the receiving half, and a value as a stream; `turns`: which peer it reads on when many
 //!   send much;
 //! - `writer`: the sending half; `received` and `timeouts`: when a peer has stalled;
+//! - `shedder`: which connections close so that their clients move to another server;
 //! - `replies`: the receiving half of a client that holds no values.
 #![forbid(unsafe_code)]
 
@@ -17,6 +18,7 @@ mod reader;
 mod received;
 mod replies;
 mod server;
+mod shedder;
 mod timeouts;
 mod turns;
 mod writer;
@@ -25,6 +27,7 @@ pub use error::Error;
 pub use reader::{Input, Value};
 pub use replies::{ReceiveError, Replies};
 pub use server::{Connection, ConnectionParts};
+pub use shedder::{ClientSlot, ShedRequest, Shedder};
 pub use timeouts::Timeouts;
 pub use turns::Turns;
 pub use writer::{Output, Writer};

@@ -365,6 +365,18 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         self.backlog.as_ref().is_some_and(Backlog::is_sending)
     }
 
+    /// Returns whether the client would lose nothing by reconnecting, besides its handshake.
+    pub(crate) fn is_stateless(&mut self) -> bool {
+        self.front.is_none()
+            && !self.is_behind()
+            && !self.transaction.is_begun()
+            && self.transaction.watched() == 0
+            && !self.presence.expects_pushes()
+            && self.presence.replies == ReplyMode::On
+            && self.owned.is_nothing()
+            && self.store.database() == crate::database::Database::default()
+    }
+
     /// Whether the client has yet to be sent replies that it does not read.
     pub(crate) fn is_behind(&self) -> bool {
         self.backlog.is_some()
