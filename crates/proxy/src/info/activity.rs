@@ -88,6 +88,8 @@ pub(super) fn command_stats(told: &Told<'_>, lines: &mut Lines) {
 
 pub(super) fn error_stats(told: &Told<'_>, lines: &mut Lines) {
     for (word, count) in &told.errors {
+        // Scripts choose the word. As in Redis, it must not end the field's name or start a section.
+        let word = word.replace([':', '#', '\r', '\n'], "_");
         lines.put(
             format_args!("errorstat_{word}"),
             format_args!("count={count}"),

@@ -277,6 +277,18 @@ async fn what_was_counted_of_commands_is_forgotten_when_that_is_asked_for() {
 }
 
 #[tokio::test]
+async fn errors_of_scripts_cannot_break_the_lines_of_info() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    peer.ask("EVAL return{err='A:b#\\32x'} 0").await;
+    let BytesFrame::BulkString(info) = peer.ask("INFO errorstats").await else {
+        panic!("INFO is answered with a text");
+    };
+    let info = String::from_utf8(info.to_vec()).unwrap();
+    assert!(info.contains("errorstat_A_b_:count=1"), "{info}");
+}
+
+#[tokio::test]
 async fn what_cannot_be_done_here_is_refused_with_the_reason() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
