@@ -79,6 +79,8 @@ pub(crate) struct Lifecycle {
     phase: LifecyclePhase,
     wakes: WakesUnderWay,
     backoff: WakeBackoff,
+    /// Its member was lost while a wake was unanswered, and no instance has joined since.
+    is_unanswered: bool,
 }
 
 impl Lifecycle {
@@ -89,6 +91,7 @@ impl Lifecycle {
             phase: LifecyclePhase::Asleep,
             wakes: WakesUnderWay::default(),
             backoff: WakeBackoff::new(timing.wake_backoff, seed),
+            is_unanswered: false,
         }
     }
 
@@ -138,7 +141,12 @@ impl Lifecycle {
 
     /// Whether it is better not waited for: its wakes fail, or its member gives no sign of life.
     pub(crate) fn is_doubtful(&self, now: Instant) -> bool {
-        self.backoff.has_failed() || (self.active().is_some() && !self.is_fresh(now))
+        self.is_failing() || (self.active().is_some() && !self.is_fresh(now))
+    }
+
+    /// Returns whether its last wake failed, or is still unanswered although its member is lost.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.backoff.has_failed() || self.is_unanswered
     }
 
     /// Whether chunks can be placed on it, perhaps after a wake.
@@ -299,6 +307,7 @@ impl Lifecycle {
             ..CurrentMember::linked(member, instance, now)
         });
         self.wakes.awaited = None;
+        self.is_unanswered = false;
         self.backoff.succeeded();
         if draining {
             // It was woken for a successor, and there is none yet.
@@ -320,6 +329,7 @@ impl Lifecycle {
             .is_some_and(|it| now >= it.heard + lost_after);
         if is_lost {
             self.phase = LifecyclePhase::Asleep;
+            self.is_unanswered = self.wakes.awaited.is_some();
         }
         is_lost
     }
@@ -332,6 +342,11 @@ impl Lifecycle {
         if it.said_bye {
             self.phase = LifecyclePhase::Asleep;
             return Some(LifecycleAction::Lost(member));
+        }
+        if it.draining {
+            // Its pod was about to stop, and a wake would start another. The next tick sends one if
+            // the member holds data.
+            return None;
         }
         self.wanted(now)
     }

@@ -66,7 +66,7 @@ impl NodeEntryState {
     pub(super) fn is_viable(&self) -> bool {
         let is_there = self.lifecycle.active().is_some();
         // Nothing says that its wakes are in vain.
-        let may_come = is_there || !self.lifecycle.backoff().has_failed();
+        let may_come = is_there || !self.lifecycle.is_failing();
         self.listed && (self.ready || is_there) && may_come
     }
 

@@ -456,15 +456,35 @@ fn a_member_that_said_goodbye_is_gone_once_its_link_is() {
 fn a_successor_takes_the_place_of_one_whose_link_is_gone() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
-    assert_eq!(
-        lifecycle.unlinked(FIRST, start),
-        Some(LifecycleAction::Wake)
-    );
+    assert_eq!(lifecycle.unlinked(FIRST, start), None);
+    assert_eq!(lifecycle.tick(start, true), [LifecycleAction::Wake]);
     assert_eq!(
         lifecycle.joined(NEW, SECOND, start),
         Some(LifecycleAction::Lost(FIRST))
     );
     assert!(stays(&lifecycle, SECOND) && !stays(&lifecycle, FIRST));
+}
+
+#[test]
+fn an_empty_member_whose_pod_stops_without_a_goodbye_is_not_woken() {
+    let (mut lifecycle, start) = active();
+    lifecycle.current_if(FIRST).unwrap().start_draining();
+    assert_eq!(lifecycle.unlinked(FIRST, start), None);
+    assert_eq!(
+        lifecycle.tick(start + TIMING.lost_after, false),
+        [LifecycleAction::Suspect(FIRST)]
+    );
+}
+
+#[test]
+fn a_node_stays_doubtful_from_the_loss_of_its_member_until_its_wake_is_answered() {
+    let (mut lifecycle, start) = active();
+    let late = start + TIMING.lost_after;
+    assert!(lifecycle.tick(late, true).contains(&LifecycleAction::Wake));
+    assert!(lifecycle.lost_in_silence(FIRST, late));
+    assert!(lifecycle.is_doubtful(late));
+    lifecycle.joined(NEW, SECOND, late);
+    assert!(!lifecycle.is_doubtful(late));
 }
 
 #[test]
