@@ -164,10 +164,14 @@ impl Placement {
         let code = |nodes| widest.for_nodes(nodes);
         let full = code(sound).filter(|it| it.parity() == widest.parity());
         full.or_else(|| {
-            code(if class.is_memory() {
-                usable.len()
-            } else {
+            code(if !class.is_memory() {
                 sound
+            } else if usable.iter().any(|node| node.member.is_some()) {
+                // Failing nodes are retried in the background. Each retry would stall writes again.
+                let viable = self.nodes.list().viable().remove(&class).unwrap_or(0);
+                viable.clamp(1, usable.len())
+            } else {
+                usable.len()
             })
         })
         .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
