@@ -3,10 +3,13 @@
 //!
 //! - [`store`]: documents, and what became of them since when;
 //! - [`api`]: how they are asked for;
-//! - [`platform`]: what is checked in becomes processes.
+//! - [`platform`]: what is checked in becomes processes; [`proxies`]: several of those;
+//! - [`failover`]: what they do when hosts or the API fail.
 
 mod api;
+mod failover;
 mod platform;
+mod proxies;
 mod store;
 
 use infinicache_wire::control::NodeState;

@@ -165,6 +165,8 @@ async fn metrics_tell_what_happened() {
             .len(),
         3
     );
+    let labels = |name| metrics.labels("infinicache_node_placed_bytes", name);
+    assert_eq!(labels("node_instance"), labels("instance"));
     assert!(metrics.total("infinicache_node_placed_bytes") >= 150_000.0);
 }
 

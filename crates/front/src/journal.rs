@@ -196,6 +196,23 @@ impl Journal {
         rest.is_empty()
     }
 
+    /// Returns whether the client would lose nothing by reconnecting, besides its handshake.
+    pub(crate) fn is_stateless(&self) -> bool {
+        let mut rest = self.session.as_deref().unwrap_or_default();
+        while let Ok(Some((words, length))) = request::peek(rest) {
+            if words.first().is_some_and(|it| it[..] == *b"SELECT") {
+                return false;
+            }
+            rest = &rest[length..];
+        }
+        self.is_dormant(true)
+    }
+
+    /// Returns a number that changes with each answer, and with the first command after it.
+    pub(crate) fn progress(&self) -> u64 {
+        (self.answered as u64).wrapping_mul(2) ^ u64::from(self.unanswered() > 0)
+    }
+
     /// How many commands were not answered.
     pub(crate) fn unanswered(&self) -> usize {
         self.commands.len() - self.waiting

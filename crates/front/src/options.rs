@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_connection::Timeouts;
+use infinicache_connection::{Shedder, Timeouts};
 use infinicache_host::watch;
 
 use crate::counters::Counters;
@@ -30,6 +30,8 @@ pub struct FrontOptions {
     pub leader_tls_port: watch::Receiver<Option<u16>>,
     /// What has happened to sessions whose proxy was lost.
     pub counters: Arc<Counters>,
+    /// Counts the clients, and closes idle connections on request.
+    pub shedder: Shedder,
 }
 
 impl Default for FrontOptions {
@@ -47,6 +49,7 @@ impl Default for FrontOptions {
             accepts: watch::channel(true).1,
             leader_tls_port: watch::channel(None).1,
             counters: Arc::default(),
+            shedder: Shedder::default(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::pin, sync::Mutex, time::Duration};
 
-use infinicache_connection::{Connection, Input, Output};
+use infinicache_connection::{ClientSlot, Connection, Input, Output};
 use infinicache_host::{clock, watch};
 use infinicache_remote::{Proxy, Spoken, refusal_text};
 use tokio::time;
@@ -61,6 +61,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
         journal: &journal,
         options,
         waited: Duration::ZERO,
+        slot: options.shedder.enter(),
     };
     let ended = session.run(&client.peer, &leader, &draining).await;
     let writer = session.replies.client;
@@ -79,6 +80,7 @@ struct Session<'a, R, W> {
     options: &'a FrontOptions,
     /// For how long its commands had waited without a leader when it left the last proxy.
     waited: Duration,
+    slot: ClientSlot,
 }
 
 impl<R: Input, W: Output> Session<'_, R, W> {
@@ -227,7 +229,9 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             proxy,
             lost: &lost,
         };
-        let sending = self.commands.pass(resumes, to, draining.cancelled());
+        let shed = until_shed(&mut self.slot, self.journal, self.options);
+        let stop = draining.run_until_cancelled(shed);
+        let sending = self.commands.pass(resumes, to, stop);
         let both = async { tokio::try_join!(receiving, sending) };
         let watchdog = Watchdog {
             leader,
@@ -249,6 +253,18 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             biased;
             both = both => Ok(both?.0),
             never = replaced => never,
+        }
+    }
+}
+
+/// Waits until the connection should close so that its client moves to another proxy.
+async fn until_shed(slot: &mut ClientSlot, journal: &Mutex<Journal>, options: &FrontOptions) {
+    let mut requests = options.shedder.requests();
+    // The options own the sender, so this does not fail.
+    while requests.changed().await.is_ok() {
+        let journal = lock(journal);
+        if slot.should_close(journal.progress(), || journal.is_stateless()) {
+            return;
         }
     }
 }

@@ -200,9 +200,11 @@ impl Prepare {
 
     /// How many members of a view were not heard, and may still be.
     fn missing(&self, members: &[ViewMember], now: Instant) -> usize {
-        let is_missing =
-            |it: &&ViewMember| !self.responders.contains(it.instance) && !self.is_replaced(it, now);
-        members.iter().filter(is_missing).count()
+        members.iter().filter(|it| self.is_missing(it, now)).count()
+    }
+
+    fn is_missing(&self, member: &ViewMember, now: Instant) -> bool {
+        !self.responders.contains(member.instance) && !self.is_replaced(member, now)
     }
 
     /// Whether it is decided what is believed.
@@ -322,6 +324,19 @@ impl Prepare {
             Some(view) => (self.responders.count(&view.members), view.members.len()),
             None => (self.responders.names().len(), self.names_expected()),
         }
+    }
+
+    /// Returns the names of the nodes that are still waited for, as far as they are known.
+    pub fn awaited(&self, now: Instant) -> Vec<String> {
+        let Some(view) = self.view() else {
+            let heard = self.responders.names();
+            let names = self.pods.keys();
+            let names = names.filter(|it| !self.is_absent(it) && !heard.contains(it.as_str()));
+            return names.cloned().collect();
+        };
+        let members = view.members.into_iter();
+        let missing = members.filter(|it| self.is_missing(it, now));
+        missing.map(|it| it.node).collect()
     }
 
     /// How many names there are of which an instance may be heard.

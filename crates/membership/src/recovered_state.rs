@@ -6,7 +6,7 @@
 //! overwritten nor deleted, whatever was not heard. One of which fewer are found
 //! is lost, or was on its way in or out.
 
-use std::{hash::BuildHasher, iter::Peekable};
+use std::{collections::BTreeSet, hash::BuildHasher, iter::Peekable};
 
 use bytes::Bytes;
 use infinicache_erasure::Geometry;
@@ -120,6 +120,28 @@ impl<M: Copy> ChunkInventories<M> {
 }
 
 impl<M: Copy> RecoveredState<M> {
+    /// Returns the keys whose value may have been lost with `absent` members that were not heard.
+    ///
+    /// Unfinished writes and deletes leave too few chunks as well, so a key is returned only if the
+    /// absent members could have made its value readable. The caller has to drop the keys that turn
+    /// out to have a value: another version, a backup, or all parts of a head.
+    pub fn endangered_keys(&self, absent: usize, now_ms: u64) -> BTreeSet<Box<[u8]>> {
+        let was_readable =
+            |it: &&RecoveredObject<M>| it.held_by().count() + absent >= it.geometry.code().data();
+        let partial = self.obsolete.iter().filter(|it| !it.is_whole());
+        let is_head = |it: &&RecoveredObject<M>| matches!(it.kind, Kind::Head(_)) && absent > 0;
+        let heads = self.recovered.iter().filter(is_head);
+        let values = partial.filter(was_readable).chain(heads);
+        let live = values.filter(|it| it.kind != Kind::Internal && !it.has_expired(now_ms));
+        live.map(|it| it.key.clone()).collect()
+    }
+
+    /// Returns the number of values that were found and have expired.
+    pub fn expired(&self, now_ms: u64) -> usize {
+        let obsolete = self.obsolete.iter();
+        obsolete.filter(|it| it.has_expired(now_ms)).count()
+    }
+
     /// The object of a write, from all chunks of it.
     fn join(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
         let mut object: Option<RecoveredObject<M>> = None;
@@ -198,7 +220,7 @@ impl<M: Copy> RecoveredState<M> {
             }
         }
         for (is_value, object) in is_value.iter_mut().zip(found) {
-            *is_value &= object.expires_at.is_none_or(|at| at > now_ms);
+            *is_value &= !object.has_expired(now_ms);
         }
         is_value
     }
@@ -231,6 +253,10 @@ impl<M: Copy> RecoveredObject<M> {
             self.holders[index] = Some(member);
         }
         is_free
+    }
+
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at.is_some_and(|at| at <= now_ms)
     }
 
     fn is_whole(&self) -> bool {
@@ -303,6 +329,20 @@ mod tests {
         assert_eq!(*recovered.key, *b"key");
         assert_eq!(recovered.holders, [Some(7), None, None, Some(9)]);
         assert!(state.orphans.is_empty());
+    }
+
+    #[test]
+    fn remains_are_a_loss_only_if_absent_members_explain_them() {
+        let mut expired = entry("expired", 2, 0);
+        expired.expiry = Expiry {
+            at_ms: NOW,
+            sequence: 1,
+        };
+        let state = decide([(7, entry("key", 1, 0)), (8, expired)]);
+        assert!(state.endangered_keys(0, NOW).is_empty());
+        let keys = Vec::from_iter(state.endangered_keys(1, NOW));
+        assert_eq!(keys, [Box::from(&b"key"[..])]);
+        assert_eq!(state.expired(NOW), 1);
     }
 
     #[test]

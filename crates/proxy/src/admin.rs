@@ -188,8 +188,9 @@ impl Admin {
         let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(usize) -> u64| {
             describe(text, name, kind, help);
             for (index, (node, member)) in members.iter().enumerate() {
+                // `instance` is the deprecated name: Prometheus uses it for the target.
                 let labels = format!(
-                    "node=\"{node}\",instance=\"{}\",class=\"{}\"",
+                    "node=\"{node}\",node_instance=\"{0}\",instance=\"{0}\",class=\"{1}\"",
                     member.instance, member.class
                 );
                 line(text, format_args!("{name}{{{labels}}} {}", value(index)));

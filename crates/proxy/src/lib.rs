@@ -76,5 +76,5 @@ pub use crate::{
     config::{Config, Predecessor},
     last_good::LastGoodWriter,
     pool::{NodeAddress, PreVote, pre_vote},
-    process::{Ports, Term, TermStatus, lead, run},
+    process::{PoolSummary, Ports, Term, TermStatus, lead, run},
 };

@@ -257,6 +257,14 @@ impl Metrics {
         }
     }
 
+    /// Counts the values that were lost together with the previous leader.
+    pub(crate) fn lost_in_takeover(&self, lost: u64, restarted_empty: bool) {
+        let reason = ByReason { reason: "lost" };
+        self.removals.get_or_create(&reason).inc_by(lost);
+        self.losses.inc_by(lost);
+        self.membership.lost_in_takeover(lost, restarted_empty);
+    }
+
     pub(crate) fn write_aborted(&self) {
         self.writes_aborted.inc();
     }

@@ -19,7 +19,7 @@
 //!   who was replaced, and is still there;
 //! - `actions`: what a lifecycle decided is done; `ticks`: time passes for all;
 //! - `listener`: the listener and the handshake; `admit`: who may come in; `wake_sessions`: with
-//!   what; `observe`: the pool follows its platform;
+//!   what; `observe`: the pool follows its platform; `inherit`: or the previous leader, until that answers;
 //! - `availability`: which nodes can be used; `routes`: how smart clients reach them.
 
 mod actions;
@@ -27,6 +27,7 @@ mod admit;
 mod availability;
 mod departures;
 mod events;
+mod inherit;
 mod leader_record;
 mod lease;
 pub(crate) mod lifecycle;

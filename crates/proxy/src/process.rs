@@ -13,6 +13,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
+use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_discovery::Watched;
 use infinicache_engine::{Budget, LatencyTracker};
@@ -27,7 +28,7 @@ use tracing::info;
 use self::{background_tasks::BackgroundTasks, ports::NodePort};
 pub use self::{
     ports::Ports,
-    term::{Term, TermStatus},
+    term::{PoolSummary, Term, TermStatus},
 };
 use crate::{
     access_options::Access,
@@ -112,8 +113,10 @@ async fn serve(
     follow_cache(&mut tasks, &cache, &queue);
     tasks.spawn(config.secret.clone().follow(secret.clone()));
     run_pool(&mut tasks, cache.nodes(), node_listener);
-    discover(&mut tasks, &cache, watched);
-    let open = recover(&mut tasks, &config, &cache);
+    let inherited = term.as_ref().map(|it| it.inherited.clone());
+    let inherited = inherited.unwrap_or_default();
+    discover(&mut tasks, &cache, watched, &inherited);
+    let open = recover(&mut tasks, &config, &cache, inherited.keys);
     run_upkeep(&mut tasks, &config, &cache, &queue);
     let tiers = tier_tasks::start(&mut tasks, &config, &cache);
     let shown = shown(&mut tasks, &config, &cache, queue, &secret);
@@ -135,6 +138,9 @@ async fn serve(
         secret,
         slow_log,
         beside_others: term.is_some(),
+        shedder: term
+            .as_ref()
+            .map_or_else(Shedder::default, |it| it.shedder.clone()),
     };
     let resigning = async {
         tiers.finish().await;
@@ -219,15 +225,28 @@ fn follow_access(
 
 /// Finds out what there is, if that has to be done, and goes on telling the witness who leads, and the
 /// backing store what changes. Cancelled once the cache is open.
-fn recover(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) -> CancellationToken {
+fn recover(
+    tasks: &mut BackgroundTasks,
+    config: &Config,
+    cache: &Cache,
+    keys_before: Option<u64>,
+) -> CancellationToken {
     let open = CancellationToken::new();
     let (cache, opened) = (cache.clone(), open.clone());
     let (first_look, checkpoint_every) =
         (settings::first_look(config), config.tiers.checkpoint_every);
     tasks.spawn(async move {
+        let mut uncounted = None;
         if cache.nodes().prepare_phase().is_recovering() {
-            recovery::run(cache.clone(), first_look).await;
+            uncounted = recovery::run(cache.clone(), first_look, keys_before).await;
         }
+        let log_read = opened.clone();
+        let losses = async {
+            if let Some(losses) = uncounted {
+                log_read.cancelled().await;
+                losses.count(&cache);
+            }
+        };
         let log = async {
             let Some(log) = &cache.metadata().log else {
                 return opened.cancel();
@@ -240,7 +259,7 @@ fn recover(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) -> Cance
                 record.keep().await;
             }
         };
-        tokio::join!(log, record);
+        tokio::join!(log, losses, record);
     });
     open
 }
@@ -313,9 +332,15 @@ fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
 }
 
 /// What the platform tells of nodes is taken in.
-fn discover(tasks: &mut BackgroundTasks, cache: &Cache, watched: Option<Watched>) {
+fn discover(
+    tasks: &mut BackgroundTasks,
+    cache: &Cache,
+    watched: Option<Watched>,
+    inherited: &PoolSummary,
+) {
     let (nodes, metrics) = (cache.nodes().clone(), cache.metrics().clone());
     if let Some(watched) = watched {
+        nodes.observer().inherit(&inherited.nodes);
         tasks.spawn(watched.run(
             move |reason| metrics.watch_failed(reason),
             move |seen| nodes.observer().observe(seen),
@@ -418,6 +443,7 @@ struct Clients<'a> {
     secret: Secret,
     slow_log: Arc<SlowLog>,
     beside_others: bool,
+    shedder: Shedder,
 }
 
 impl Clients<'_> {
@@ -465,6 +491,7 @@ impl Clients<'_> {
             Arc::new(context),
             to_relay,
             limits,
+            self.shedder,
             ending,
             answered,
         )

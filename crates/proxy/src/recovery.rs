@@ -7,6 +7,8 @@
 //! ([`recovered_state`](infinicache_membership::recovered_state)), while the lease of the run before
 //! may go on. Once that is over its own view is committed, before anything is served, or freed.
 
+mod losses;
+
 use std::{collections::BTreeSet, future, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
@@ -22,6 +24,7 @@ use infinicache_wire::{
 use tokio::{task::JoinError, time};
 use tracing::{error, info, warn};
 
+pub(crate) use self::losses::Losses;
 use crate::{
     cache::{Cache, page},
     metrics::Recovered,
@@ -37,6 +40,15 @@ const REPEAT: Duration = Duration::from_millis(500);
 /// How long the platform may take to tell of all pods, once it has told of the nodes. Without that
 /// all nodes are woken.
 const PODS_LOOK: Duration = Duration::from_secs(2);
+
+/// How long the platform may take to list the nodes if the previous leader has named them.
+const SERVICES_LOOK: Duration = Duration::from_secs(1);
+
+/// How long nodes are waited for before the first warning, and between further ones.
+const WARN_EVERY: Duration = Duration::from_secs(15);
+
+/// How long inventories may take that only serve to count losses.
+const REMAINS_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long an inventory may take, however large it is.
 const INVENTORY_DEADLINE: Duration = Duration::from_secs(60);
@@ -54,7 +66,13 @@ pub(crate) fn prepare(cache: &Cache, names: usize, timeouts: PrepareTimeouts) {
 /// Finds out what there is, and opens the cache.
 ///
 /// `first_look` is for how long the platform is asked first which nodes there are, if it is.
-pub(crate) async fn run(cache: Cache, first_look: Option<Duration>) {
+/// `keys_before` is the number of keys that the previous leader last announced. Returns the losses
+/// that cannot be counted before the backing store has been read, if there is one.
+pub(crate) async fn run(
+    cache: Cache,
+    first_look: Option<Duration>,
+    keys_before: Option<u64>,
+) -> Option<Losses> {
     let started = clock::now();
     if let Some(timeouts) = first_look {
         look(&cache, timeouts).await;
@@ -64,10 +82,10 @@ pub(crate) async fn run(cache: Cache, first_look: Option<Duration>) {
         Some(record) => record.says_that_there_is_nothing().await,
         None => false,
     };
-    let recovered = if is_empty {
-        Recovered::default()
+    let (recovered, losses) = if is_empty {
+        Default::default()
     } else {
-        find(&cache).await
+        find(&cache, keys_before).await
     };
     if let Some(record) = record
         && let Err(why) = record.enter().await
@@ -75,6 +93,12 @@ pub(crate) async fn run(cache: Cache, first_look: Option<Duration>) {
         return step_down(&cache, why).await;
     }
     stall_point("open").await;
+    let uncounted = if cache.metadata().log.is_some() {
+        Some(losses)
+    } else {
+        losses.count(&cache);
+        None
+    };
     open(&cache);
     let elapsed = clock::now() - started;
     cache.metrics().membership().recovered(recovered, elapsed);
@@ -92,20 +116,21 @@ pub(crate) async fn run(cache: Cache, first_look: Option<Duration>) {
         epoch = cache.settings().epoch.get(),
         "the cache is open"
     );
+    uncounted
 }
 
 /// Asks the nodes what there is.
-async fn find(cache: &Cache) -> Recovered {
+async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
     let mut attempts = 0;
     loop {
         cache.nodes().wakes().wake_all();
         let Some(view) = listen(cache).await else {
             // An attempt before may have begun with the members of an earlier run.
             cache.nodes().membership().reset_view();
-            return Recovered::default();
+            return (Recovered::default(), give_up(cache, keys_before).await);
         };
         attempts += 1;
-        match restore(cache, &view, attempts < ATTEMPTS).await {
+        match restore(cache, &view, attempts < ATTEMPTS, keys_before).await {
             Ok(recovered) => return recovered,
             Err(Unsettled::TurnedAway) => {
                 warn!("members turned away while they told what they hold: they are asked again");
@@ -121,12 +146,44 @@ async fn find(cache: &Cache) -> Recovered {
     }
 }
 
+/// Returns what is lost by starting empty.
+async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
+    let nodes = cache.nodes();
+    let had_members = cache.metrics().membership().is_without_quorum()
+        || nodes.leader_record().is_some_and(|it| it.names_members())
+        || keys_before.is_some();
+    if !had_members {
+        return Losses::default();
+    }
+    let members = nodes.members().all();
+    let asking = members.iter().map(async |member| {
+        let pages = time::timeout(REMAINS_DEADLINE, inventory(member)).await;
+        Some((member.id, pages.ok()??))
+    });
+    let mut inventories = ChunkInventories::default();
+    for (member, pages) in join_all(asking).await.into_iter().flatten() {
+        inventories.found(member, pages);
+    }
+    let now_ms = nodes.clock().unix_ms();
+    off_workers(move || Losses::of_empty_start(inventories.decide(now_ms), keys_before, now_ms))
+        .await
+}
+
 /// Waits until it is known which nodes to ask; without end if there are none otherwise.
 async fn look(cache: &Cache, timeouts: Duration) {
     let nodes = cache.nodes();
     let services = nodes.platform().until_observed(Observed::Services);
-    if time::timeout(timeouts, services).await.is_err() {
-        warn!("the platform tells of no nodes: those that are configured have to do");
+    let timeout = if nodes.platform().is_inherited() {
+        SERVICES_LOOK
+    } else {
+        timeouts
+    };
+    if time::timeout(timeout, services).await.is_err() {
+        warn!(
+            event = "platform_unavailable",
+            nodes = nodes.list().listed(),
+            "the platform does not list the nodes; asking those that are known"
+        );
     } else {
         let pods = nodes.platform().until_observed(Observed::Pods);
         let all_pods = time::timeout(PODS_LOOK, pods).await.is_ok();
@@ -141,15 +198,38 @@ async fn look(cache: &Cache, timeouts: Duration) {
 async fn listen(cache: &Cache) -> Option<MembershipView> {
     let nodes = cache.nodes();
     let mut changes = nodes.membership().changes();
-    let mut told = (0, 0);
+    let (mut told, mut warned) = ((0, 0), clock::now());
+    let mut needs_list = false;
     loop {
         changes.mark_unchanged();
+        let is_inherited = nodes.platform().is_inherited();
+        if !is_inherited && std::mem::take(&mut needs_list) {
+            // The list may name further nodes, which have had no time to answer.
+            look(cache, SERVICES_LOOK).await;
+        }
         let (standing, progress, view) = {
             let mut prepare = nodes.prepare_phase().current();
             let prepare = prepare.as_mut().expect("recovery has not ended");
-            let standing = prepare.status(clock::now());
+            let mut standing = prepare.status(clock::now());
             if let PrepareStatus::Empty | PrepareStatus::NoQuorum = standing {
-                prepare.close();
+                // An inherited list may be out of date: it cannot show that there is nothing to find.
+                if is_inherited {
+                    needs_list = true;
+                    standing = PrepareStatus::Wait(clock::now() + REPEAT);
+                } else {
+                    prepare.close();
+                }
+            }
+            if clock::now() >= warned + WARN_EVERY {
+                warned = clock::now();
+                let ((heard, of), awaited) = (prepare.progress(), prepare.awaited(warned));
+                warn!(
+                    event = "waiting_for_nodes",
+                    heard,
+                    of,
+                    ?awaited,
+                    "the cache cannot open until more nodes answer or are known to be gone"
+                );
             }
             (standing, prepare.progress(), prepare.view())
         };
@@ -206,7 +286,12 @@ enum Unsettled {
 ///
 /// Not if too few of them tell, or, when that is asked for, not all who were heard; or if some may
 /// have followed another run meanwhile.
-async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Recovered, Unsettled> {
+async fn restore(
+    cache: &Cache,
+    view: &MembershipView,
+    all: bool,
+    keys_before: Option<u64>,
+) -> Result<(Recovered, Losses), Unsettled> {
     stall_point("take_inventories").await;
     let nodes = cache.nodes();
     let epoch = cache.settings().epoch.get();
@@ -245,7 +330,13 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
         heard.push(member);
     }
     let now_ms = nodes.clock().unix_ms();
-    let state = off_workers(move || inventories.decide(now_ms)).await;
+    let (absent, parity) = (view.members.len().saturating_sub(heard.len()), view.parity);
+    let (state, losses) = off_workers(move || {
+        let state = inventories.decide(now_ms);
+        let losses = Losses::of_recovery(&state, absent, parity, keys_before, now_ms);
+        (state, losses)
+    })
+    .await;
     if let Some(format) = state.newer_labels {
         return step_down(cache, StepDown::NewerLabels(format)).await;
     }
@@ -302,11 +393,12 @@ async fn restore(cache: &Cache, view: &MembershipView, all: bool) -> Result<Reco
     for (member, chunk) in state.orphans {
         cache.holders().free_orphan(chunk, member);
     }
-    Ok(Recovered {
+    let recovered = Recovered {
         objects: found,
         degraded,
         lost,
-    })
+    };
+    Ok((recovered, losses))
 }
 
 /// Does work that takes seconds for millions of objects. On a worker it could hold up the pings, and this
@@ -439,9 +531,9 @@ mod tests {
         let link = nodes.members().get(member).and_then(|it| it.link());
         // It is woken, and dials again.
         link.expect("it is linked").mux().close();
-        let running = run(cache, None);
+        let running = run(cache, None, None);
         let why = tokio::select! {
-            () = running => panic!("it does not open"),
+            _ = running => panic!("it does not open"),
             why = nodes.termination().over() => why,
         };
         assert_eq!(why, StepDown::NewerLabels(7));

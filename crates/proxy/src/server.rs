@@ -8,7 +8,9 @@ mod habit;
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use infinicache_connection::{Connection, ConnectionParts, Error, Input, Output, Timeouts, Turns};
+use infinicache_connection::{
+    ClientSlot, Connection, ConnectionParts, Error, Input, Output, Shedder, Timeouts, Turns,
+};
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
@@ -73,6 +75,7 @@ pub(crate) async fn serve<S: Store>(
     state: Arc<ServerContext<S>>,
     take_over: impl TakeOver,
     config: ServerConfig,
+    shedder: Shedder,
     shutdown: impl Future,
     answered: impl Future,
 ) {
@@ -81,6 +84,7 @@ pub(crate) async fn serve<S: Store>(
         state,
         take_over,
         config,
+        shedder,
         client_memory: ClientMemory::default(),
         turns: Turns::default(),
         draining: Draining::default(),
@@ -96,6 +100,7 @@ pub(crate) async fn serve<S: Store>(
         biased;
         _ = shutdown => info!(open = connections.len(), "shutdown requested"),
         _ = join_all(accepting) => {}
+        () = server.pass_on_shed_requests() => {}
     }
 
     // Close the ports first, so that clients find another replica. That has to reach this one.
@@ -127,6 +132,7 @@ struct Server<S, T> {
     state: Arc<ServerContext<S>>,
     take_over: T,
     config: ServerConfig,
+    shedder: Shedder,
     client_memory: ClientMemory,
     turns: Turns,
     /// Connections shall end between two commands.
@@ -136,6 +142,15 @@ struct Server<S, T> {
 }
 
 impl<S: Store, T> Server<S, T> {
+    /// Wakes idle connections whenever some of them should close.
+    async fn pass_on_shed_requests(&self) {
+        let mut requests = self.shedder.requests();
+        // The sender is ours, so this never ends.
+        while requests.changed().await.is_ok() {
+            self.state.call_all();
+        }
+    }
+
     /// Returns once no connection runs commands any more: clients end first, and peers, which it is
     /// `accepting` until then, last.
     async fn drain(&self, accepting: impl Future<Output = Infallible>) {
@@ -165,6 +180,7 @@ impl<S, T: Clone> Clone for Server<S, T> {
             state: self.state.clone(),
             take_over: self.take_over.clone(),
             config: self.config,
+            shedder: self.shedder.clone(),
             client_memory: self.client_memory.clone(),
             turns: self.turns.clone(),
             draining: self.draining.clone(),
@@ -258,8 +274,9 @@ async fn serve_one<S: Store>(
         // It was not there yet when all were called.
         server.state.call_all();
     }
+    let mut slot = Some(server.shedder.enter());
     let ended = loop {
-        let flow = commands(&mut session, &mut place).await;
+        let flow = commands(&mut session, &mut place, &mut slot).await;
         if !matches!(flow, Ok(Flow::Immediate)) {
             break flow;
         }
@@ -269,6 +286,7 @@ async fn serve_one<S: Store>(
             break flow;
         }
     };
+    drop(slot);
     session.tell();
     let ended = match ended {
         Ok(_) | Err(Error::Protocol(_)) => session.catch_up().await.and(ended),
@@ -313,6 +331,7 @@ async fn serve_one<S: Store>(
 async fn commands<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     place: &mut ConnectionPlace,
+    slot: &mut Option<ClientSlot>,
 ) -> Result<Flow, Error> {
     let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
     command::limit_unknown(session);
@@ -327,6 +346,15 @@ async fn commands<S: Store, R: Input, W: Output>(
         session.send_replies().await?;
         if command::is_of_peer(session) {
             place.is_of_peer();
+            // The proxy that accepted the client counts it.
+            *slot = None;
+        }
+        if let Some(slot) = slot
+            && slot.should_close(session.connection.taken(), || {
+                session.is_stateless() && !session.connection.is_ready()
+            })
+        {
+            return Ok(Flow::Close);
         }
         let draining = place.end();
         let (command, is_first) = match session.next(draining).await? {

@@ -1,10 +1,7 @@
 //! Pages for operators, whatever the role: probes, and metrics with those of the term while there is
 //! one.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::sync::Arc;
 
 use axum::{
     Json, Router,
@@ -22,7 +19,7 @@ use infinicache_remote::Proxy;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use tower::ServiceExt;
 
-use crate::{metrics::Metrics, status::Status};
+use crate::{metrics::Metrics, readiness::Readiness, status::Status};
 
 /// Largest metrics of a term: some hundred bytes for each node and figure.
 const MAX_METRICS: usize = 16 << 20;
@@ -35,8 +32,7 @@ pub(crate) struct AdminPages {
     pub(crate) leader: watch::Receiver<Option<Proxy>>,
     /// The pages of the term, while there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
-    /// Whether members hear a leader that this replica does not.
-    pub(crate) is_cut_off: Arc<AtomicBool>,
+    pub(crate) readiness: Readiness,
     pub(crate) certificate: Option<Certificate>,
 }
 
@@ -50,16 +46,10 @@ pub(crate) fn routes(admin: AdminPages) -> Router {
         .with_state(admin)
 }
 
-/// Ready once a leader was known, unless the replica is cut off from one that leads on. While none
-/// leads, no replica is better than another.
 async fn ready(State(admin): State<AdminPages>) -> Response {
-    if admin.is_cut_off.load(Relaxed) {
-        let why = "this proxy does not reach the one that leads\n";
-        (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
-    } else if admin.metrics.has_served() {
-        "ready\n".into_response()
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "no proxy leads yet\n").into_response()
+    match admin.readiness.obstacle() {
+        None => "ready\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use infinicache_host::{clock, fail_point, isolated::isolated, watch};
-use infinicache_proxy::{NodeAddress, PreVote, Term, TermStatus, lead, pre_vote};
+use infinicache_proxy::{NodeAddress, PoolSummary, PreVote, Term, TermStatus, lead, pre_vote};
 use infinicache_wire::control::ProxyStatus;
 use tracing::warn;
 
@@ -29,8 +29,17 @@ const HOPELESS: Duration = Duration::from_secs(5);
 /// of each other, and a member that refuses its wake is asked again only after a back-off.
 const LAST_LEASES: Duration = Duration::from_secs(1);
 
-/// How long others leave a candidate to find out what there is.
+/// How long others leave a candidate to find out what there is, besides the time for which there has
+/// been no leader. Candidates that kept displacing each other would never reach `--node-dead-after`.
 const CANDIDACY: Duration = Duration::from_secs(60);
+
+/// What a replica knows of the last leader, which may have been itself.
+#[derive(Debug, Default)]
+pub(crate) struct LastLeader {
+    /// Its voters.
+    pub(crate) members: Vec<NodeAddress>,
+    pub(crate) pool: PoolSummary,
+}
 
 /// A try of a replica.
 pub(crate) struct Candidacy<'a> {
@@ -48,12 +57,12 @@ impl Candidacy<'_> {
         allows(vote, clock::now() - vacant)
     }
 
-    /// Runs a term to its end. `members` are those that it had last.
+    /// Runs a term to its end. `last` is kept up to date while it leads.
     ///
     /// # Errors
     ///
     /// Why it had to end.
-    pub(crate) async fn run(&self, members: &mut Vec<NodeAddress>) -> anyhow::Result<()> {
+    pub(crate) async fn run(&self, last: &mut LastLeader) -> anyhow::Result<()> {
         let replica = self.replica;
         let Some(ports) = replica.ports() else {
             return Ok(());
@@ -69,21 +78,25 @@ impl Candidacy<'_> {
             witness: replica.witness.clone(),
             status,
             proxies: proxies.subscribe(),
+            inherited: last.pool.clone(),
+            shedder: replica.shedder.clone(),
         };
         let config = replica.options.term();
         let stop = replica.stop.clone().cancelled_owned();
         let work = async move { lead(config, ports, term, Box::pin(stop)).await };
         let mut running = pin!(isolated("term", Box::pin(work)));
-        let (began, mut has_led) = (clock::now(), false);
+        let turn_ends = clock::now() + CANDIDACY + replica.metrics.vacancy().unwrap_or_default();
+        let mut has_led = false;
         loop {
             told.mark_unchanged();
             peers.mark_unchanged();
             let now = told.borrow();
             has_led |= now.leads;
             if now.leads {
-                members.clone_from(&now.members);
+                last.members.clone_from(&now.members);
+                last.pool.clone_from(&now.pool);
             }
-            let is_candidate = !has_led && clock::now() < began + CANDIDACY;
+            let is_candidate = !has_led && clock::now() < turn_ends;
             self.tell(&now, is_candidate, redis, tls_port);
             own.mark_unchanged();
             proxies.send_replace(self.proxies());
@@ -118,11 +131,14 @@ impl Candidacy<'_> {
         let replica = self.replica;
         let role = if term.leads {
             let url = |it: &NodeAddress| (it.name.clone(), it.url.to_string());
+            let node = |it: &NodeAddress| format!("{}/{}={}", it.class, it.name, it.url);
             Role::Leader(Leadership {
                 epoch: term.epoch,
                 redis_port: redis.port(),
                 tls_port,
                 members: term.members.iter().map(url).collect(),
+                nodes: Some(term.pool.nodes.iter().map(node).collect()),
+                keys: term.pool.keys,
             })
         } else if is_candidate {
             Role::Candidate { epoch: term.epoch }

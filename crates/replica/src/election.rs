@@ -153,6 +153,7 @@ mod tests {
             is_draining: false,
             role,
             counts: Default::default(),
+            clients: None,
         }
     }
 
@@ -162,6 +163,8 @@ mod tests {
             epoch,
             redis_port: 1,
             members: Vec::new(),
+            nodes: None,
+            keys: None,
         })
     }
 

@@ -14,6 +14,7 @@
 //! - `status`: what replicas tell each other; `listener` tells it, `peers` hears it;
 //! - `election`: who tries next, and when: pure;
 //! - `candidacy`: one try, and the term that comes of it;
+//! - `readiness`: whether it gets new clients; `rebalance`: spreads clients over the replicas again;
 //! - `metrics`: what became of leaders; `admin`: pages for operators, whatever the role.
 #![forbid(unsafe_code)]
 
@@ -25,6 +26,8 @@ mod metrics;
 mod options;
 mod peers;
 mod process;
+mod readiness;
+mod rebalance;
 mod replica;
 mod status;
 

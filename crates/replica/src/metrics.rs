@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use infinicache_daemon::exposition;
@@ -71,7 +71,10 @@ impl Metrics {
             epoch,
             elections,
             failovers,
-            leader: Mutex::default(),
+            leader: Mutex::new(LastLeader {
+                lost: Some(clock::now()),
+                ..LastLeader::default()
+            }),
             front,
         }
     }
@@ -98,10 +101,12 @@ impl Metrics {
 
     /// None is.
     pub(crate) fn lost(&self) {
-        let mut leader = self.leader();
-        if leader.epoch.is_some() {
-            leader.lost.get_or_insert_with(clock::now);
-        }
+        self.leader().lost.get_or_insert_with(clock::now);
+    }
+
+    /// Returns for how long no leader has been known, unless one is.
+    pub(crate) fn vacancy(&self) -> Option<Duration> {
+        self.leader().lost.map(|since| clock::now() - since)
     }
 
     /// What peers hear of them.

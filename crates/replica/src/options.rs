@@ -12,6 +12,9 @@ use infinicache_witness::{FileWitness, Witness};
 /// The longest lease beside others: they wait for its end when the leader dies.
 const LEASE: Duration = Duration::from_secs(2);
 
+/// The default of `--rebalance-idle` where one address leads to all proxies.
+const REBALANCE_IDLE: Duration = Duration::from_secs(5);
+
 /// The flags of a proxy, and those of a replica besides.
 #[derive(Args, Clone, Debug)]
 pub struct ReplicaOptions {
@@ -55,6 +58,12 @@ pub struct ReplicaOptions {
     /// How long a client waits while no proxy leads, before its command is refused
     #[arg(long, env = "INFINICACHE_FAILOVER_WAIT", default_value = "10s", value_parser = parse_duration)]
     pub failover_wait: Duration,
+
+    /// After a proxy was replaced, close surplus client connections that have been idle this long, so
+    /// that clients spread over the proxies again; 0s never does. Default: 5s with
+    /// --discover=kubernetes, otherwise 0s
+    #[arg(long, env = "INFINICACHE_REBALANCE_IDLE", value_parser = parse_duration)]
+    pub rebalance_idle: Option<Duration>,
 }
 
 /// Where a witness is.
@@ -87,6 +96,12 @@ impl ReplicaOptions {
             predecessor: Predecessor::Unknown,
             ..config
         }
+    }
+
+    /// Returns how long a connection must be idle to be closed for rebalancing, unless that is off.
+    pub(crate) fn rebalance_idle(&self) -> Option<Duration> {
+        let default = self.proxy.discovery.is_on().then_some(REBALANCE_IDLE);
+        self.rebalance_idle.or(default).filter(|it| !it.is_zero())
     }
 
     /// The witness.

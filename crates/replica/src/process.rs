@@ -14,7 +14,7 @@ use futures_util::{
 use infinicache_connection::Timeouts;
 use infinicache_front::{FrontOptions, LeadingProxy};
 use infinicache_host::{clock, random, task};
-use infinicache_proxy::{Certificate, NodeAddress, Ports};
+use infinicache_proxy::{Certificate, Ports};
 use infinicache_socket::{Keepalive, Listener};
 use infinicache_witness::Witness;
 use tokio::time;
@@ -23,10 +23,11 @@ use tracing::{info, warn};
 
 use crate::{
     admin::{self, AdminPages},
-    candidacy::Candidacy,
+    candidacy::{Candidacy, LastLeader},
     election::{Election, Next},
     listener,
     options::ReplicaOptions,
+    rebalance,
     replica::{KnownLeader, Replica},
     status::Role,
 };
@@ -95,6 +96,8 @@ pub async fn beside_peers(
     let _hearing = in_background(replica.peers.clone().run());
     let _pages = in_background(show(&replica, admin_port, certificate.clone()));
     let _counts = in_background(publish_counts(&replica));
+    let idle = replica.options.rebalance_idle();
+    let _rebalancing = idle.map(|idle| in_background(rebalance::run(&replica, idle)));
     let _secrets = in_background(follow_secret(&replica));
     let _certificates = certificate.map(|it| in_background(it.follow()));
     let _files = in_background(files);
@@ -135,7 +138,7 @@ fn show(
         metrics: replica.metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
-        is_cut_off: replica.is_cut_off.clone(),
+        readiness: replica.readiness(),
         certificate,
     });
     async {
@@ -148,11 +151,17 @@ fn show(
 /// Keeps the counts in the status as they are, for ever.
 fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let (own, metrics) = (replica.own.clone(), replica.metrics.clone());
+    let (readiness, shedder) = (replica.readiness(), replica.shedder.clone());
     async move {
         loop {
             time::sleep(COUNTS_EVERY).await;
             let counts = metrics.counts();
-            own.send_if_modified(|own| std::mem::replace(&mut own.counts, counts) != counts);
+            let clients = readiness.obstacle().is_none().then(|| shedder.clients());
+            own.send_if_modified(|own| {
+                let is_new = (own.counts, own.clients) != (counts, clients);
+                (own.counts, own.clients) = (counts, clients);
+                is_new
+            });
         }
     }
 }
@@ -176,6 +185,7 @@ fn front_options(replica: &Replica) -> FrontOptions {
         accepts: replica.accepts.subscribe(),
         leader_tls_port: replica.leader_tls_port.subscribe(),
         counters: replica.sessions.clone(),
+        shedder: replica.shedder.clone(),
         ..FrontOptions::default()
     }
 }
@@ -185,8 +195,7 @@ fn front_options(replica: &Replica) -> FrontOptions {
 async fn take_turns(replica: &Replica, drained: &CancellationToken) {
     let mut election = Election::new(replica.options.failover_after, clock::now());
     let mut changes = replica.peers.changes();
-    // Of the leader that was followed last.
-    let mut members = Vec::new();
+    let mut last = LastLeader::default();
     // Since when it knows no leader, and since when members say that they hear one.
     let (mut vacant, mut denied) = (None, None);
     while !drained.is_cancelled() {
@@ -199,7 +208,10 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
                 (vacant, denied) = (None, None);
                 let leading = peers.iter().find(|it| it.status.id == id);
                 if let Some(Role::Leader(leader)) = leading.map(|it| &it.status.role) {
-                    members = leader.members();
+                    last = LastLeader {
+                        members: leader.members(),
+                        pool: leader.pool(),
+                    };
                     let address = replica.peers.address(id);
                     replica.know(address.map(|at| KnownLeader {
                         epoch: leader.epoch,
@@ -217,9 +229,9 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
                 replica.know(None);
                 let vacant = *vacant.get_or_insert_with(clock::now);
                 let candidacy = Candidacy { replica };
-                if candidacy.may_stand(&members, vacant).await {
+                if candidacy.may_stand(&last.members, vacant).await {
                     denied = None;
-                    stand(candidacy, &mut members).await;
+                    stand(candidacy, &mut last).await;
                     election.failed(random, clock::now());
                 } else {
                     let now = clock::now();
@@ -240,10 +252,10 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
 }
 
 /// Tries to lead, and does for as long as it can.
-async fn stand(candidacy: Candidacy<'_>, members: &mut Vec<NodeAddress>) {
+async fn stand(candidacy: Candidacy<'_>, last: &mut LastLeader) {
     let replica = candidacy.replica;
     replica.metrics.elections.inc();
-    match candidacy.run(members).await {
+    match candidacy.run(last).await {
         Ok(()) => info!("the term is over"),
         Err(error) => warn!(%error, "the term is over"),
     }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
+use infinicache_connection::Shedder;
 use infinicache_engine::Budget;
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
@@ -24,6 +25,7 @@ use crate::{
     metrics::Metrics,
     options::ReplicaOptions,
     peers::Peers,
+    readiness::Readiness,
     status::{Role, Status},
 };
 
@@ -55,6 +57,8 @@ pub(crate) struct Replica {
     pub(crate) metrics: Arc<Metrics>,
     /// What happens to the sessions of its front.
     pub(crate) sessions: Arc<Counters>,
+    /// The connections of its clients, at its front and at its term.
+    pub(crate) shedder: Shedder,
     /// The pages of its term, while there is one.
     pub(crate) term_pages: watch::Sender<Option<axum::Router>>,
     /// Cancelled when the process shall go.
@@ -89,6 +93,7 @@ impl Replica {
             is_draining: false,
             role: Role::Follower,
             counts: FailoverCounts::default(),
+            clients: None,
         };
         let sessions = Arc::new(Counters::default());
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);
@@ -103,12 +108,21 @@ impl Replica {
             is_cut_off: Arc::default(),
             metrics: Arc::new(Metrics::new(sessions.clone())),
             sessions,
+            shedder: Shedder::default(),
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
             ports: Mutex::new(Some(ports)),
             budget,
             options,
         })
+    }
+
+    pub(crate) fn readiness(&self) -> Readiness {
+        Readiness {
+            metrics: self.metrics.clone(),
+            is_cut_off: self.is_cut_off.clone(),
+            failover_wait: self.options.failover_wait,
+        }
     }
 
     /// The ports, unless the process is about to go.

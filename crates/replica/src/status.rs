@@ -8,7 +8,7 @@
 //! The proof covers the nonce and how many lines came before, so that no one without the pool's secret
 //! can say who leads, nor repeat what was said.
 
-use infinicache_proxy::NodeAddress;
+use infinicache_proxy::{NodeAddress, PoolSummary};
 use infinicache_wire::{
     RunId, Secret,
     control::{FailoverCounts, ProxyRole},
@@ -34,6 +34,9 @@ pub(crate) struct Status {
     /// What failovers have cost its clients.
     #[serde(default)]
     pub(crate) counts: FailoverCounts,
+    /// Its number of client connections, while it is ready. Version 0.1 does not send this.
+    #[serde(default)]
+    pub(crate) clients: Option<usize>,
 }
 
 /// What it does for the pool.
@@ -59,6 +62,12 @@ pub(crate) struct Leadership {
     pub(crate) tls_port: Option<u16>,
     /// Its members, and where they are woken.
     pub(crate) members: Vec<(String, String)>,
+    /// Its nodes, as `--nodes` takes them. Version 0.1 does not send this.
+    #[serde(default)]
+    pub(crate) nodes: Option<Vec<String>>,
+    /// Its number of keys. Version 0.1 does not send this.
+    #[serde(default)]
+    pub(crate) keys: Option<u64>,
 }
 
 impl Role {
@@ -77,6 +86,15 @@ impl Leadership {
     pub(crate) fn members(&self) -> Vec<NodeAddress> {
         let address = |(name, url): &(String, String)| format!("{name}={url}").parse().ok();
         self.members.iter().filter_map(address).collect()
+    }
+
+    /// Returns what a successor inherits. Of a leader of version 0.1 only the voters are known.
+    pub(crate) fn pool(&self) -> PoolSummary {
+        let parse = |nodes: &Vec<String>| nodes.iter().filter_map(|it| it.parse().ok()).collect();
+        PoolSummary {
+            nodes: self.nodes.as_ref().map_or_else(|| self.members(), parse),
+            keys: self.keys,
+        }
     }
 }
 
@@ -105,6 +123,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_voters_of_a_leader_of_the_previous_release_are_inherited() {
+        let text = r#"{"epoch":1,"redis_port":1,"members":[["n","http://n"]]}"#;
+        let pool = serde_json::from_str::<Leadership>(text).unwrap().pool();
+        assert_eq!(pool.nodes, ["n=http://n".parse().unwrap()]);
+        assert_eq!(pool.keys, None);
+    }
+
+    #[test]
     fn a_line_is_believed_once_and_only_with_the_secret() {
         let secret = |text: &[u8]| Secret::new(text).unwrap();
         let (ours, other) = (secret(b"0123456789abcdef"), secret(b"fedcba9876543210"));
@@ -113,11 +139,14 @@ mod tests {
             started_ms: 1,
             is_draining: false,
             counts: FailoverCounts::default(),
+            clients: Some(3),
             role: Role::Leader(Leadership {
                 epoch: 9,
                 redis_port: 6378,
                 tls_port: Some(6390),
                 members: vec![("n".into(), "http://127.0.0.1:1/n".into())],
+                nodes: Some(vec!["disk/n=http://127.0.0.1:1/n".into()]),
+                keys: Some(5),
             }),
         };
         let line = status.to_line(&ours, "nonce", 3);

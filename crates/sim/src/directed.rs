@@ -121,6 +121,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::InMinority => replicas::in_minority(world).await,
         Directed::Unanswered => replicas::unanswered(world).await,
         Directed::Uncommitted => replicas::uncommitted(world).await,
+        Directed::WithoutWitness => replicas::without_witness(world).await,
         Directed::UnloggedChange => store::unlogged_change(world).await,
         Directed::UnloggedBackup => store::unlogged_backup(world).await,
         Directed::ChangedInBackup => store::changed_in_backup(world).await,

@@ -341,6 +341,11 @@ pub const RULES: &[Rule] = &[
         "a delete, and an overwrite, wait until the log has withdrawn the value",
     ),
     rule(
+        "witness_entered_late",
+        Directed::WithoutWitness,
+        "a leader that took over without the witness replaces its predecessor's record later",
+    ),
+    rule(
         "writes_are_adopted",
         Directed::Uncommitted,
         "a proxy commits what a front has sent to the nodes for an earlier one",

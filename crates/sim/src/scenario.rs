@@ -174,6 +174,8 @@ pub enum Directed {
     Unanswered,
     /// The leader is killed when a follower has sent a long value, which is not committed yet.
     Uncommitted,
+    /// The leader is killed while the witness is out of reach, which comes back later.
+    WithoutWitness,
     /// A value that is backed up is changed, the log takes no batch, and everything is killed.
     UnloggedChange,
     /// The log takes no batch while a value is due to be parked.
@@ -235,6 +237,7 @@ impl Directed {
         Self::InMinority,
         Self::Unanswered,
         Self::Uncommitted,
+        Self::WithoutWitness,
         Self::UnloggedChange,
         Self::UnloggedBackup,
         Self::ChangedInBackup,
@@ -259,6 +262,7 @@ impl Directed {
             | Self::CutOffFollower
             | Self::InMinority
             | Self::Unanswered
+            | Self::WithoutWitness
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -284,6 +288,7 @@ impl Directed {
             | Self::Unanswered
             | Self::Pieces
             | Self::Flush
+            | Self::WithoutWitness
             | Self::Uncommitted => Faults::Within,
             // Nothing is late by far where one thing has to come before another.
             Self::Overtaken => Faults::Beyond,

@@ -56,6 +56,16 @@ pub(crate) struct Api {
 struct Shared {
     store: Mutex<Store>,
     changed: watch::Sender<()>,
+    outage: watch::Sender<Option<Outage>>,
+}
+
+/// How the server treats new requests while it accepts connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// It does not answer until the outage is over.
+    Hanging,
+    /// It answers 403.
+    Forbidding,
 }
 
 impl Shared {
@@ -111,6 +121,16 @@ impl Api {
     pub(crate) async fn start_again(&mut self) {
         self.shared.store().forget();
         self.serving = serve(self.address, &self.tls, &self.shared).await;
+    }
+
+    /// Begins an outage, or ends it.
+    pub(crate) fn set_outage(&self, outage: Option<Outage>) {
+        self.shared.outage.send_replace(outage);
+    }
+
+    /// Returns the document at a path.
+    pub(crate) fn get(&self, path: &str) -> Option<Value> {
+        self.shared.store().get(path).cloned()
     }
 
     /// Enters a document, new or in place of the one that is there.
@@ -188,6 +208,14 @@ async fn answer(
     if token.is_none_or(|token| token != &format!("Bearer {TOKEN}")) {
         return Ok(refusal(StatusCode::UNAUTHORIZED));
     }
+    let mut outages = shared.outage.subscribe();
+    let outage = outages.wait_for(|it| *it != Some(Outage::Hanging)).await;
+    if outage.map(|it| *it).unwrap() == Some(Outage::Forbidding) {
+        return Ok(refusal(StatusCode::FORBIDDEN));
+    }
+    if request.method() != Method::GET && request.uri().path().contains("/leases") {
+        return Ok(write_lease(&shared, request).await);
+    }
     if request.method() == Method::POST {
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let review = serde_json::from_slice(&body).unwrap();
@@ -212,6 +240,22 @@ async fn answer(
     })
 }
 
+/// Creates or replaces a `Lease`, if the request names its current version.
+async fn write_lease(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
+    let Ok(body) = request.into_body().collect().await else {
+        return refusal(StatusCode::BAD_REQUEST);
+    };
+    let mut lease: Value = serde_json::from_slice(&body.to_bytes()).unwrap();
+    lease["metadata"]["namespace"] = json!("infinicache");
+    let (path, mut store) = (path(&lease), shared.store());
+    let version = |it: &Value| it["metadata"]["resourceVersion"].clone();
+    if store.get(&path).map_or(Value::Null, version) != version(&lease) {
+        return refusal(StatusCode::CONFLICT);
+    }
+    store.put(&path, lease);
+    document(store.get(&path).unwrap())
+}
+
 /// `/apis/apps/v1/namespaces/n/deployments`, without a name behind it.
 fn is_collection(path: &str) -> bool {
     let parts = path.split('/').skip_while(|part| *part != "namespaces");
@@ -224,7 +268,10 @@ fn document(document: &Value) -> Response<Body> {
 
 fn refusal(status: StatusCode) -> Response<Body> {
     let code = status.as_u16();
-    let document = json!({ "kind": "Status", "status": "Failure", "message": "no", "code": code });
+    let reason = status.canonical_reason().unwrap().replace(' ', "");
+    let document = json!({
+        "kind": "Status", "status": "Failure", "message": "no", "reason": reason, "code": code,
+    });
     let response = Response::builder().status(status);
     response.body(document.to_string().into()).unwrap()
 }

@@ -121,6 +121,19 @@ impl Platform {
 
     /// The same with other entries in the proxy's configuration.
     pub(crate) async fn start_with(entries: &[(&str, &str)]) -> Self {
+        let mut platform = Self::without_proxy(usize::MAX).await;
+        let is_map = |it: &&mut Value| it["kind"] == "ConfigMap";
+        let map = platform.documents.iter_mut().find(is_map).unwrap();
+        for (name, value) in entries {
+            map["data"][name] = json!(value);
+        }
+        platform.api.apply(map.clone());
+        platform.start_proxy().await;
+        platform
+    }
+
+    /// Applies what is checked in, with at most `count` nodes, and starts no proxy.
+    pub(crate) async fn without_proxy(count: usize) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Relaxed);
         let name = format!("kubernetes-{}-{number}", std::process::id());
@@ -134,7 +147,7 @@ impl Platform {
         let router = Router::new().fallback(pass).with_state(state);
         let passing = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
         let [redis, admin, nodes] = ports();
-        let mut platform = Self {
+        let platform = Self {
             api: Api::start(&directory).await,
             documents: ["k8s", "knative"].map(checked_in).concat(),
             pods,
@@ -147,19 +160,14 @@ impl Platform {
             nodes: local(nodes),
             directory,
         };
-        let is_map = |it: &&mut Value| it["kind"] == "ConfigMap";
-        let map = platform.documents.iter_mut().find(is_map).unwrap();
-        for (name, value) in entries {
-            map["data"][name] = json!(value);
-        }
         platform.mount(&[("pool-secret", super::SECRET)]);
         for document in platform.documents.clone() {
             match document["apiVersion"].as_str() {
+                Some(KNATIVE) if platform.pods() >= count => {}
                 Some(KNATIVE) => platform.serve(document).await,
                 _ => platform.api.apply(document),
             }
         }
-        platform.start_proxy().await;
         platform
     }
 
@@ -178,9 +186,36 @@ impl Platform {
     }
 
     /// Does what Knative does with a Service: a pod, and once that is ready a URL.
-    pub(crate) async fn serve(&self, mut service: Value) {
+    pub(crate) async fn serve(&self, service: Value) {
         self.api.apply(service.clone());
         self.run_pod(&service).await;
+        self.route(service);
+    }
+
+    /// Adds a Service whose pod finds no host.
+    pub(crate) fn serve_unschedulable(&self, node: &str) {
+        let mut pod = pod_document(&format!("{node}-pending"));
+        pod["metadata"]["labels"] = json!({ "serving.knative.dev/service": node });
+        let refused = json!([{ "type": "PodScheduled", "status": "False" }]);
+        pod["status"] = json!({ "phase": "Pending", "conditions": refused });
+        self.api.apply(pod);
+        self.route(self.service(node));
+    }
+
+    /// Marks a pod as Kubernetes does when its host has been silent for a long time.
+    pub(crate) fn mark_unreachable(&self, pod: &Seen) {
+        self.api.change(&pod_document(&pod.name), |pod| {
+            let since = "2020-01-01T00:00:00Z";
+            let conditions = json!([
+                { "type": "Ready", "status": "False", "lastTransitionTime": since },
+                { "type": "ContainersReady", "status": "True", "lastTransitionTime": since },
+            ]);
+            pod["status"] = json!({ "phase": "Running", "conditions": conditions });
+        });
+    }
+
+    /// Gives a Service its URL.
+    fn route(&self, mut service: Value) {
         let name = service["metadata"]["name"].as_str().unwrap();
         let url = format!("http://{}/{name}", self.ingress);
         service["status"] = json!({
@@ -444,7 +479,7 @@ impl Platform {
         text.replace(MOUNT, secret.to_str().unwrap())
     }
 
-    fn log(&self, name: &str) -> File {
+    pub(super) fn log(&self, name: &str) -> File {
         let path = self.directory.join(format!("{name}.log"));
         File::options()
             .create(true)

@@ -427,3 +427,13 @@ fn under_another_epoch_the_run_has_to_hear_every_member_anew() {
     prepare.restart(now);
     assert_eq!(prepare.view(), None);
 }
+
+#[test]
+fn awaited_nodes_are_those_with_a_pod_that_was_not_heard() {
+    for heard in [None, Some(view(1, 0..3))] {
+        let (mut prepare, now) = prepare(&view(1, 0..3), []);
+        tell(&mut prepare, 0, heard.as_ref(), None, now);
+        prepare.set_expected(3, told(3, 0..2));
+        assert_eq!(prepare.awaited(now), ["node-1"]);
+    }
+}

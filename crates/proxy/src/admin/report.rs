@@ -14,7 +14,7 @@ use crate::{
 /// How a cache is.
 pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
     let (hits, misses) = cache.metrics().served().reads();
-    let parity = cache.settings().code.parity();
+    let (parity, degraded) = (cache.settings().code.parity(), queue.len());
     let margin = queue.least_margin().map_or(parity, |it| it.min(parity));
     let nodes = cache.nodes().availability().status();
     let awake = || {
@@ -27,8 +27,12 @@ pub(super) fn report(cache: &Cache, queue: &RepairQueue) -> CacheReport {
         closed: closed(cache),
         objects: all.keys(),
         parked_objects: all.parked,
+        parked_bytes: all.parked_bytes,
         store: tiers::report(cache),
-        degraded_objects: queue.len() as u64,
+        degraded_objects: degraded as u64,
+        evacuating_objects: queue.intact(parity).min(degraded) as u64,
+        epoch: cache.settings().epoch.get(),
+        restarted_empty: cache.metrics().membership().has_restarted_empty(),
         losses_survivable: margin as u32,
         hits,
         misses,

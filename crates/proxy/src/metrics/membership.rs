@@ -1,6 +1,9 @@
 //! Metrics of membership: which instances are members, which run leads, what it recovered.
 
-use std::{sync::atomic::AtomicU64, time::Duration};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
@@ -44,6 +47,7 @@ pub(crate) struct MembershipMetrics {
     recovered: Gauge,
     lost: Gauge,
     without_quorum: Gauge,
+    restarted_empty: AtomicBool,
 }
 
 impl MembershipMetrics {
@@ -77,7 +81,7 @@ impl MembershipMetrics {
         );
         let help = "Objects that this run found on its nodes";
         registry.register("recovered_objects", help, self.recovered.clone());
-        let help = "Keys of which this run found too few chunks";
+        let help = "Values that this leader found lost when it took over";
         registry.register("unrecoverable_objects", help, self.lost.clone());
         let help = "Whether this run heard too few members to believe anything";
         registry.register("recovery_without_quorum", help, self.without_quorum.clone());
@@ -102,7 +106,24 @@ impl MembershipMetrics {
     pub(crate) fn recovered(&self, recovered: Recovered, elapsed: Duration) {
         self.recovery.set(elapsed.as_secs_f64());
         self.recovered.set(recovered.objects as i64);
-        self.lost.set(recovered.lost as i64);
+    }
+
+    pub(super) fn lost_in_takeover(&self, lost: u64, restarted_empty: bool) {
+        self.lost.set(lost as i64);
+        self.restarted_empty.store(restarted_empty, Relaxed);
+        if restarted_empty {
+            self.without_quorum();
+        }
+    }
+
+    /// Returns whether too few members were heard to believe any.
+    pub(crate) fn is_without_quorum(&self) -> bool {
+        self.without_quorum.get() > 0
+    }
+
+    /// Returns whether this leader gave up what the nodes held.
+    pub(crate) fn has_restarted_empty(&self) -> bool {
+        self.restarted_empty.load(Relaxed)
     }
 
     /// Gauges that are read when metrics are scraped.

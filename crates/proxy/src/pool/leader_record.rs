@@ -7,7 +7,8 @@
 //! - writes that there are members before the first of them counts, and that there are none
 //!   before the last one counts no longer;
 //! - goes on without a majority of its members only if the witness still names it;
-//! - ends when another run has written there.
+//! - ends when another run has written there, but not for its predecessor's record, if it took over
+//!   while the witness was out of reach.
 
 use std::{
     io,
@@ -154,6 +155,13 @@ impl LeaderRecord {
             .is_some_and(|it| it.record.electorate == Electorate::Nobody)
     }
 
+    /// Returns whether the record that was read last says that there are members.
+    pub(crate) fn names_members(&self) -> bool {
+        let last = self.last();
+        last.as_ref()
+            .is_some_and(|it| it.record.electorate != Electorate::Nobody)
+    }
+
     /// Enters this run as the one that leads: before it answers, and as soon as no other can.
     ///
     /// # Errors
@@ -171,8 +179,7 @@ impl LeaderRecord {
     /// has gone on without them meanwhile, what these hold is out of date.
     async fn enter_with_members(&self) -> Result<(), StepDown> {
         let (lease, until) = (self.witness.lease(), clock::now() + ENTERING);
-        let is_entered = |it: &LastRecord| it.record.run == self.run;
-        if self.last().as_ref().is_some_and(is_entered) {
+        if self.is_entered() {
             return Ok(());
         }
         let mut failures = 0;
@@ -239,10 +246,14 @@ impl LeaderRecord {
             if due.is_zero() {
                 // No member may come to count from here on, until it says so again.
                 self.membership.expect(wanted.electorate);
+                let was_entered = self.is_entered();
                 match self.write(wanted.electorate, lease).await {
                     Ok(true) => {
                         failures = 0;
                         self.membership.says(wanted);
+                    }
+                    Ok(false) if !was_entered && self.may_enter_late(wanted) => {
+                        pause(&mut failures).await;
                     }
                     Ok(false) => {
                         info!("another run of the proxy has written to the witness");
@@ -259,6 +270,23 @@ impl LeaderRecord {
                 let _ = time::timeout(due, changes.changed()).await;
             }
         }
+    }
+
+    fn is_entered(&self) -> bool {
+        let last = self.last();
+        last.as_ref().is_some_and(|it| it.record.run == self.run)
+    }
+
+    /// Returns whether a run that took over without the witness may replace the record that it finds
+    /// there now: that of an earlier run which relied on members, of whom a majority follows this one.
+    fn may_enter_late(&self, wanted: WantedElectorate) -> bool {
+        let is_of_predecessor = |it: &LastRecord| {
+            it.record.electorate == Electorate::Members && it.record.epoch < self.epoch.get()
+        };
+        wanted.electorate == Electorate::Members
+            && self.last().as_ref().is_none_or(is_of_predecessor)
+            && self.lease.may_answer()
+            && !fail_point("witness_entered_late")
     }
 
     /// How long it is until the record has to be written.

@@ -23,6 +23,8 @@ pub(crate) struct ObservedPlatform {
 struct ObservedState {
     pods: BTreeMap<String, PodSeen>,
     observed: watch::Sender<Observed>,
+    /// Whether the names are those of the previous leader, as the platform has not listed any yet.
+    is_inherited: bool,
     /// Since when there have been no names, as far as is known.
     empty_since: Option<Instant>,
 }
@@ -56,6 +58,7 @@ impl ObservedPlatform {
     pub(super) fn set(&self, seen: Observation, listed: usize) {
         let mut state = self.state();
         state.pods = seen.pods;
+        state.is_inherited = false;
         let observed = if seen.all_pods {
             Observed::Pods
         } else {
@@ -66,6 +69,16 @@ impl ObservedPlatform {
             0 => state.empty_since.or(Some(clock::now())),
             _ => None,
         };
+    }
+
+    /// Records that the names come from the previous leader.
+    pub(super) fn inherit(&self) {
+        self.state().is_inherited = true;
+    }
+
+    /// Returns whether the names come from the previous leader, and may be out of date.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.state().is_inherited
     }
 
     /// For how long there have been no names in the pool, as the platform tells.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
+use infinicache_connection::Shedder;
 use infinicache_host::watch;
 use infinicache_wire::control::ProxyStatus;
 use infinicache_witness::Witness;
@@ -11,6 +12,7 @@ use tokio::time;
 use crate::{
     cache::Cache,
     pool::{NodeAddress, Nodes, StepDown, voters},
+    tenant::Prefix,
 };
 
 /// For how long a term goes on at least after a node has followed a later one: a replica that is cut
@@ -26,6 +28,19 @@ pub struct Term {
     pub status: watch::Sender<TermStatus>,
     /// The replicas that there are.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
+    /// What the replica last heard from a leader.
+    pub inherited: PoolSummary,
+    /// The replica's client connections.
+    pub shedder: Shedder,
+}
+
+/// What a leader tells the other replicas, so that one of them can take over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PoolSummary {
+    /// The nodes, for when the platform cannot list them.
+    pub nodes: Vec<NodeAddress>,
+    /// The number of keys, to count those that vanish with the leader.
+    pub keys: Option<u64>,
 }
 
 /// What becomes of a run.
@@ -37,6 +52,8 @@ pub struct TermStatus {
     pub leads: bool,
     /// Where its voters are woken, which can tell whom they follow.
     pub members: Vec<NodeAddress>,
+    /// What its successor inherits.
+    pub pool: PoolSummary,
     /// The pages for operators.
     pub admin: Option<Router>,
 }
@@ -46,12 +63,20 @@ impl Term {
     pub(super) fn report(&self, cache: &Cache) {
         let nodes = cache.nodes();
         let status = (cache.settings().epoch.get(), cache.is_open().is_ok());
+        // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
         let members = voters(nodes.membership())
             .into_iter()
+            .filter(|it| !(it.is_draining() && it.memory.is_empty()))
             .map(|it| nodes.list().address(it.node));
         let members: Vec<NodeAddress> = members.collect();
+        let pool = PoolSummary {
+            nodes: nodes.list().for_successor(),
+            keys: Some(cache.metadata().catalog.tally(&Prefix::default()).keys()),
+        };
         self.status.send_if_modified(|told| {
-            let is_same = (told.epoch, told.leads) == status && told.members == members;
+            let is_same =
+                (told.epoch, told.leads) == status && told.members == members && told.pool == pool;
+            told.pool = pool;
             (told.epoch, told.leads) = status;
             told.members = members;
             !is_same

@@ -156,6 +156,32 @@ pub(super) async fn cut_off_follower(world: &Arc<World>) {
     }
 }
 
+/// The follower takes over without the witness, and leads on when that is back.
+pub(super) async fn without_witness(world: &Arc<World>) {
+    let [leader, other] = in_use(world).await;
+    world.witness.cut_off(&other.process);
+    end_run(world, &leader);
+    until(|| world.history().is_led_by(other.id)).await;
+    pause(1_000, 2_000).await;
+    ask(world, &other, Invocation::Get { key: 1 }).await;
+    if ask(world, &other, set(0)).await != Completion::Done {
+        return world.violation("a takeover with members waits for the witness".into());
+    }
+    let elections = async || {
+        let admin = other.admin();
+        let figures = reader().spawn(async move { pages::figures(admin).await });
+        let figures = figures.await.ok()?.ok()?;
+        figures.get("infinicache_replica_elections_total").copied()
+    };
+    let before = elections().await;
+    world.witness.mend();
+    pause(12_000, 13_000).await;
+    if before.is_some() && elections().await > before {
+        world.violation("a leader with members steps down for its predecessor's record".into());
+    }
+    ask(world, &other, GET).await;
+}
+
 /// The leader loses most members just before it commits writes of the follower: the next one has them.
 pub(super) async fn in_minority(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;

@@ -84,6 +84,7 @@ impl Running {
             state,
             NoTakeOver,
             config,
+            infinicache_connection::Shedder::default(),
             stop,
             async {},
         ));

@@ -1,0 +1,223 @@
+//! Several proxies on a cluster whose API, hosts or scheduler fail.
+
+use rustix::process::Signal;
+
+use super::{
+    api::Outage,
+    platform::{Platform, Seen},
+    proxies::Proxy,
+};
+use crate::{cluster::until, processes::kill, values::Value};
+
+const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/infinicache/leases/infinicache";
+
+/// The numbers of the long values that [`fill`] stores, beside as many short ones.
+const VALUES: std::ops::Range<u32> = 0..5;
+
+fn node(number: usize) -> String {
+    format!("infinicache-node-{number}")
+}
+
+fn long(number: u32) -> Value {
+    Value::new(number, 2_000_000)
+}
+
+async fn fill(proxy: &Proxy) {
+    let mut client = proxy.connect().await;
+    for number in VALUES {
+        client.set(&format!("long-{number}"), &long(number)).await;
+        assert_eq!(client.ask(&format!("SET short-{number} 1")).await, "+OK");
+    }
+}
+
+async fn assert_filled(proxy: &Proxy) {
+    let mut client = proxy.connect().await;
+    for number in VALUES {
+        let length = client.begin_get(&format!("long-{number}")).await.unwrap();
+        assert_eq!(client.end_get(length, async || {}).await, long(number));
+    }
+    assert_eq!(client.ask("DBSIZE").await, ":10");
+}
+
+/// Fills the cache, and restarts the follower: once it is ready, it has heard of all values.
+async fn fill_for([leader, follower]: &mut [Proxy; 2]) {
+    fill(leader).await;
+    follower.kill().await;
+    follower.start().await;
+}
+
+/// Returns the epoch in the `Lease`.
+fn recorded_epoch(platform: &Platform) -> u64 {
+    let lease = platform.api.get(LEASE).unwrap();
+    let record = &lease["metadata"]["annotations"]["infinicache.io/leader"];
+    let record: serde_json::Value = serde_json::from_str(record.as_str().unwrap()).unwrap();
+    record["epoch"].as_u64().unwrap()
+}
+
+/// Freezes the leader and the first `nodes` nodes, as the death of their host does.
+fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<Seen> {
+    kill(leader.pid(), Signal::STOP);
+    let pods: Vec<Seen> = (0..nodes).map(|it| platform.pod(&node(it))).collect();
+    pods.iter().for_each(|pod| kill(pod.pid, Signal::STOP));
+    pods
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cache_opens_with_the_nodes_that_can_be_scheduled() {
+    let platform = Platform::without_proxy(2).await;
+    (2..6).for_each(|number| platform.serve_unschedulable(&node(number)));
+    let [leader, follower] = Proxy::pair(&platform, &[]).await;
+    fill(&follower).await;
+    assert_filled(&leader).await;
+    assert!(!leader.report().await.restarted_empty);
+}
+
+/// Kills one leader after the other during an outage; without one, the API is down.
+async fn fail_over_during(outage: Option<Outage>) {
+    let mut platform = Platform::without_proxy(3).await;
+    let mut proxies = Proxy::pair(&platform, &[]).await;
+    fill_for(&mut proxies).await;
+    let [first, second] = &mut proxies;
+    platform.api.set_outage(outage);
+    if outage.is_none() {
+        platform.api.stop().await;
+    }
+    first.kill().await;
+    second.until_leading().await;
+    assert_filled(second).await;
+    // This process has never reached the API.
+    first.start().await;
+    second.kill().await;
+    let report = first.until_leading().await;
+    assert_eq!((report.lost_objects, report.restarted_empty), (0, false));
+    fill(first).await;
+
+    platform.api.set_outage(None);
+    if outage.is_none() {
+        platform.api.start_again().await;
+    }
+    let recorded = until("a new leader is in the Lease", async || {
+        Some(recorded_epoch(&platform)).filter(|it| *it >= report.epoch)
+    })
+    .await;
+    assert_eq!(recorded, report.epoch, "the leader has stepped down");
+    assert_filled(first).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failovers_work_while_the_api_is_down() {
+    fail_over_during(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failovers_work_while_the_api_hangs() {
+    fail_over_during(Some(Outage::Hanging)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failovers_work_while_the_api_forbids_everything() {
+    fail_over_during(Some(Outage::Forbidding)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_survive_a_dead_host_with_the_leader_and_two_of_three_nodes() {
+    let platform = Platform::without_proxy(3).await;
+    let mut proxies = Proxy::pair(&platform, &[]).await;
+    fill_for(&mut proxies).await;
+    let [leader, follower] = &proxies;
+    let pods = lose_host(&platform, leader, 2);
+    pods.iter().for_each(|pod| platform.mark_unreachable(pod));
+    let report = follower.until_leading().await;
+    assert_eq!((report.lost_objects, report.restarted_empty), (0, false));
+    assert_filled(follower).await;
+    assert_eq!(follower.connect().await.ask("SET new 1").await, "+OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_host_with_most_nodes_makes_proxies_unready_and_its_loss_is_reported() {
+    let platform = Platform::without_proxy(6).await;
+    let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_FAILOVER_WAIT", "2s")]).await;
+    fill_for(&mut proxies).await;
+    let [leader, follower] = &proxies;
+    let pods = lose_host(&platform, leader, 5);
+    follower.until_readiness(503).await;
+    let refusal = follower.connect().await.ask("GET long-0").await;
+    assert!(refusal.starts_with("-LOADING"), "{refusal}");
+
+    pods.iter().for_each(|pod| platform.mark_unreachable(pod));
+    let report = follower.until_leading().await;
+    assert_eq!((report.lost_objects, report.restarted_empty), (10, true));
+    let metrics = follower.metrics().await;
+    assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 10.0);
+    follower.until_readiness(200).await;
+    assert_eq!(follower.connect().await.ask("SET new 1").await, "+OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_lost_with_the_leader_are_counted_although_a_quorum_is_left() {
+    let platform = Platform::without_proxy(8).await;
+    let mut proxies = Proxy::pair(&platform, &[]).await;
+    fill_for(&mut proxies).await;
+    let [leader, follower] = &proxies;
+    for pod in lose_host(&platform, leader, 3) {
+        platform.mark_unreachable(&pod);
+    }
+    let report = follower.until_leading().await;
+    assert!(report.objects <= 5 && !report.restarted_empty, "{report:?}");
+    assert_eq!(report.lost_objects, 10 - report.objects);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_clients_without_state_are_sent_on_when_a_lost_proxy_is_back() {
+    let platform = Platform::without_proxy(3).await;
+    let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_REBALANCE_IDLE", "1s")]).await;
+    fill_for(&mut proxies).await;
+    let [lost, survivor] = &mut proxies;
+    lost.kill().await;
+    let (mut stateless, mut stateful) = (Vec::new(), Vec::new());
+    // Before the takeover the survivor's front accepts clients, and afterwards its term.
+    for _ in 0..2 {
+        for command in ["PING", "PING", "MULTI", "SELECT 1", "WATCH key"] {
+            let client = survivor.connect().await;
+            let kind = if command == "PING" {
+                &mut stateless
+            } else {
+                &mut stateful
+            };
+            kind.push((client, command));
+        }
+        survivor.until_leading().await;
+    }
+    for (client, command) in stateless.iter_mut().chain(&mut stateful) {
+        assert!(client.ask(command).await.starts_with('+'));
+    }
+    lost.start().await;
+    for (client, _) in &mut stateless {
+        client.closed().await;
+    }
+    for (client, command) in &mut stateful {
+        assert!(client.ask("PING").await.starts_with('+'), "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_do_not_wait_again_for_nodes_that_were_lost() {
+    for (nodes, lost) in [(6, 2), (3, 1)] {
+        let platform = Platform::without_proxy(nodes).await;
+        // A write that waited for these wakes would outlast the test.
+        let variables = [
+            ("INFINICACHE_WAKE_DEADLINE", "1h"),
+            ("INFINICACHE_NODE_LOST_AFTER", "3s"),
+        ];
+        let [leader, _follower] = Proxy::pair(&platform, &variables).await;
+        fill(&leader).await;
+        (0..lost).for_each(|it| kill(platform.pod(&node(it)).pid, Signal::STOP));
+        until("the members are lost", async || {
+            let metrics = leader.metrics().await;
+            let members = metrics.total("infinicache_proxy_view_members");
+            (members == (nodes - lost) as f64).then_some(())
+        })
+        .await;
+        fill(&leader).await;
+    }
+}

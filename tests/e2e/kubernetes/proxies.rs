@@ -1,0 +1,130 @@
+//! Two proxies beside each other on a [`Platform`], each of which a test starts and kills.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    process::Stdio,
+};
+
+use infinicache::http;
+use infinicache_wire::cache_report::CacheReport;
+use tokio::process::{Child, Command};
+
+use super::{SECRET, platform::Platform};
+use crate::{
+    cluster::{PATIENCE, until},
+    exposition::Metrics,
+    processes::ports,
+    resp::Raw,
+};
+
+/// A proxy, which keeps its addresses when it is restarted.
+pub(super) struct Proxy {
+    command: Command,
+    process: Option<Child>,
+    redis: SocketAddr,
+    admin: SocketAddr,
+}
+
+impl Proxy {
+    /// Starts a leader and a follower with these variables, and waits until both are ready.
+    pub(super) async fn pair(platform: &Platform, variables: &[(&str, &str)]) -> [Self; 2] {
+        let peers = ports::<2>().map(local);
+        let mut pair = peers.map(|own| Self::new(platform, own, peers, variables));
+        for proxy in &mut pair {
+            proxy.start().await;
+        }
+        if !pair[0].leads().await {
+            pair.reverse();
+        }
+        pair
+    }
+
+    fn new(
+        platform: &Platform,
+        own: SocketAddr,
+        [one, other]: [SocketAddr; 2],
+        variables: &[(&str, &str)],
+    ) -> Self {
+        let [redis, admin, nodes] = ports().map(local);
+        let mut command = Command::new(crate::outside::infinicache());
+        command
+            .args(["proxy", "--discover=kubernetes", "--namespace=infinicache"])
+            .arg("--witness=kubernetes:infinicache")
+            .arg(format!("--peers={one},{other}"))
+            .arg(format!("--peer-listen={own}"))
+            .arg(format!("--listen={redis}"))
+            .arg(format!("--admin-listen={admin}"))
+            .arg(format!("--node-listen={nodes}"))
+            .env("INFINICACHE_SECRET", SECRET)
+            .env("INFINICACHE_NODE_MEMORY", "48MiB")
+            .env("INFINICACHE_FAILOVER_WAIT", "100s")
+            .env("INFINICACHE_LOG", "info,kube_client=off")
+            .env("KUBECONFIG", platform.api.kubeconfig())
+            .envs(variables.iter().copied())
+            .stdin(Stdio::null())
+            .stderr(platform.log("proxy"))
+            .kill_on_drop(true);
+        Self {
+            command,
+            process: None,
+            redis,
+            admin,
+        }
+    }
+
+    /// Starts the process, and waits until it is ready.
+    pub(super) async fn start(&mut self) {
+        self.process = Some(self.command.spawn().unwrap());
+        self.until_readiness(200).await;
+    }
+
+    pub(super) async fn kill(&mut self) {
+        self.process.take().expect("it runs").kill().await.unwrap();
+    }
+
+    pub(super) fn pid(&self) -> u64 {
+        let process = self.process.as_ref().and_then(Child::id);
+        process.expect("it runs").into()
+    }
+
+    /// Waits until `/readyz` answers with this status.
+    pub(super) async fn until_readiness(&self, expected: u16) {
+        until("the readiness is as expected", async || {
+            let (status, _) = http::get(self.admin, "/readyz", PATIENCE).await.ok()?;
+            (status == expected).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until it leads, and returns its report.
+    pub(super) async fn until_leading(&self) -> CacheReport {
+        until("it leads", async || self.leads().await.then_some(())).await;
+        self.report().await
+    }
+
+    async fn leads(&self) -> bool {
+        let metrics = self.metrics().await;
+        metrics.of("infinicache_replica_role", "role", "leader") == 1.0
+    }
+
+    pub(super) async fn connect(&self) -> Raw {
+        Raw::connect(self.redis).await
+    }
+
+    pub(super) async fn report(&self) -> CacheReport {
+        serde_json::from_str(&self.page("/report").await).unwrap()
+    }
+
+    pub(super) async fn metrics(&self) -> Metrics {
+        Metrics::parse(&self.page("/metrics").await).unwrap()
+    }
+
+    async fn page(&self, path: &str) -> String {
+        let (_, page) = http::get(self.admin, path, PATIENCE).await.unwrap();
+        String::from_utf8(page.to_vec()).unwrap()
+    }
+}
+
+fn local(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
