@@ -18,12 +18,17 @@ spec:
             summary: "No proxy leads: clients wait, and are refused after that"
             runbook: docs/alerts.md#infinicachenoleader
         - alert: InfinicacheObjectsLost
+          # A new leader's series begin with what it found lost, which increase() does not see. Proxies of
+          # 0.1.0 have that in the gauge alone.
           expr: >-
-            sum by (namespace, infinicache_io_cache) (increase(infinicache_proxy_objects_lost_total[15m])) > 0
+            sum by (namespace, infinicache_io_cache) (
+            increase(infinicache_proxy_objects_lost_total[15m]) > 0
+            or (infinicache_proxy_objects_lost_total > 0 unless infinicache_proxy_objects_lost_total == infinicache_proxy_objects_lost_total offset 15m)
+            or (infinicache_proxy_unrecoverable_objects > 0 unless infinicache_proxy_unrecoverable_objects == infinicache_proxy_unrecoverable_objects offset 15m))
           for: 0m
           labels: {severity: critical}
           annotations:
-            summary: "Values were lost: more of their chunks than may be"
+            summary: "Objects lost more chunks than parity can repair"
             runbook: docs/alerts.md#infinicacheobjectslost
         - alert: InfinicacheBegunEmpty
           expr: >-

@@ -3,6 +3,10 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: monitoring
+# kube-prometheus-stack selects only monitors and rules that have the name of its Helm release in this
+# label. Change it if yours has another name: see docs/alerts.md.
+labels:
+  - pairs: {release: kube-prometheus-stack}
 resources:
   - scrape.yaml
   - alerts.yaml
