@@ -102,7 +102,7 @@ impl Proxy {
         self.report().await
     }
 
-    async fn leads(&self) -> bool {
+    pub(super) async fn leads(&self) -> bool {
         let metrics = self.metrics().await;
         metrics.of("infinicache_replica_role", "role", "leader") == 1.0
     }

@@ -439,3 +439,21 @@ async fn an_answer_that_makes_no_sense_is_asked_for_again() {
     assert_eq!(Server::names(&server.told().await), ["a", "b"]);
     assert_eq!(server.counted("malformed"), 3);
 }
+
+/// Runs in real time, because deadlines of pods go by the system's clock.
+#[tokio::test]
+async fn a_pod_on_an_unreachable_host_is_given_up_without_a_further_event() {
+    let mut server = Server::start();
+    let since = SystemTime::now() - Duration::from_millis(29_700);
+    let since = Timestamp::try_from(since).unwrap().to_string();
+    let unready = json!([{ "type": "Ready", "status": "False", "lastTransitionTime": since }]);
+    let mut stranded = pod("a-1", "a", "1");
+    stranded["status"] = json!({ "phase": "Running", "conditions": unready });
+    let _pods = server.listed(PODS, "1", vec![stranded]).await;
+    let _services = server.listed(SERVICES, "2", vec![ksvc("a", "2")]).await;
+    let mut seen = server.told().await;
+    while !seen.all_pods || !seen.pods.is_empty() {
+        seen = server.told().await;
+    }
+    assert!(!seen.services["a"].ready);
+}
