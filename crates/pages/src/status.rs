@@ -18,7 +18,10 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ances
 pub fn of_cache(report: &CacheReport) -> Response {
     let (class, state) = match report.closed {
         Some(why) => ("bad", why.to_string()),
-        None if report.degraded_objects > 0 => ("warn", "serving, and repairing".into()),
+        None if report.restarted_empty => ("warn", "serving, after restarting empty".into()),
+        None if report.degraded_objects > report.evacuating_objects => {
+            ("warn", "serving, and repairing".into())
+        }
         None => ("good", "serving".into()),
     };
     let nodes: String = report.nodes.iter().map(node).collect();
