@@ -23,6 +23,8 @@ pub(crate) struct ObservedPlatform {
 struct ObservedState {
     pods: BTreeMap<String, PodSeen>,
     observed: watch::Sender<Observed>,
+    /// Whether the names are those of the previous leader, as the platform has not listed any yet.
+    is_inherited: bool,
     /// Since when there have been no names, as far as is known.
     empty_since: Option<Instant>,
     max_nodes: usize,
@@ -59,6 +61,7 @@ impl ObservedPlatform {
         let limits = seen.services.values().filter_map(|it| it.max_nodes);
         state.max_nodes = limits.max().unwrap_or(0);
         state.pods = seen.pods;
+        state.is_inherited = false;
         let observed = if seen.all_pods {
             Observed::Pods
         } else {
@@ -74,6 +77,16 @@ impl ObservedPlatform {
     /// Returns how many memory nodes an operator may create in all, or 0 if there is no operator.
     pub(crate) fn max_nodes(&self) -> usize {
         self.state().max_nodes
+    }
+
+    /// Records that the names come from the previous leader.
+    pub(super) fn inherit(&self) {
+        self.state().is_inherited = true;
+    }
+
+    /// Returns whether the names come from the previous leader, and may be out of date.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.state().is_inherited
     }
 
     /// For how long there have been no names in the pool, as the platform tells.

@@ -244,6 +244,14 @@ impl RepairQueue {
         Some(Claim(self, object))
     }
 
+    /// Returns how many of them have all their chunks and `parity`: those only wait to be moved.
+    pub(crate) fn intact(&self, parity: usize) -> usize {
+        let is_intact = |entry: &&QueueEntry| entry.bytes == 0 && entry.margin >= parity;
+        let state = self.state();
+        let intact = state.entries.values().filter(is_intact).count();
+        intact.saturating_sub(state.claims)
+    }
+
     /// How many chunks the most degraded of them can still lose.
     pub(crate) fn least_margin(&self) -> Option<usize> {
         let state = self.state();
@@ -353,6 +361,29 @@ mod tests {
         let object = fixture::object("key", 2048, (2, 2), None);
         (0..lost).for_each(|member| assert!(object.lose(MemberId(member))));
         object
+    }
+
+    #[test]
+    fn an_object_on_a_draining_member_is_intact_until_it_loses_a_chunk() {
+        let queue = RepairQueue::default();
+        let objects = [object(0), object(1)];
+        for object in &objects {
+            queue.add(object, QueueKind::Draining);
+        }
+        assert_eq!((queue.len(), queue.intact(2), queue.intact(3)), (2, 1, 0));
+    }
+
+    #[test]
+    fn a_claimed_object_is_not_degraded_and_goes_to_no_worker_until_it_is_released() {
+        let (queue, object) = (RepairQueue::default(), object(0));
+        let claim = queue.claim(&object).unwrap();
+        assert_eq!((queue.len(), queue.intact(2)), (0, 0));
+        assert!(queue.claim(&object).is_none());
+        queue.add(&object, QueueKind::Degraded);
+        assert!(queue.take(QueueKind::Degraded).is_none());
+        drop(claim);
+        assert!(queue.claim(&object).is_none());
+        assert!(queue.take(QueueKind::Degraded).is_some());
     }
 
     #[test]
