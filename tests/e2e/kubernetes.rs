@@ -4,10 +4,12 @@
 //! - [`store`]: documents, and what became of them since when;
 //! - [`api`]: how they are asked for;
 //! - [`platform`]: what is checked in becomes processes; [`proxies`]: several of those;
-//! - [`failover`]: what they do when hosts or the API fail.
+//! - [`failover`]: what they do when hosts or the API fail;
+//! - [`growth`]: writes while the operator adds nodes.
 
 mod api;
 mod failover;
+mod growth;
 mod platform;
 mod proxies;
 mod store;
@@ -42,11 +44,16 @@ async fn until_answered(platform: &Platform, more: f64) {
         let metrics = platform.metrics().await;
         metrics.total("infinicache_proxy_commands_total")
     };
-    let before = commands().await;
-    until("clients go on", async || {
-        (commands().await >= before + more).then_some(())
-    })
-    .await;
+    let mut count = commands().await;
+    let end = count + more;
+    // The deadline is for a lack of progress: a busy machine may take long for all of them.
+    while count < end {
+        let before = count;
+        count = until("clients go on", async || {
+            Some(commands().await).filter(|&now| now > before)
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,15 +71,16 @@ async fn a_pod_that_is_deleted_is_emptied_while_it_runs_and_another_takes_its_pl
     assert!(is_running(pod.pid), "nobody has told it to go");
     platform.end_pod(&pod).await;
     // It is woken once something is placed on it.
-    let mut numbers = 100..;
-    until("another instance is the node", async || {
-        let value = Value::new(numbers.next().unwrap(), 1_000_000);
-        stored.add(value).await;
-        let now = platform.node(node).await?;
-        let is_another = now.instance.is_some() && now.instance != before.instance;
-        (is_another && now.state == NodeState::Active).then_some(())
-    })
-    .await;
+    let is_replaced = async || {
+        let now = platform.node(node).await.unwrap();
+        now.instance.is_some() && now.instance != before.instance && now.state == NodeState::Active
+    };
+    // These would fill the other nodes.
+    let mut numbers = 100..750;
+    while !is_replaced().await {
+        let number = numbers.next().expect("another instance is the node");
+        stored.add(Value::new(number, 1_000_000)).await;
+    }
     stored.assert_all().await;
     assert_nothing_lost(&platform).await;
     let metrics = platform.metrics().await;

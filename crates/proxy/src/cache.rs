@@ -200,7 +200,7 @@ impl Cache {
             wait_limit: settings.scale_up_wait,
             presumed_capacity: settings.presumed_capacity,
         };
-        let growth = Arc::new(Growth::new(growth, nodes.clone()));
+        let growth = Arc::new(Growth::new(growth, nodes.clone(), metrics.clone()));
         let placement = Placement::new(
             policy,
             growth.clone(),

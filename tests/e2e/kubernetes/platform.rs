@@ -30,7 +30,7 @@ use hyper::StatusCode;
 use infinicache::http;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_remote::{ProxyOptions, ProxySet};
-use infinicache_wire::control::NodeStatus;
+use infinicache_wire::{cache_report::CacheReport, control::NodeStatus};
 use redis::aio::MultiplexedConnection;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -121,7 +121,12 @@ impl Platform {
 
     /// The same with other entries in the proxy's configuration.
     pub(crate) async fn start_with(entries: &[(&str, &str)]) -> Self {
-        let mut platform = Self::without_proxy(usize::MAX).await;
+        Self::start_on(usize::MAX, entries).await
+    }
+
+    /// The same with at most `count` nodes.
+    pub(crate) async fn start_on(count: usize, entries: &[(&str, &str)]) -> Self {
+        let mut platform = Self::without_proxy(count).await;
         let is_map = |it: &&mut Value| it["kind"] == "ConfigMap";
         let map = platform.documents.iter_mut().find(is_map).unwrap();
         for (name, value) in entries {
@@ -455,6 +460,11 @@ impl Platform {
     /// What the proxy counts.
     pub(crate) async fn metrics(&self) -> Metrics {
         Metrics::parse(&self.page(self.admin, "/metrics").await.unwrap()).unwrap()
+    }
+
+    /// Returns what the proxy reports to the operator.
+    pub(crate) async fn report(&self) -> CacheReport {
+        serde_json::from_str(&self.page(self.admin, "/report").await.unwrap()).unwrap()
     }
 
     /// A node, as the proxy sees it; `None` if it is not in the pool.

@@ -1,7 +1,6 @@
 //! Takes free room for a write, and waits for more while the pool may still grow.
 
 use infinicache_engine::Error;
-use infinicache_host::clock;
 
 use super::open::Writes;
 use crate::capacity::{
@@ -27,10 +26,7 @@ impl Writes {
         let headroom = |share: &Share| self.growth.headroom(&share.member);
         let taken = self.reservations.reserve_leaving(shares, headroom);
         Some(taken.map_err(|share| {
-            if state.waiting_since.is_none() {
-                state.waiting_since = Some(clock::now());
-                self.metrics.upkeep().write_waited();
-            }
+            self.growth.start_waiting(&mut state.waiting_since);
             InsufficientCapacity::on(share, share.in_all, Outlook::Growing)
         }))
     }

@@ -19,7 +19,10 @@ use tokio::{sync::Notify, time};
 use tracing::info;
 
 use super::sizing::{Sizing, Supply, Widths, chunk_fits, within};
-use crate::pool::{Nodes, member::Member, member_memory::planned_bytes};
+use crate::{
+    metrics::Metrics,
+    pool::{Nodes, member::Member, member_memory::planned_bytes},
+};
 
 /// How often a waiting write checks again.
 const POLL: Duration = Duration::from_millis(25);
@@ -49,6 +52,7 @@ pub(crate) struct GrowthPolicy {
 pub(crate) struct Growth {
     policy: GrowthPolicy,
     nodes: Nodes,
+    metrics: Arc<Metrics>,
     state: Mutex<State>,
     // Copies of the state that every write reads.
     width: AtomicUsize,
@@ -86,11 +90,12 @@ impl Drop for Admission {
 }
 
 impl Growth {
-    pub(crate) fn new(policy: GrowthPolicy, nodes: Nodes) -> Self {
+    pub(crate) fn new(policy: GrowthPolicy, nodes: Nodes, metrics: Arc<Metrics>) -> Self {
         let sizing = Sizing::new(policy.widths);
         Self {
             policy,
             nodes,
+            metrics,
             width: AtomicUsize::new(sizing.width()),
             is_exhausted: AtomicBool::new(false),
             has_backlog: AtomicBool::new(false),
@@ -184,15 +189,24 @@ impl Growth {
         if needed <= self.width() {
             return (admission, None);
         }
-        let began = clock::now();
         let expects_more = |sizing: &mut Sizing| {
             sizing.request_width(self.policy.widths.smallest(|width| width >= needed));
             sizing.expects_node(clock::now())
         };
-        while self.update(expects_more) && self.width() < needed && self.may_wait(Some(began)) {
+        let mut since = None;
+        while self.update(expects_more) && self.width() < needed && self.may_wait(since) {
+            self.start_waiting(&mut since);
             time::sleep(POLL).await;
         }
-        (admission, Some(began))
+        (admission, since)
+    }
+
+    /// Records that a write has to wait, unless it has been waiting `since`.
+    pub(crate) fn start_waiting(&self, since: &mut Option<Instant>) {
+        if since.is_none() {
+            *since = Some(clock::now());
+            self.metrics.upkeep().write_waited();
+        }
     }
 
     /// Starts widening the code for `bytes` of values whose full code is `code`.
