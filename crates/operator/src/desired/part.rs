@@ -53,13 +53,13 @@ impl CachePart {
         self.object.name_any()
     }
 
+    /// Whether its content has changed since `live` was applied, whatever others have done to that.
+    pub fn has_other_content_than_applied(&self, live: &DynamicObject) -> bool {
+        marks(&self.object).map(|it| it.1) != marks(live).map(|it| it.1)
+    }
+
     /// How `live` differs from it.
     pub fn difference(&self, live: &DynamicObject) -> Difference {
-        let marks = |object: &DynamicObject| {
-            let mark = object.annotations().get(APPLIED).cloned();
-            let (metadata, content) = mark.as_deref()?.split_once('.')?;
-            Some((metadata.to_owned(), content.to_owned()))
-        };
         let (ours, theirs) = (marks(&self.object), marks(live));
         let is_same = |part: fn(&(String, String)) -> &String| {
             ours.as_ref().map(part) == theirs.as_ref().map(part)
@@ -79,6 +79,12 @@ impl CachePart {
             Difference::Metadata
         }
     }
+}
+
+/// Returns the two fingerprints of [`APPLIED`].
+fn marks(object: &DynamicObject) -> Option<(String, String)> {
+    let (metadata, content) = object.annotations().get(APPLIED)?.split_once('.')?;
+    Some((metadata.to_owned(), content.to_owned()))
 }
 
 fn fingerprint(value: &Value) -> u64 {
