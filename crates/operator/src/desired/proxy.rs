@@ -31,6 +31,8 @@ impl Desired<'_> {
             buffers: ByteSize(self.proxy_memory / 2),
         };
         let mut variables = settings.variables();
+        // Also if it is 0: without the variable, a proxy writes at full width from the start.
+        variables.insert("INFINICACHE_MIN_NODES".into(), spec.nodes.min.to_string());
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
         let collector = spec.proxies.otlp_endpoint.clone();
