@@ -2,9 +2,11 @@
 //! that of an organisation.
 //!
 //! - [`organisation`]: a namespace with what keeps it to itself;
+//! - [`quota`]: its memory quota;
 //! - [`rollout`]: when a change of the policies is in effect.
 
 pub mod organisation;
+pub mod quota;
 pub mod rollout;
 
 use std::time::Duration;
@@ -117,8 +119,8 @@ impl Scaling {
         Self {
             from: cache.spec.nodes.max,
             to,
-            emptied: (defined - to).max(0),
-            fill: used.map(|used| (used, each * to.max(0) as u64)),
+            emptied: defined.saturating_sub(to).max(0),
+            fill: used.map(|used| (used, each.saturating_mul(to.max(0) as u64))),
         }
     }
 
@@ -134,12 +136,27 @@ impl Scaling {
 ///
 /// If the API refuses it.
 pub async fn scale(client: &Client, name: &CacheName, nodes: i32) -> Result<(), Error> {
+    patch_scale(client, name, nodes, &PatchParams::default()).await
+}
+
+/// Asks the API whether it would accept [`scale`], and changes nothing.
+///
+/// # Errors
+///
+/// If the API would refuse it.
+pub async fn check_scale(client: &Client, name: &CacheName, nodes: i32) -> Result<(), Error> {
+    patch_scale(client, name, nodes, &PatchParams::default().dry_run()).await
+}
+
+async fn patch_scale(
+    client: &Client,
+    name: &CacheName,
+    nodes: i32,
+    params: &PatchParams,
+) -> Result<(), Error> {
     let patch = Patch::Merge(json!({ "spec": { "replicas": nodes } }));
-    let params = PatchParams::default();
-    api(client, name)
-        .patch_scale(&name.name, &params, &patch)
-        .await?;
-    Ok(())
+    let api = api(client, name);
+    api.patch_scale(&name.name, params, &patch).await.map(drop)
 }
 
 /// Changes the policies of a cache as the lines of a file; anew, if another writer was first.

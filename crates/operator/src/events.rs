@@ -1,4 +1,4 @@
-//! What happens to a cache, as events: once for each change of a condition.
+//! What happens to a cache, as events: once for each change of a condition, and for each loss.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{
@@ -9,8 +9,12 @@ use tracing::warn;
 
 use crate::{
     names::MANAGER,
-    resource::Cache,
-    status::{health::STORE_REACHABLE, ready::WAKING},
+    resource::{Cache, status::CacheStatus},
+    status::{
+        health::STORE_REACHABLE,
+        losses::{DATA_LOST, OBJECTS_LOST, RESTARTED_EMPTY},
+        ready::WAKING,
+    },
 };
 
 /// The longest note that an event may have.
@@ -28,6 +32,35 @@ pub struct Happening {
 }
 
 impl Happening {
+    /// Returns the events for a change of the status.
+    ///
+    /// While `is_handover`, a proxy is being stopped on purpose, and a moment without a leader is normal.
+    pub fn of(before: &CacheStatus, after: &CacheStatus, is_handover: bool) -> Vec<Self> {
+        let mut happened = Self::between(&before.conditions, &after.conditions);
+        for it in &mut happened {
+            it.is_warning &= !(is_handover && ["Loading", "NoLeader"].contains(&&*it.reason));
+        }
+        // Each loss is an event, also while the condition still reports an earlier one.
+        let [before, after] = [before, after].map(|it| it.losses.clone().unwrap_or_default());
+        let warning = |reason: &str, note: String| Self {
+            reason: reason.into(),
+            note,
+            is_warning: true,
+        };
+        if after.empty_restarts > before.empty_restarts {
+            let note = "the cache restarted empty: the leader reached too few nodes to recover their values";
+            happened.push(warning(RESTARTED_EMPTY, note.into()));
+        }
+        if after.objects > before.objects {
+            let (new, total) = (after.objects - before.objects, after.objects);
+            happened.push(warning(
+                OBJECTS_LOST,
+                format!("values lost: {new}; total so far: {total}"),
+            ));
+        }
+        happened
+    }
+
     /// What happened between two sets of conditions.
     ///
     /// Reasons tell, not messages: those have numbers, which change all the time.
@@ -42,7 +75,8 @@ impl Happening {
             let was_so = before.is_some_and(|it| it.type_ == "Ready" || it.status == "True");
             it.status == "True" || was_so || it.type_ == STORE_REACHABLE && is_warning(it)
         };
-        let happened = after.iter().filter(is_new).filter(is_news);
+        let others = after.iter().filter(|it| it.type_ != DATA_LOST);
+        let happened = others.filter(is_new).filter(is_news);
         happened
             .map(|it| Self {
                 reason: it.reason.clone(),

@@ -14,6 +14,7 @@
 //! - [`plan`]: the next steps; [`act`] takes them;
 //! - [`status`], [`events`], [`metrics`]: what the operator tells of a cache;
 //! - [`mod@reconcile`]: all of that once; [`controller`]: whenever something has changed;
+//!   [`demand`]: and whenever a leader wants more nodes;
 //! - [`install`]: what a cluster is given for the operator to run;
 //! - [`caches`]: what the command line does with caches;
 //! - [`doorman`]: another program, for caches whose proxies are not there.
@@ -22,6 +23,7 @@
 pub mod act;
 pub mod caches;
 pub mod controller;
+pub mod demand;
 pub mod desired;
 pub mod doorman;
 pub mod events;

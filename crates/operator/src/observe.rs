@@ -3,8 +3,9 @@
 //! Nothing is remembered from one time to the next. Lists are those that a quorum of the API's store
 //! agrees on, so what was done just before is seen.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
+use futures_util::future::join_all;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use k8s_openapi::jiff::Timestamp;
 use kube::{
@@ -19,7 +20,7 @@ use crate::{
         secrets::password_entry,
     },
     kinds::Kind,
-    observed::{Observed, PodSeen, condition, doormen::Doormen},
+    observed::{Observed, PodSeen, condition, doormen::Doormen, has_ended},
     proxies::Proxies,
     resource::Cache,
 };
@@ -35,6 +36,9 @@ pub async fn observe(
     cache: &Cache,
     desired: &Desired<'_>,
 ) -> Result<Observed, Error> {
+    let mut conditions = cache.status.iter().flat_map(|status| &status.conditions);
+    let ready = conditions.find(|it| it.type_ == "Ready");
+    let unready = ready.filter(|it| it.status != "True");
     let mut observed = Observed {
         at: Timestamp::now(),
         parts: BTreeMap::new(),
@@ -48,6 +52,9 @@ pub async fn observe(
         has_knative: true,
         report: None,
         leading: None,
+        reporting: None,
+        has_served: ready.is_some_and(|it| it.reason != "Creating"),
+        unready_since: unready.map(|it| it.last_transition_time.0),
         doormen: None,
     };
     let uid = cache.uid().unwrap_or_default();
@@ -65,6 +72,7 @@ pub async fn observe(
         observed.revisions = list(client, Kind::REVISION, names).await?;
     }
     let pods = list(client, Kind::POD, names).await?.into_iter();
+    let pods = pods.filter(|pod| !has_ended(pod, observed.at));
     let since = cache.creation_timestamp();
     let (left, pods): (Vec<_>, Vec<_>) = pods.partition(|pod| pod.creation_timestamp() < since);
     observed.left_pods = left;
@@ -73,7 +81,8 @@ pub async fn observe(
     if desired.hibernate_after.is_some() {
         observed.doormen = doormen(client, &desired.settings.namespace).await?;
     }
-    (observed.report, observed.leading) = ask(proxies, &observed).await;
+    (observed.report, observed.reporting) = ask(proxies, &observed).await.unzip();
+    observed.leading = observed.leader().and(observed.reporting.clone());
     Ok(observed)
 }
 
@@ -166,27 +175,24 @@ async fn secrets(
     Ok(())
 }
 
-/// Asks the proxies which one leads, and how the cache is; any of them may be about to serve, or to go.
-async fn ask(proxies: &impl Proxies, observed: &Observed) -> (Option<CacheReport>, Option<String>) {
-    let mut pods: Vec<&PodSeen> = observed.proxies().collect();
-    pods.sort_by_key(|pod| (pod.leaving, !pod.ready));
-    let mut last: Option<CacheReport> = None;
-    for pod in pods {
-        let Some(address) = &pod.address else {
-            continue;
-        };
-        match proxies.report(address).await {
-            Some(report) if report.closed.is_none() => {
-                return (Some(report), Some(pod.name.clone()));
-            }
-            // One that is about to lead knows more than one that follows.
-            report => {
-                let follows = |it: &CacheReport| it.closed == Some(ClosedReason::Following);
-                if last.as_ref().is_none_or(follows) {
-                    last = report.or(last);
-                }
-            }
-        }
-    }
-    (last, None)
+/// Asks all proxies concurrently, and returns the report of the one that knows most, with its pod.
+async fn ask(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport, String)> {
+    let asked = observed.proxies().map(|pod| async move {
+        let report = proxies.report(pod.address.as_ref()?).await?;
+        Some((report, pod))
+    });
+    let answers = join_all(asked).await.into_iter().flatten();
+    // One that is about to lead knows more than one that follows.
+    let (report, pod) = answers.min_by_key(|(report, pod)| {
+        let follows = report.closed == Some(ClosedReason::Following);
+        let is_closed = report.closed.is_some();
+        (
+            is_closed,
+            follows,
+            Reverse(report.epoch),
+            pod.leaving,
+            !pod.ready,
+        )
+    })?;
+    Some((report, pod.name.clone()))
 }

@@ -1,6 +1,7 @@
 //! What there is of a cache in its cluster: facts, out of which all that is decided follows.
 
 pub mod doormen;
+pub mod nodes;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub struct Observed {
     pub at: Timestamp,
     /// The objects that belong to it, by kind and name.
     pub parts: BTreeMap<(Kind, String), DynamicObject>,
-    /// Its pods.
+    /// Its pods, without those that have [ended](has_ended).
     pub pods: Vec<PodSeen>,
     /// The revisions of its nodes.
     pub revisions: Vec<DynamicObject>,
@@ -39,6 +40,12 @@ pub struct Observed {
     pub report: Option<CacheReport>,
     /// The pod of the one that leads.
     pub leading: Option<String>,
+    /// The pod that gave the report.
+    pub reporting: Option<String>,
+    /// Whether the last status says that the cache has got past its creation.
+    pub has_served: bool,
+    /// Since when the last status says that it is not ready.
+    pub unready_since: Option<Timestamp>,
     /// The doormen, if the cache may need them and they may be looked for.
     pub doormen: Option<Doormen>,
 }
@@ -56,6 +63,10 @@ pub struct PodSeen {
     pub revision: String,
     /// Whether it serves.
     pub ready: bool,
+    /// Whether its containers have been started.
+    pub running: bool,
+    /// When it last became ready or unready, or else when it was created.
+    pub since: Option<Timestamp>,
     /// Whether it is about to be stopped.
     pub leaving: bool,
     /// Why it does not run: a reason, and what is said of it.
@@ -73,10 +84,32 @@ impl PodSeen {
             node: label("serving.knative.dev/service"),
             revision: label("serving.knative.dev/revision").unwrap_or_default(),
             ready: condition(pod, "Ready").is_some_and(|it| it.is_true()),
+            running: pod.data["status"]["phase"] == "Running",
+            since: condition(pod, "Ready")
+                .and_then(|it| it.since)
+                .or(pod.creation_timestamp().map(|Time(time)| time)),
             leaving: pod.metadata.deletion_timestamp.is_some(),
             trouble: trouble(pod),
         }
     }
+
+    /// Whether the scheduler has found no host for it.
+    pub fn is_unschedulable(&self) -> bool {
+        let trouble = self.trouble.as_ref();
+        trouble.is_some_and(|(reason, _)| reason == "Unschedulable")
+    }
+}
+
+/// Seconds after the end of its grace period from which a pod counts as gone.
+const OVERDUE_SECONDS: i64 = 60;
+
+/// Whether a pod is over, although the API may list it for ever: it was evicted, or it was deleted and
+/// its host is down.
+pub fn has_ended(pod: &DynamicObject, now: Timestamp) -> bool {
+    let phase = pod.data["status"]["phase"].as_str();
+    let deadline = pod.metadata.deletion_timestamp.as_ref();
+    matches!(phase, Some("Failed" | "Succeeded"))
+        || deadline.is_some_and(|Time(end)| now.as_second() - end.as_second() > OVERDUE_SECONDS)
 }
 
 fn trouble(pod: &DynamicObject) -> Option<(String, String)> {
@@ -103,6 +136,8 @@ pub struct Told<'a> {
     pub reason: &'a str,
     /// In a sentence.
     pub message: &'a str,
+    /// When its status last changed.
+    pub since: Option<Timestamp>,
 }
 
 impl Told<'_> {
@@ -121,6 +156,7 @@ pub fn condition<'a>(object: &'a DynamicObject, name: &str) -> Option<Told<'a>> 
         status: text("status"),
         reason: text("reason"),
         message: text("message"),
+        since: text("lastTransitionTime").parse().ok(),
     })
 }
 
@@ -167,11 +203,18 @@ impl Observed {
             .filter(|report| report.closed.is_none())
     }
 
+    /// Whether a pod cannot be scheduled, or is refused by a quota or another admission check.
+    pub fn lacks_room(&self) -> bool {
+        !self.refused_pods.is_empty() || self.pods.iter().any(PodSeen::is_unschedulable)
+    }
+
     /// For how many seconds an object has been there.
     pub fn age(&self, object: &DynamicObject) -> i64 {
-        let Some(Time(created)) = object.metadata.creation_timestamp else {
-            return 0;
-        };
-        self.at.as_second() - created.as_second()
+        self.seconds_since(object.creation_timestamp().map(|Time(time)| time))
+    }
+
+    /// Returns the seconds from `time` until this observation; 0 without a time.
+    pub fn seconds_since(&self, time: Option<Timestamp>) -> i64 {
+        time.map_or(0, |time| self.at.as_second() - time.as_second())
     }
 }

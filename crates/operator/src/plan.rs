@@ -5,9 +5,11 @@
 
 pub mod hibernation;
 pub mod nodes;
+mod replacement;
 pub mod revisions;
 pub mod rotation;
 pub mod step;
+pub mod supply;
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -59,16 +61,18 @@ impl ReconcilePlan {
         let is_proxy =
             |step: &PlanStep| matches!(step, PlanStep::Apply(it, _) if it.kind == Kind::DEPLOYMENT);
         let are_proxies_changing = steps.iter().any(is_proxy) || !are_rolled_out(desired, observed);
-        let NodePlan { steps: more, work } = if version.is_rendered() && observed.has_knative {
+        let NodePlan { steps: more, work } = if !observed.has_knative {
+            NodePlan::default()
+        } else if version.is_rendered() {
             nodes::plan(desired, observed, are_proxies_changing)
         } else {
-            NodePlan::default()
+            nodes::grow_only(desired, observed)
         };
         let sleep = hibernation::sleep(desired, observed, work);
         steps.extend(hibernation::door(desired, observed, sleep));
         steps.extend(scale(desired, observed, sleep));
         steps.extend(more);
-        steps.extend(revisions::superseded(observed));
+        steps.extend(revisions::delete(&desired.names, observed));
         Self { steps, work, sleep }
     }
 }

@@ -8,11 +8,13 @@ use kube::{
     api::{Patch, PatchParams},
     runtime::events::Recorder,
 };
-use serde_json::json;
-use tracing::{debug, info};
+use serde_json::{Value, json};
+use tokio::time::{self, Instant};
+use tracing::{debug, info, warn};
 
 use crate::{
     act::{Problem, StepOutcome, act},
+    demand::Leaders,
     desired::{Desired, secrets::Fresh},
     events::{self, Happening},
     metrics::OperatorMetrics,
@@ -34,6 +36,18 @@ const SOON: Duration = Duration::from_secs(2);
 /// How often one is looked at in which nothing seems to happen: its proxy knows more than the API.
 const LATER: Duration = Duration::from_secs(10);
 
+/// How long a reconcile may take in all.
+const DEADLINE: Duration = Duration::from_secs(45);
+
+/// How long its steps may take. The rest of the time is for the status, which must not wait for a
+/// webhook that hangs.
+const STEPS_DEADLINE: Duration = Duration::from_secs(25);
+
+/// A reconcile did not finish in time.
+#[derive(Debug, thiserror::Error)]
+#[error("the Kubernetes API did not answer within {} s", DEADLINE.as_secs())]
+struct TimedOut;
+
 /// What the operator works with.
 #[derive(Clone)]
 pub struct Context<P> {
@@ -47,6 +61,8 @@ pub struct Context<P> {
     pub recorder: Recorder,
     /// What it counts.
     pub metrics: Arc<OperatorMetrics>,
+    /// The leaders that are polled between reconciles.
+    pub leaders: Arc<Leaders>,
 }
 
 impl<P> Context<P> {
@@ -58,6 +74,7 @@ impl<P> Context<P> {
             proxies,
             settings,
             metrics: Arc::default(),
+            leaders: Arc::default(),
         }
     }
 }
@@ -76,12 +93,22 @@ pub struct Reconciled {
 /// # Guarantees
 ///
 /// It may end after any request, run any number of times, and beside another: it begins with what
-/// there is, and each step holds only for what was seen. Once all is as it is to be, it writes nothing.
+/// there is, and each step holds only for what was seen. Once all is as it is to be, it writes only
+/// the timestamp of the status, twice a minute.
 ///
 /// # Errors
 ///
-/// If the API fails. What it refuses for a reason goes into the status instead.
+/// If the API fails, or takes more than 45 s. What it refuses for a reason goes into the status instead.
 pub async fn reconcile(
+    context: &Context<impl Proxies>,
+    namespace: &str,
+    name: &str,
+) -> Result<Reconciled, Error> {
+    let attempt = time::timeout(DEADLINE, attempt(context, namespace, name)).await;
+    attempt.map_err(|_| Error::Service(TimedOut.into()))?
+}
+
+async fn attempt(
     context: &Context<impl Proxies>,
     namespace: &str,
     name: &str,
@@ -91,6 +118,7 @@ pub async fn reconcile(
     let found = caches.get_opt(name).await?;
     let Some(cache) = found.filter(|cache| cache.metadata.deletion_timestamp.is_none()) else {
         context.metrics.tell(namespace, name, None);
+        context.leaders.record(namespace, name, None);
         let again = None;
         return Ok(Reconciled { steps: 0, again });
     };
@@ -98,12 +126,13 @@ pub async fn reconcile(
         Ok(desired) => desired,
         Err(unusable) => {
             let stalled = Verdict::so("Stalled", "InvalidSpec", unusable.to_string());
-            tell(&caches, context, &cache, invalid(&cache, stalled)).await?;
+            tell(&caches, context, &cache, invalid(&cache, stalled), false).await?;
             let again = Some(LATER);
             return Ok(Reconciled { steps: 0, again });
         }
     };
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
+    context.leaders.record(namespace, name, Some(&observed));
     let version = Version::of(&cache, &observed, &context.settings.version);
     let fresh = Fresh::draw().map_err(|error| Error::Service(error.into()))?;
     let plan = ReconcilePlan::new(&desired, &version, &observed, &fresh);
@@ -117,7 +146,8 @@ pub async fn reconcile(
         sleep: plan.sleep,
         problems: &problems,
     };
-    tell(&caches, context, &cache, view.status()).await?;
+    let is_handover = observed.proxies().any(|pod| pod.leaving);
+    tell(&caches, context, &cache, view.status(), is_handover).await?;
     Ok(Reconciled {
         steps: done,
         again: Some(if done > 0 { SOON } else { LATER }),
@@ -132,8 +162,18 @@ async fn carry_out(
 ) -> Result<(usize, Vec<Problem>), Error> {
     let mut done = 0;
     let mut problems = Vec::new();
+    let deadline = Instant::now() + STEPS_DEADLINE;
     for step in &plan.steps {
-        match act(&context.client, namespace, step).await? {
+        let acting = time::timeout_at(deadline, act(&context.client, namespace, step));
+        let Ok(outcome) = acting.await else {
+            warn!(
+                event = "steps_timed_out",
+                namespace, done, "remaining steps are postponed"
+            );
+            context.metrics.failures.inc();
+            break;
+        };
+        match outcome? {
             StepOutcome::Done => done += 1,
             StepOutcome::Stale => debug!("what was to be changed has changed"),
             StepOutcome::Stalled(problem) => problems.push(problem),
@@ -151,6 +191,7 @@ async fn tell(
     context: &Context<impl Proxies>,
     cache: &Cache,
     status: CacheStatus,
+    is_handover: bool,
 ) -> Result<(), Error> {
     let namespace = cache.namespace().unwrap_or_default();
     let metrics = &context.metrics;
@@ -159,13 +200,9 @@ async fn tell(
     if status == before {
         return Ok(());
     }
-    let happened = Happening::between(&before.conditions, &status.conditions);
-    // A merge patch leaves what it does not name, so what is no more is named as null.
+    let happened = Happening::of(&before, &status, is_handover);
     let mut document = json!(status);
-    for (field, _) in json!(before).as_object().into_iter().flatten() {
-        // Indexing enters a null where there is nothing.
-        let _ = &mut document[field];
-    }
+    remove_missing(&mut document, &json!(before));
     let patch = json!({
         "metadata": { "resourceVersion": cache.resource_version() },
         "status": document,
@@ -185,7 +222,18 @@ async fn tell(
     }
 }
 
-/// The status of a cache of which nothing can be made. What runs is left as it is.
+/// Sets each field to null that only `before` has, at any depth: a merge patch keeps what it omits.
+fn remove_missing(patch: &mut Value, before: &Value) {
+    let (Value::Object(patch), Value::Object(before)) = (patch, before) else {
+        return;
+    };
+    for (field, before) in before {
+        remove_missing(patch.entry(field).or_insert(Value::Null), before);
+    }
+}
+
+/// The status of a cache of which nothing can be made. What runs is left as it is, and is not observed:
+/// so the timestamp stays, and shows that the other conditions are stale.
 fn invalid(cache: &Cache, stalled: Verdict) -> CacheStatus {
     let before = cache.status.clone().unwrap_or_default();
     let generation = cache.metadata.generation;

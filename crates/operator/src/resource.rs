@@ -74,6 +74,12 @@ use self::{
         json_path = ".status.lossesSurvivable"
     ),
     printcolumn(
+        name = "Lost",
+        type_ = "string",
+        json_path = r#".status.conditions[?(@.type=="DataLost")].reason"#
+    ),
+    printcolumn(name = "Observed", type_ = "date", json_path = ".status.observedAt"),
+    printcolumn(
         name = "Age",
         type_ = "date",
         json_path = ".metadata.creationTimestamp"
@@ -82,6 +88,18 @@ use self::{
         name = "Defined",
         type_ = "integer",
         json_path = ".status.nodes.defined",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Disk",
+        type_ = "string",
+        json_path = r#".status.classes[?(@.name=="disk")].used"#,
+        priority = 1
+    ),
+    printcolumn(
+        name = "Parked",
+        type_ = "string",
+        json_path = ".status.parked",
         priority = 1
     ),
     printcolumn(

@@ -3,25 +3,29 @@
 //! - [`ready`]: whether clients are served;
 //! - [`stalled`]: what the user has to do something about;
 //! - [`health`]: whether values are whole, and have room;
+//! - [`losses`]: which values were lost;
+//! - [`freshness`]: how old the status is;
 //! - [`figures`]: what changes all the time;
 //! - [`view`]: all that a status is made of;
 //! - [`conditions`]: verdicts become conditions, with the time of their last change.
 
 pub mod conditions;
 pub mod figures;
+pub mod freshness;
 pub mod health;
+pub mod losses;
 pub mod ready;
 pub mod stalled;
 pub mod view;
 
+use infinicache_wire::NodeClass;
+
 use self::{conditions::Verdict, ready::REMAINS, view::View};
 use crate::{
-    kinds::Kind,
-    names::is_in_pool,
     plan::{hibernation::Sleep, nodes::Work, rotation},
     resource::{
         access::SecretName,
-        status::{CacheStatus, NodeCounts, ProxyCounts},
+        status::{CacheStatus, ProxyCounts},
     },
     version::Version,
 };
@@ -31,10 +35,12 @@ impl View<'_> {
     pub fn status(&self) -> CacheStatus {
         let ready = ready::ready(self);
         let reconciling = self.reconciling(&ready);
+        let (losses, now) = (losses::losses(self), self.observed.at);
+        let lost = losses.as_ref().and_then(|it| losses::verdict(it, now));
         let told: Vec<Verdict> = [Some(ready), reconciling, stalled::stalled(self)]
             .into_iter()
             .chain(health::health(self))
-            .chain([health::store(self), self.update()])
+            .chain([lost, health::store(self), self.update()])
             .flatten()
             .collect();
         let before = self.cache.status.clone().unwrap_or_default();
@@ -42,22 +48,24 @@ impl View<'_> {
         let names = &self.desired.names;
         let status = CacheStatus {
             observed_generation: generation,
-            conditions: conditions::conditions(
-                &before.conditions,
-                told,
-                generation,
-                self.observed.at,
-            ),
+            observed_at: before.observed_at.clone(),
+            conditions: conditions::conditions(&before.conditions, told, generation, now),
             endpoint: Some(names.endpoint()),
             binding: Some(SecretName {
                 name: names.cache.clone(),
             }),
             version: Some(self.running().to_owned()),
-            nodes: Some(self.nodes()),
+            nodes: Some(figures::nodes(self, NodeClass::Memory)),
+            losses,
             proxies: Some(self.proxies()),
             figures: figures::figures(self),
         };
-        figures::settled(status, &before, self.observed.at)
+        let status = match self.sleep {
+            // These are the figures that the cache shows for as long as it hibernates.
+            Sleep::Drowsy => figures::current(status, &before),
+            Sleep::Awake | Sleep::Asleep => figures::settled(status, &before, now),
+        };
+        freshness::stamped(status, &before, now)
     }
 
     fn running(&self) -> &str {
@@ -75,24 +83,6 @@ impl View<'_> {
             },
             ready: self.observed.proxies().filter(|pod| pod.ready).count() as i32,
             leader: self.observed.leading.clone(),
-        }
-    }
-
-    fn nodes(&self) -> NodeCounts {
-        let (mut defined, mut draining, mut awake) = (0, 0, 0);
-        for node in self.observed.of_kind(Kind::NODE) {
-            if is_in_pool(node.metadata.labels.as_ref().unwrap_or(&Default::default())) {
-                defined += 1;
-            } else {
-                draining += 1;
-            }
-            let name = node.metadata.name.as_deref().unwrap_or_default();
-            awake += i32::from(self.observed.pods_of(name).any(|pod| !pod.leaving));
-        }
-        NodeCounts {
-            defined,
-            awake,
-            draining,
         }
     }
 

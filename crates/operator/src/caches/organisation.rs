@@ -7,32 +7,8 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use crate::{kinds::Kind, resource::CacheSpec};
-
-/// What is requested for a node's sidecar, in bytes.
-const SIDECAR: u64 = 32 << 20;
-
-/// What an organisation may have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Quota {
-    /// Memory that all its pods may request together, in bytes.
-    pub memory: u64,
-}
-
-impl Quota {
-    /// What a cache takes at most: all its nodes and proxies, and those that are replaced, which have two
-    /// pods for a while.
-    pub fn of(spec: &CacheSpec) -> Option<Self> {
-        let node = crate::quantity::bytes(&spec.nodes.memory)? + SIDECAR;
-        let pods = spec.nodes.max.max(0) as u64 + spec.code.batch() as u64;
-        let proxy = crate::quantity::bytes(&spec.proxies.memory)?;
-        // They are replaced one by one.
-        let proxies = spec.proxies.replicas.max(0) as u64 + 1;
-        Some(Self {
-            memory: node * pods + proxy * proxies,
-        })
-    }
-}
+use super::quota::Quota;
+use crate::kinds::Kind;
 
 /// Makes the namespace of an organisation, unless it is there; whether it was made.
 ///
@@ -65,7 +41,7 @@ pub async fn found(client: &Client, name: &str, quota: Option<Quota>) -> Result<
         plural: "resourcequotas",
     };
     let policy = (Kind::POLICY, own_pods_only());
-    let quota = quota.map(|quota| (quotas, limited(quota)));
+    let quota = quota.map(|quota| (quotas, quota.document()));
     for (kind, document) in [policy].into_iter().chain(quota) {
         let api = kind.api(client, name);
         api.create(&PostParams::default(), &object(document))
@@ -105,26 +81,4 @@ fn own_pods_only() -> Value {
             "ingress": [{ "from": [{ "podSelector": {} }] }],
         },
     })
-}
-
-/// Requests only: a quota of limits would refuse Knative's sidecars, which have none.
-fn limited(quota: Quota) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "ResourceQuota",
-        "metadata": { "name": "organisation" },
-        "spec": { "hard": { "requests.memory": quota.memory.to_string() } },
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_quota_has_room_for_pods_that_are_replaced() {
-        let quota = Quota::of(&CacheSpec::default()).unwrap();
-        let node = (1 << 30) + SIDECAR;
-        assert_eq!(quota.memory, 14 * node + 2 * node + 3 * (1 << 30));
-    }
 }

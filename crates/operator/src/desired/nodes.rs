@@ -2,24 +2,72 @@
 
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{PoolManifest, node::service};
-use infinicache_wire::NodeClass;
-use serde_json::json;
+use infinicache_wire::{NodeClass, cache_report::MAX_NODES_ANNOTATION};
+use kube::api::DynamicObject;
+use serde_json::{Value, json};
 
-use super::{CachePart, Desired, merge::merge_fields};
+use super::{
+    CachePart, Desired,
+    merge::{merge, merge_fields},
+};
 use crate::{kinds::Kind, quantity, resource::nodes::ClassNodes};
 
 /// What is requested for Knative's sidecar in a node's pod.
 const SIDECAR: (&str, ByteSize) = ("25m", ByteSize(32 << 20));
 
+/// The annotation by which a template keeps its node awake.
+const MIN_SCALE: &str = "autoscaling.knative.dev/min-scale";
+
 impl Desired<'_> {
     /// The node of a class with this number.
     pub fn node(&self, class: NodeClass, number: usize) -> CachePart {
-        let mut document = json!(service(&self.pool(class), number));
+        self.part(Kind::NODE, self.node_document(class, number))
+    }
+
+    /// Returns a node with the template of `model`, for a cache whose version this operator cannot render.
+    pub fn node_like(&self, class: NodeClass, number: usize, model: &DynamicObject) -> CachePart {
+        let mut document = self.node_document(class, number);
+        let template = &mut document["spec"]["template"];
+        let min_scale = template["metadata"]["annotations"][MIN_SCALE].take();
+        *template = model.data["spec"]["template"].clone();
+        let patch = json!({ "metadata": { "annotations": { MIN_SCALE: min_scale } } });
+        merge(template, &patch);
+        self.part(Kind::NODE, document)
+    }
+
+    fn node_document(&self, class: NodeClass, number: usize) -> Value {
+        let pool = self.pool(class);
+        let mut document = json!(service(&pool, number));
+        if class.is_memory() {
+            // Not in the template: a change there would restart the pod.
+            let max = pool.nodes.to_string();
+            document["metadata"]["annotations"][MAX_NODES_ANNOTATION] = json!(max);
+        }
         let own = self.class(class).and_then(|it| it.pod_template.as_ref());
         for patch in self.cache.spec.nodes.pod_template.iter().chain(own) {
             merge_fields(&mut document["spec"]["template"], patch);
         }
-        self.part(Kind::NODE, document)
+        document
+    }
+
+    /// Returns how many nodes of a class exist even while the cache is empty.
+    pub fn fewest_nodes(&self, class: NodeClass) -> usize {
+        let pool = self.pool(class);
+        let copies = self.cache.spec.code.parity.max(0) as usize + 1;
+        pool.warm.max(copies).min(pool.nodes)
+    }
+
+    /// Returns the bytes that a class holds with its maximum of nodes.
+    pub fn most_bytes(&self, class: NodeClass) -> u64 {
+        let pool = self.pool(class);
+        pool.capacity().0.saturating_mul(pool.nodes as u64)
+    }
+
+    /// Whether a policy sends values directly to a class.
+    pub fn has_policy_for(&self, class: NodeClass) -> bool {
+        let policies = self.cache.spec.policies.iter().flatten();
+        let mut named = policies.filter_map(|it| it.class.as_ref());
+        named.any(|name| name.parse() == Ok(class))
     }
 
     /// The classes that it is to have, memory too.

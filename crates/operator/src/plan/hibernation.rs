@@ -63,11 +63,15 @@ pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> 
 }
 
 /// Whether proxies have written that no node holds anything.
-fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
-    let lease = observed.part(Kind::LEASE, &desired.names.proxy());
-    let record = lease.and_then(|lease| lease.annotations().get(LEADER));
-    let record = record.and_then(|text| serde_json::from_str::<Record>(text).ok());
-    record.is_some_and(|record| record.electorate == Electorate::Nobody)
+pub(super) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
+    electorate(desired, observed) == Some(Electorate::Nobody)
+}
+
+/// Returns who elects the leader according to the Lease; none, if no proxy has written it.
+pub(super) fn electorate(desired: &Desired<'_>, observed: &Observed) -> Option<Electorate> {
+    let lease = observed.part(Kind::LEASE, &desired.names.proxy())?;
+    let record: Record = serde_json::from_str(lease.annotations().get(LEADER)?).ok()?;
+    Some(record.electorate)
 }
 
 /// How many proxies there are to be now. They go only once clients are led to the doormen.

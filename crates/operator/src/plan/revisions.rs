@@ -1,14 +1,16 @@
-//! Which revisions of nodes go: pure.
+//! Decides which revisions of nodes are deleted: pure.
 //!
-//! Knative keeps twenty of each Service that nothing is routed to, each with two Services of Kubernetes
-//! and a Deployment. Sixty nodes would take thousands of addresses after some upgrades.
+//! - Knative keeps twenty of each Service that nothing is routed to, each with two Services of
+//!   Kubernetes and a Deployment. Sixty nodes would take thousands of addresses after some upgrades.
+//! - Knative never starts a failed revision again, but recreates the latest one if it is deleted.
 
 use kube::{ResourceExt, api::DynamicObject};
 
 use super::step::{PlanStep, SeenObject};
 use crate::{
     kinds::Kind,
-    observed::{Observed, condition, is_observed},
+    names::Names,
+    observed::{Observed, is_observed, nodes::NodeSeen},
 };
 
 /// The label by which a revision tells whose it is.
@@ -17,24 +19,42 @@ const SERVICE: &str = "serving.knative.dev/service";
 /// The label by which Knative says that nothing is routed to a revision.
 const ROUTING: (&str, &str) = ("serving.knative.dev/routingState", "reserve");
 
-/// Deletes revisions that another has followed, once their pods are gone.
-pub(super) fn superseded(observed: &Observed) -> Vec<PlanStep> {
+/// The shortest and the longest time between two attempts to start a revision, in seconds.
+const RETRY_SECONDS: (i64, i64) = (60, 600);
+
+/// Deletes superseded revisions, and failed ones that are due for another attempt.
+pub(super) fn delete(names: &Names, observed: &Observed) -> Vec<PlanStep> {
+    let nodes = observed.nodes(names);
+    let is_due = |revision: &&DynamicObject| {
+        let service = revision.labels().get(SERVICE);
+        let node = nodes.iter().find(|node| Some(&node.name) == service);
+        node.is_some_and(|it| is_superseded(it, revision) || is_retried(observed, it, revision))
+    };
     let revisions = observed.revisions.iter();
-    let revisions = revisions.filter(|it| it.metadata.deletion_timestamp.is_none());
-    let superseded = revisions.filter(|it| is_superseded(observed, it).unwrap_or(false));
-    superseded
+    revisions
+        .filter(|it| it.metadata.deletion_timestamp.is_none())
+        .filter(is_due)
         .map(|it| PlanStep::Delete(SeenObject::of(Kind::REVISION, it)))
         .collect()
 }
 
-fn is_superseded(observed: &Observed, revision: &DynamicObject) -> Option<bool> {
+/// A pod that was never scheduled does not keep its revision: it would take the next free room.
+fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
     let name = revision.name_any();
-    let labels = revision.labels();
-    let node = observed.part(Kind::NODE, labels.get(SERVICE)?)?;
-    let latest = |of: &str| node.data["status"][of].as_str();
-    let [created, ready] = ["latestCreatedRevisionName", "latestReadyRevisionName"].map(latest);
-    let is_settled = is_observed(node) && condition(node, "Ready")?.is_true() && created == ready;
-    let is_idle = labels.get(ROUTING.0)? == ROUTING.1;
-    let has_pod = observed.pods.iter().any(|pod| pod.revision == name);
-    Some(is_settled && is_idle && !has_pod && ready? != name)
+    let is_idle = revision
+        .labels()
+        .get(ROUTING.0)
+        .is_some_and(|it| it == ROUTING.1);
+    let is_current = [node.latest_name(), node.ready_name()].contains(&Some(&name));
+    let mut pods = node.pods.iter().filter(|pod| pod.revision == name);
+    is_observed(node.live) && is_idle && !is_current && pods.all(|pod| pod.is_unschedulable())
+}
+
+/// While the revision has a pod, Kubernetes keeps trying by itself.
+fn is_retried(observed: &Observed, node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
+    let is_latest = node.latest_name() == revision.metadata.name.as_deref();
+    let age = observed.age(revision);
+    // Each attempt gets as long as the Service had existed before it, so the delay doubles.
+    let delay = (node.age() - age).clamp(RETRY_SECONDS.0, RETRY_SECONDS.1);
+    is_latest && node.has_failed() && node.latest_pods().next().is_none() && age >= delay
 }

@@ -50,7 +50,7 @@ impl Code {
     ("self.min <= self.max", "nodes.min: at most nodes.max"),
 ])))]
 pub struct Nodes {
-    /// Nodes that have a pod though they hold nothing
+    /// Nodes that always have a pod; values are spread over at least so many, up to the full code
     #[schemars(range(min = 0, max = 500))]
     pub min: i32,
 

@@ -35,7 +35,12 @@ pub struct CacheStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Ready, and what else there is to say: Reconciling, Stalled, Degraded, Full, UpdateAvailable
+    /// When the operator last confirmed this status; it is stale if that is more than 90 s ago
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub observed_at: Option<String>,
+
+    /// Ready, and what else there is to say: Reconciling, Stalled, Degraded, DataLost, Full, UpdateAvailable
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
@@ -52,13 +57,17 @@ pub struct CacheStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 
-    /// The nodes
+    /// The nodes of the class memory
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCounts>,
 
     /// The proxies
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyCounts>,
+
+    /// The values that the cache has lost since its creation
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Losses>,
 
     /// The figures, as the proxy told them last
     #[serde(flatten)]
@@ -71,10 +80,69 @@ pub struct CacheStatus {
 pub struct NodeCounts {
     /// Nodes that can be woken
     pub defined: i32,
-    /// Nodes that have a process
+    /// Nodes that have a ready pod
     pub awake: i32,
+    /// Nodes that have a pod which is not ready
+    pub pending: i32,
     /// Nodes that are being emptied, to be deleted
     pub draining: i32,
+}
+
+/// The nodes of a class other than memory.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(default)]
+pub struct ClassStatus {
+    /// The name of the class
+    pub name: String,
+    /// Its nodes
+    pub nodes: NodeCounts,
+    /// What those that are awake can hold
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<String>,
+    /// What values and their parity take of that
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<String>,
+}
+
+/// The losses of a cache, added up across its leaders.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Losses {
+    /// Values that lost more chunks than their parity
+    pub objects: i64,
+
+    /// How often a leader could not recover the content, and started empty
+    pub empty_restarts: i64,
+
+    /// When a value was last lost, unless that was acknowledged
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub last_loss_at: Option<String>,
+
+    /// When the cache last restarted empty, unless that was acknowledged
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub last_empty_restart_at: Option<String>,
+
+    /// The last value of the annotation infinicache.io/losses-seen
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<String>,
+
+    /// What the totals already include of the current leader
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub term: Option<CountedTerm>,
+}
+
+/// The losses that one leader has reported.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CountedTerm {
+    /// Its pod and its epoch
+    pub leader: String,
+    /// Lost values
+    pub objects: i64,
+    /// Whether it started empty
+    pub restarted_empty: bool,
 }
 
 /// How many proxies there are, and which one leads.
@@ -105,6 +173,18 @@ pub struct CacheFigures {
     /// How many values there are
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<i64>,
+
+    /// How many of them are only in the backing store
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parked_objects: Option<i64>,
+
+    /// The size of those
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parked: Option<String>,
+
+    /// The nodes of other classes than memory, and what they hold
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub classes: Vec<ClassStatus>,
 
     /// Values that lack chunks
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,40 +2,117 @@
 //!
 //! Each write reaches all who watch caches, so one a second for each cache would be a load of its own.
 
-use infinicache_wire::cache_report::CacheReport;
+use std::collections::BTreeSet;
+
+use infinicache_wire::{NodeClass, cache_report::CacheReport};
 use k8s_openapi::jiff::Timestamp;
 
 use super::{conditions::seconds, view::View};
 use crate::{
     plan::hibernation::Sleep,
-    resource::status::{CacheFigures, CacheStatus},
+    resource::status::{CacheFigures, CacheStatus, ClassStatus, NodeCounts},
 };
 
 /// How long figures stand, in seconds.
 const STAND: i64 = 30;
 
 pub(super) fn figures(view: &View<'_>) -> CacheFigures {
-    let observed = view.observed;
+    let now = Some(seconds(view.observed.at).to_string());
+    let unknown = CacheFigures {
+        classes: classes(view),
+        ..CacheFigures::default()
+    };
+    let has_store = view.cache.spec.store.is_some();
     if view.sleep == Sleep::Asleep {
+        // All values are parked, as the leader last reported them.
+        let last = view.cache.status.as_ref().filter(|_| has_store);
         return CacheFigures {
             used: Some(size(0)),
-            objects: Some(0),
-            figures_at: Some(seconds(observed.at).to_string()),
-            ..CacheFigures::default()
+            objects: last.map_or(Some(0), |it| it.figures.objects),
+            parked_objects: last.and_then(|it| it.figures.objects),
+            parked: last.and_then(|it| it.figures.parked.clone()),
+            figures_at: now,
+            ..unknown
         };
     }
-    let Some(report) = observed.leader() else {
-        return CacheFigures::default();
+    let Some(report) = view.observed.leader() else {
+        return unknown;
     };
+    // Proxies of 0.1.0 report parked values without their bytes.
+    let has_parked_bytes = report.parked_bytes > 0 || report.parked_objects == 0;
     CacheFigures {
         capacity: Some(size(report.capacity_bytes)),
         used: Some(size(report.used_bytes)),
         objects: Some(rounded(report.objects)),
-        degraded_objects: Some(rounded(report.degraded_objects)),
+        parked_objects: has_store.then(|| rounded(report.parked_objects)),
+        parked: (has_store && has_parked_bytes).then(|| size(report.parked_bytes)),
+        degraded_objects: Some(rounded(damaged_objects(report))),
         losses_survivable: i32::try_from(report.losses_survivable).ok(),
         hit_ratio: hit_ratio(report),
-        figures_at: Some(seconds(observed.at).to_string()),
+        figures_at: now,
+        ..unknown
     }
+}
+
+/// Returns how many values lack chunks, without those that only wait to leave a draining node.
+pub(super) fn damaged_objects(report: &CacheReport) -> u64 {
+    report
+        .degraded_objects
+        .saturating_sub(report.evacuating_objects)
+}
+
+/// Counts the nodes of a class.
+pub(super) fn nodes(view: &View<'_>, class: NodeClass) -> NodeCounts {
+    let mut counts = NodeCounts::default();
+    let nodes = view.observed.nodes(&view.desired.names);
+    for node in nodes.iter().filter(|node| node.class == class) {
+        counts.defined += i32::from(node.is_in_pool());
+        counts.draining += i32::from(!node.is_in_pool());
+        counts.awake += i32::from(node.is_awake());
+        counts.pending += i32::from(node.is_pending());
+    }
+    counts
+}
+
+/// Returns the classes other than memory, including those that are being removed.
+fn classes(view: &View<'_>) -> Vec<ClassStatus> {
+    let existing = view.observed.nodes(&view.desired.names);
+    let classes = existing
+        .iter()
+        .map(|it| it.class)
+        .chain(view.desired.classes());
+    let classes: BTreeSet<_> = classes.filter(|it| !it.is_memory()).collect();
+    let status = |class: NodeClass| {
+        let bytes = view.observed.leader().map(|report| {
+            let nodes = report.nodes.iter();
+            let awake = nodes.filter(|it| it.class == class && it.member.is_some());
+            let capacity = awake.clone().map(|it| it.capacity).sum();
+            (size(capacity), size(awake.map(|it| it.used).sum()))
+        });
+        let (capacity, used) = bytes.unzip();
+        ClassStatus {
+            name: class.to_string(),
+            nodes: nodes(view, class),
+            capacity,
+            used,
+        }
+    };
+    classes.into_iter().map(status).collect()
+}
+
+fn unstamped(figures: &CacheFigures) -> CacheFigures {
+    CacheFigures {
+        figures_at: None,
+        ..figures.clone()
+    }
+}
+
+/// Returns the status with its own figures, and with the timestamp of the last ones if they are equal.
+pub(super) fn current(mut status: CacheStatus, before: &CacheStatus) -> CacheStatus {
+    if unstamped(&status.figures) == unstamped(&before.figures) {
+        status.figures = before.figures.clone();
+    }
+    status
 }
 
 /// The status to write: the one from before, if nothing is new but figures that are to stand a while.
@@ -44,10 +121,6 @@ pub(super) fn settled(
     before: &CacheStatus,
     now: Timestamp,
 ) -> CacheStatus {
-    let unstamped = |figures: &CacheFigures| CacheFigures {
-        figures_at: None,
-        ..figures.clone()
-    };
     let told = before.figures.figures_at.as_deref();
     let told = told.and_then(|text| text.parse::<Timestamp>().ok());
     let stands = told.is_some_and(|told| now.as_second() - told.as_second() < STAND);

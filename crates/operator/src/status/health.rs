@@ -6,8 +6,11 @@ use infinicache_wire::{
     control::{NodeState, NodeStatus},
 };
 
-use super::{conditions::Verdict, view::View};
-use crate::plan::hibernation::Sleep;
+use super::{conditions::Verdict, figures::damaged_objects, view::View};
+use crate::{
+    observed::nodes::{NodeSeen, START_SECONDS},
+    plan::{hibernation::Sleep, supply::wanted_nodes},
+};
 
 const DEGRADED: &str = "Degraded";
 const FULL: &str = "Full";
@@ -15,7 +18,11 @@ const FULL: &str = "Full";
 /// The condition of a cache that has a backing store.
 pub const STORE_REACHABLE: &str = "StoreReachable";
 
-/// Percent of what all nodes could hold at which a cache is full, and below which it is not any more:
+/// For how many seconds after an eviction a cache is full. Evictions come in bursts.
+const FULL_SECONDS: u64 = 600;
+
+/// For proxies of 0.1.0, which report no evictions:
+/// percent of what all nodes could hold at which a cache is full, and below which it is not any more:
 /// values go by how nodes are filled, which is never quite even.
 const FULL_AT: (u64, u64) = (85, 75);
 
@@ -72,15 +79,12 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
     let spec = &view.cache.spec;
     let lost = report.nodes.iter().filter(|it| it.state == NodeState::Lost);
     let lost: Vec<&str> = lost.map(|node| &*node.name).collect();
-    let may_serve = |node: &&NodeStatus| node.wake_failure.is_none() || node.member.is_some();
-    let usable = report
-        .nodes
-        .iter()
-        .filter(|it| it.class.is_memory())
-        .filter(may_serve)
-        .count();
-    let width = spec.code.width();
-    if report.objects > 0 && spec.code.parity > 0 && report.losses_survivable == 0 {
+    let (usable, width) = (usable_nodes(view, report), spec.code.width());
+    // A small cache uses a narrower code on purpose.
+    let needed = wanted_nodes(view.desired, Some(report)).min(width);
+    let is_only_evacuating = report.evacuating_objects > 0 && damaged_objects(report) == 0;
+    let has_no_margin = spec.code.parity > 0 && report.losses_survivable == 0;
+    if report.objects > 0 && has_no_margin && !is_only_evacuating {
         let message = "the next node that is lost takes values with it: they are being repaired";
         return Verdict::so(DEGRADED, "Endangered", message);
     }
@@ -88,43 +92,66 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
         let message = format!("lost: {}", lost.join(", "));
         return Verdict::so(DEGRADED, "NodesLost", message);
     }
-    if usable < width {
-        let message = format!("{usable} nodes can be used, a large value takes {width}");
+    if usable < needed {
+        let message = format!("{usable} nodes can be used, a large value takes {needed}");
         return Verdict::so(DEGRADED, "BelowWidth", message);
     }
-    if report.degraded_objects > 0 {
-        let message = "values lack chunks, or are about to: they are being repaired";
+    if damaged_objects(report) > 0 {
+        let message = "values lack chunks: they are being repaired";
         return Verdict::so(DEGRADED, "ObjectsDegraded", message);
     }
     Verdict::not(DEGRADED, "AllWhole", "every value has all its chunks")
 }
 
+/// Returns how many memory nodes can take chunks, counting those that are on their way.
+fn usable_nodes(view: &View<'_>, report: &CacheReport) -> usize {
+    let mut nodes = view.observed.nodes(&view.desired.names);
+    nodes.retain(|it| it.class.is_memory() && it.is_in_pool());
+    let is_failing = |node: &&NodeSeen<'_>| {
+        let cannot_wake = |it: &NodeStatus| {
+            it.name == node.name && it.wake_failure.is_some() && it.member.is_none()
+        };
+        // The first wakes of a new node may come before its route.
+        let is_new = node.age() < START_SECONDS;
+        node.outage().is_some() || !is_new && report.nodes.iter().any(cannot_wake)
+    };
+    let coming = match view.problems {
+        [] => wanted_nodes(view.desired, Some(report)),
+        _ => 0,
+    };
+    nodes.len().max(coming) - nodes.iter().filter(is_failing).count()
+}
+
 fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
     // Nearer classes evict nothing: their cold values move on.
-    let last = view
-        .desired
-        .pool(view.desired.classes().max().unwrap_or_default());
-    let most = last.capacity().0.saturating_mul(last.nodes as u64);
-    let on_last = report.nodes.iter().filter(|it| it.class == last.class);
-    let (used, field) = match last.class {
-        NodeClass::Memory => (report.used_bytes, "spec.nodes.max".into()),
-        class => (
-            on_last.map(|it| it.used).sum(),
-            format!("max of the class {class}"),
-        ),
+    let class = view.desired.classes().max().unwrap_or_default();
+    let is_evicting = match report.last_eviction_seconds {
+        Some(seconds) => seconds < FULL_SECONDS,
+        None => report.wanted_nodes.is_none() && is_nearly_filled(view, report, class),
     };
-    let told = view.cache.status.as_ref().map(|status| &status.conditions);
-    let was_full = told
-        .and_then(|told| told.iter().find(|it| it.type_ == FULL))
-        .is_some_and(|it| it.status == "True");
-    let bound = if was_full { FULL_AT.1 } else { FULL_AT.0 };
-    if used * 100 >= most.saturating_mul(bound) {
-        Verdict::so(
-            FULL,
-            "Evicting",
-            format!("values that are not used go for new ones: raise {field} to keep more"),
-        )
-    } else {
-        Verdict::not(FULL, "Fits", "there is room")
+    if !is_evicting {
+        return Verdict::not(FULL, "Fits", "no values are being evicted for lack of room");
     }
+    let advice = match class {
+        _ if view.observed.lacks_room() => {
+            "more nodes cannot start, see the condition Stalled".into()
+        }
+        NodeClass::Memory => "raise spec.nodes.max to keep more".into(),
+        class => format!("raise max of the class {class} to keep more"),
+    };
+    let message = format!("values were evicted for lack of room in the last 10 minutes: {advice}");
+    Verdict::so(FULL, "Evicting", message)
+}
+
+/// Estimates from the fill level whether a proxy of 0.1.0 evicts.
+fn is_nearly_filled(view: &View<'_>, report: &CacheReport, class: NodeClass) -> bool {
+    let on_class = report.nodes.iter().filter(|it| it.class == class);
+    let used = match class {
+        NodeClass::Memory => report.used_bytes,
+        _ => on_class.map(|it| it.used).sum(),
+    };
+    let mut conditions = view.cache.status.iter().flat_map(|it| &it.conditions);
+    let was_full = conditions.any(|it| it.type_ == FULL && it.status == "True");
+    let bound = if was_full { FULL_AT.1 } else { FULL_AT.0 };
+    used.saturating_mul(100) >= view.desired.most_bytes(class).saturating_mul(bound)
 }

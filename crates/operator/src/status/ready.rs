@@ -17,7 +17,6 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
     let observed = view.observed;
     let told = view.cache.status.as_ref().map(|status| &status.conditions);
     let before = told.and_then(|told| told.iter().find(|it| it.type_ == READY));
-    let has_served = before.is_some_and(|it| it.reason != "Creating");
     let is_waking = before.is_some_and(|it| ["Hibernated", WAKING].contains(&&*it.reason));
     let closed = observed.report.as_ref().map(|report| report.closed);
     let serves = observed.proxies().any(|pod| pod.ready && !pod.leaving);
@@ -32,8 +31,8 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
             Verdict::so(READY, "Serving", message)
         }
         None if serves => {
-            let message = "the proxy is ready, but does not answer the operator: see whether network \
-                policies let the operator reach its port 6380";
+            let message = "no proxy answers the operator, although a pod is marked ready: its host \
+                may be down, or a network policy blocks port 6380";
             Verdict::unknown(READY, "Unobserved", message)
         }
         _ if is_waking => {
@@ -41,7 +40,9 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
             Verdict::not(READY, WAKING, message)
         }
         _ if observed.has_remains() => Verdict::not(READY, "Creating", REMAINS),
-        _ if !has_served => Verdict::not(READY, "Creating", "proxy and nodes are being started"),
+        _ if !observed.has_served => {
+            Verdict::not(READY, "Creating", "proxy and nodes are being started")
+        }
         Some(Some(ClosedReason::Loading)) => Verdict::not(
             READY,
             "Loading",

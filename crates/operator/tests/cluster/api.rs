@@ -56,6 +56,8 @@ pub(crate) struct State {
     /// How many requests would have changed something.
     pub(crate) writes: Vec<String>,
     pub(crate) faults: Faults,
+    /// Requests of these kinds are never answered.
+    pub(crate) hung: BTreeSet<Right>,
 }
 
 impl Api {

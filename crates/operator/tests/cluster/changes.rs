@@ -43,6 +43,9 @@ fn in_pool(world: &World) -> usize {
 async fn nodes_that_the_cache_does_not_need_yet_are_made_a_few_at_a_time() {
     let world = World::new();
     world.write("media", small(20));
+    // The report of this proxy has no `wanted_nodes`.
+    world.run("media", 1, 0).await;
+    world.act();
     world.reconcile("media").await.unwrap();
     assert_eq!(in_pool(&world), 5, "a value takes 3, and 2 are spare");
     world.reconcile("media").await.unwrap();

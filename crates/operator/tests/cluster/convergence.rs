@@ -21,6 +21,8 @@ enum Happening {
     Write(i32, &'static str, &'static str),
     /// Clients store something.
     Fill(u64),
+    /// The leader asks for so many nodes, or does not say.
+    Want(Option<usize>),
     /// Nodes that hold nothing fall asleep.
     Rest,
     /// A user deletes an object of the cache.
@@ -35,6 +37,7 @@ fn happenings() -> impl Strategy<Value = Vec<Happening>> {
         1 => Just(Fault::Lost),
         1 => Just(Fault::Unheard),
         1 => Just(Fault::Busy),
+        1 => Just(Fault::Hung),
     ];
     let part = select(vec![
         Kind::BUDGET,
@@ -53,6 +56,7 @@ fn happenings() -> impl Strategy<Value = Vec<Happening>> {
         6 => (0_i64..900).prop_map(Happening::Act),
         2 => (3..9, select(vec!["1Gi", "2Gi"]), image).prop_map(|(a, b, c)| Happening::Write(a, b, c)),
         2 => (1_u64..100).prop_map(Happening::Fill),
+        2 => prop::option::of(0_usize..12).prop_map(Happening::Want),
         1 => Just(Happening::Rest),
         1 => (part.clone(), any()).prop_map(|(kind, which)| Happening::Delete(kind, which)),
         1 => (part, any()).prop_map(|(kind, which)| Happening::Meddle(kind, which)),
@@ -90,6 +94,7 @@ async fn happen(world: &World, happening: &Happening) {
                 .of("media")
                 .fill("media", &mut state.store, *bytes);
         }
+        Happening::Want(nodes) => world.report("media", json!({ "wanted_nodes": nodes })),
         Happening::Rest => {
             let mut state = world.api.state();
             world.pools().of("media").rest("media", &mut state.store);
@@ -140,6 +145,7 @@ async fn converges(happenings: Vec<Happening>) {
     // Whatever was asked for at last can be had.
     let last = world.cache("media").spec.nodes.max;
     world.write("media", spec(last, "1Gi", "node:3"));
+    world.report("media", json!({ "wanted_nodes": last }));
     world.settle("media").await;
     assert_eq!(world.condition("media", "Ready").unwrap()[1], "Serving");
     for aspect in ["Reconciling", "Stalled"] {
@@ -158,12 +164,18 @@ async fn converges(happenings: Vec<Happening>) {
     let version = |secret: &Value| secret["metadata"]["resourceVersion"].clone();
     assert_eq!(version(&after), version(&theirs));
     let writes = world.api.state().writes.len();
+    let mut status = world.status("media");
     for _ in 0..3 {
         assert_eq!(world.reconcile("media").await.unwrap().steps, 0);
         world.act();
     }
+    // The timestamp of the status follows the real clock, so a refresh may have been due.
+    status["observedAt"] = world.status("media")["observedAt"].take();
+    assert_eq!(world.status("media"), status);
     let state = world.api.state();
-    assert_eq!(state.writes[writes..], [""; 0], "nothing is left to write");
+    let is_refresh = |write: &String| write == "patch caches media";
+    let written = &state.writes[writes..];
+    assert!(written.iter().all(is_refresh), "{written:?}");
     assert!(state.store.objects.contains_key(&cache_key("media")));
 }
 

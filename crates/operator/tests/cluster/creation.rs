@@ -1,10 +1,7 @@
 //! A cache comes to be, and goes.
 
 use infinicache_operator::{
-    caches::{
-        self, CacheName,
-        organisation::{self, Quota},
-    },
+    caches::{self, CacheName, organisation, quota::Quota},
     kinds::Kind,
     resource::CacheSpec,
 };

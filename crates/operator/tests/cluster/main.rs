@@ -6,6 +6,8 @@
 //! And the tests:
 //!
 //! - `creation`, `changes`, `trouble`: what becomes of a cache, and what its status says;
+//! - `growth`: nodes are created on demand; `dead_ends`: no state stalls a cache for good;
+//! - `status`, `losses`: the status is true, and shows its age; `quota`: `cache scale` and quotas;
 //! - `units`: sizes, durations, dates and passwords as people write them;
 //! - `convergence`: from whatever state, whatever goes wrong on the way;
 //! - `hibernation`: its proxies go, and come back; `doorman`: who has them started;
@@ -19,12 +21,17 @@ mod world;
 mod changes;
 mod convergence;
 mod creation;
+mod dead_ends;
 mod doorman;
+mod growth;
 mod hibernation;
+mod losses;
 mod program;
+mod quota;
 mod rights;
 mod scenarios;
 mod script;
+mod status;
 mod trouble;
 mod truth;
 mod units;

@@ -38,6 +38,7 @@ macro_rules! scenarios {
 scenarios![
     a_cache_serves_with_a_password_of_its_own,
     a_cache_grows_and_shrinks_and_loses_nothing,
+    a_cache_grows_on_demand_and_reports_its_losses,
     a_class_of_nodes_comes_and_goes_and_loses_nothing,
     nodes_are_replaced_and_their_revisions_go,
     what_a_spec_does_not_say_any_more_leaves_the_objects,
@@ -103,6 +104,22 @@ async fn a_cache_grows_and_shrinks_and_loses_nothing(world: World) {
     have(&world, 4, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 4);
     assert_eq!(world.pools().of("media").held.values().sum::<u64>(), 800);
+}
+
+async fn a_cache_grows_on_demand_and_reports_its_losses(world: World) {
+    world.report("media", json!({ "wanted_nodes": 2, "epoch": 1 }));
+    have(&world, 8, json!({})).await;
+    assert_eq!(world.names(Kind::NODE).len(), 2);
+    let report = json!({ "wanted_nodes": 5, "lost_objects": 7, "restarted_empty": true });
+    world.report("media", report);
+    have(&world, 8, json!({})).await;
+    assert_eq!(world.names(Kind::NODE).len(), 5);
+    let losses = world.cache("media").status.unwrap().losses.unwrap();
+    assert_eq!((losses.objects, losses.empty_restarts), (7, 1));
+    assert_eq!(
+        world.condition("media", "DataLost").unwrap()[1],
+        "RestartedEmpty"
+    );
 }
 
 async fn a_class_of_nodes_comes_and_goes_and_loses_nothing(world: World) {

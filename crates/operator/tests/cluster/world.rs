@@ -93,6 +93,40 @@ impl World {
         self.pools().of(cache).fill(cache, &mut state.store, bytes);
     }
 
+    /// Sets fields of the report that the leader of a cache gives from now on.
+    pub(crate) fn report(&self, cache: &str, fields: Value) {
+        let Value::Object(fields) = fields else {
+            panic!("expected an object");
+        };
+        self.pools().of(cache).overrides.extend(fields);
+    }
+
+    /// Returns the status of a cache as JSON.
+    pub(crate) fn status(&self, name: &str) -> Value {
+        self.object(CACHE, name).unwrap()["status"].take()
+    }
+
+    /// Returns the reason of each Warning event, as often as it occurred.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let state = self.api.state();
+        let events = state.store.objects.iter();
+        let events = events.filter(|(key, it)| key.0.plural == "events" && it["type"] == "Warning");
+        let reasons = events.flat_map(|(_, event)| {
+            let count = event["series"]["count"].as_u64().unwrap_or(1);
+            vec![event["reason"].as_str().unwrap().to_owned(); count as usize]
+        });
+        reasons.collect()
+    }
+
+    /// Lets the operator and the cluster act `rounds` times, with `seconds` passing after each.
+    pub(crate) async fn run(&self, name: &str, rounds: usize, seconds: i64) {
+        for _ in 0..rounds {
+            self.reconcile(name).await.unwrap();
+            self.act();
+            self.pass(seconds);
+        }
+    }
+
     /// A user writes a cache with this spec.
     pub(crate) fn write(&self, name: &str, spec: Value) {
         let document = json!({

@@ -37,11 +37,22 @@ impl Api {
         if asked.verb == "watch" {
             return Some(self.watched(&asked));
         }
+        let fault = {
+            let mut state = self.state();
+            let is_hung = state.hung.contains(&asked.right());
+            if is_hung {
+                Fault::Hung
+            } else {
+                state.faults.next()
+            }
+        };
+        if fault == Fault::Hung {
+            return std::future::pending().await;
+        }
         let answer = {
             let mut state = self.state();
-            let fault = state.faults.next();
             match fault {
-                Fault::Lost => return None,
+                Fault::Lost | Fault::Hung => return None,
                 Fault::Busy => refusal(429, "TooManyRequests", "try again"),
                 Fault::None | Fault::Unheard => {
                     let answer = state.answer(&asked, &body, is_apply);

@@ -13,6 +13,8 @@ pub(crate) enum Fault {
     Unheard,
     /// The server is busy.
     Busy,
+    /// The server takes it, and never answers.
+    Hung,
 }
 
 /// What becomes of the next requests; of those after them, nothing.

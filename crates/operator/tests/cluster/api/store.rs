@@ -20,6 +20,8 @@ pub(crate) struct Store {
     pub(crate) objects: BTreeMap<Key, Value>,
     /// Groups that this cluster does not have.
     pub(crate) missing: BTreeSet<String>,
+    /// Bytes of memory that all pods together may request; unlimited, if not set.
+    pub(crate) memory: Option<u64>,
     changes: Vec<Change>,
 }
 

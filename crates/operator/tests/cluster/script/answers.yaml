@@ -276,6 +276,7 @@
         awake: 3
         defined: 0
         draining: 0
+        pending: 0
       version: "1"
 - what: a label that changes is none
   status: 200
@@ -286,6 +287,7 @@
         awake: 3
         defined: 0
         draining: 0
+        pending: 0
       version: "1"
 - what: how many nodes there may be, and how many are awake
   status: 200

@@ -1,12 +1,16 @@
 //! What Knative does: a new template is a new revision with a pod of its own; Knative stops the pod
 //! before it once the new one is ready, and that pod may hold something until then.
+//!
+//! A revision that has no running pod within the progress deadline fails for good. One that is deleted
+//! is created again if it is the latest.
 
 use infinicache_operator::kinds::Kind;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
     key,
-    kubernetes::{hash, of_kind, owner, pod},
+    kubernetes::{fits, hash, of_kind, owner, pod, schedule},
 };
 use crate::api::store::{Key, Store};
 
@@ -14,50 +18,67 @@ const SERVICE: &str = "serving.knative.dev/service";
 const REVISION: &str = "serving.knative.dev/revision";
 const ROUTING: &str = "serving.knative.dev/routingState";
 
+/// Seconds that the first pod of a revision has to start.
+const PROGRESS_DEADLINE: i64 = 600;
+
 pub(super) fn act(store: &mut Store) {
     for (at, service) in of_kind(store, Kind::NODE) {
         serve(store, &at, service);
+    }
+    for (at, pod) in of_kind(store, Kind::POD) {
+        let revision = pod["metadata"]["labels"][REVISION].as_str();
+        if revision.is_some_and(|it| !store.objects.contains_key(&key(Kind::REVISION, it))) {
+            store.remove(&at);
+        }
     }
 }
 
 fn serve(store: &mut Store, at: &Key, mut service: Value) {
     let name = at.1.clone();
     let revision = revision(&service);
-    let before = service["status"]["latestCreatedRevisionName"].clone();
+    let is_new = create_revision(store, &service, &revision);
+    let is_latest = service["status"]["latestCreatedRevisionName"] == *revision;
+    let was_ready = service["status"]["latestReadyRevisionName"].clone();
     let image = service["spec"]["template"]["spec"]["containers"][0]["image"].to_string();
     // It looks images up itself, before there is a pod.
-    let is_there = !image.contains("missing");
-    let was_ready = !service["status"]["latestReadyRevisionName"].is_null();
-    let conditions = if is_there {
-        json!([{ "type": "Ready", "status": "True" }])
+    let failure = if image.contains("missing") {
+        Some(format!("Unable to fetch image {image}"))
     } else {
-        let why =
-            format!("Revision {revision:?} failed with message: Unable to fetch image {image}");
-        let ready = if was_ready {
-            why.clone()
-        } else {
+        if is_new || !is_latest {
+            start(store, &service);
+        }
+        if store.memory.is_some() {
+            // Pods that came earlier get their room first.
+            schedule(store);
+        }
+        (was_ready != *revision)
+            .then(|| scheduling_failure(store, &revision))
+            .flatten()
+    };
+    let (ready, conditions) = if let Some(failure) = failure {
+        let why = format!("Revision {revision:?} failed with message: {failure}");
+        let ready = if was_ready.is_null() {
             format!("Configuration {name:?} does not have any ready Revision.")
+        } else {
+            why.clone()
         };
-        json!([
+        let conditions = json!([
             { "type": "Ready", "status": "False", "message": ready },
             { "type": "ConfigurationsReady", "status": "False", "message": why },
-        ])
-    };
-    if before != *revision && is_there {
-        start(store, &service);
-    } else if is_there {
-        // Now that there is another, those of earlier revisions are gone.
+        ]);
+        (was_ready, conditions)
+    } else {
+        // Now that there is another, the running pods of earlier revisions are gone.
         for (key, pod) in pods(store, &name) {
-            if pod["metadata"]["labels"][REVISION] != *revision {
+            let is_old = pod["metadata"]["labels"][REVISION] != *revision;
+            if is_latest && is_old && pod["status"]["phase"] == "Running" {
                 store.remove(&key);
             }
         }
-    }
-    if is_there {
-        route(store, &service, &revision);
-    }
-    let ready = &service["status"]["latestReadyRevisionName"];
-    let ready = if is_there { &json!(revision) } else { ready };
+        let conditions = json!([{ "type": "Ready", "status": "True" }]);
+        (json!(revision), conditions)
+    };
+    route(store, &name, [&json!(revision), &ready]);
     service["status"] = json!({
         "observedGeneration": service["metadata"]["generation"],
         "latestCreatedRevisionName": revision,
@@ -68,19 +89,46 @@ fn serve(store: &mut Store, at: &Key, mut service: Value) {
     store.replace(at, service);
 }
 
-/// Routes to a revision, and to none before it.
-fn route(store: &mut Store, service: &Value, latest: &str) {
-    let name = &service["metadata"]["name"];
-    let at = key(Kind::REVISION, latest);
-    if !store.objects.contains_key(&at) {
-        let mut labels = service["spec"]["template"]["metadata"]["labels"].clone();
-        labels[SERVICE] = name.clone();
-        let metadata = json!({ "labels": labels, "ownerReferences": [owner(service)] });
-        store.add(at, json!({ "metadata": metadata, "spec": {} }));
+/// Returns why the first pod of a revision does not run, and removes it after the progress deadline.
+fn scheduling_failure(store: &mut Store, revision: &str) -> Option<String> {
+    let at = key(Kind::POD, revision);
+    let Some(pod) = store.objects.get(&at) else {
+        return Some("Initial scale was never achieved".into());
+    };
+    if pod["status"]["phase"] == "Running" || fits(store, pod) {
+        return None;
     }
+    let created = pod["metadata"]["creationTimestamp"].as_str().unwrap();
+    let created: Timestamp = created.parse().unwrap();
+    if Timestamp::now().as_second() - created.as_second() > PROGRESS_DEADLINE {
+        store.remove(&at);
+    }
+    Some("Insufficient memory".into())
+}
+
+/// Creates a revision if it does not exist, and returns whether it did so.
+fn create_revision(store: &mut Store, service: &Value, name: &str) -> bool {
+    let at = key(Kind::REVISION, name);
+    if store.objects.contains_key(&at) {
+        return false;
+    }
+    let template = &service["spec"]["template"];
+    let mut labels = template["metadata"]["labels"].clone();
+    labels[SERVICE] = service["metadata"]["name"].clone();
+    let metadata = json!({ "labels": labels, "ownerReferences": [owner(service)] });
+    store.add(
+        at,
+        json!({ "metadata": metadata, "spec": template["spec"] }),
+    );
+    true
+}
+
+/// Marks these revisions of a node as active, and its others as reserve.
+fn route(store: &mut Store, name: &str, active: [&Value; 2]) {
     for (key, mut revision) in of_kind(store, Kind::REVISION) {
         if revision["metadata"]["labels"][SERVICE] == *name {
-            let state = if key.1 == latest { "active" } else { "reserve" };
+            let is_active = active.iter().any(|it| **it == *key.1);
+            let state = if is_active { "active" } else { "reserve" };
             revision["metadata"]["labels"][ROUTING] = json!(state);
             store.replace(&key, revision);
         }

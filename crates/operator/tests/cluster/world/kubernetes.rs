@@ -1,6 +1,6 @@
 //! What Kubernetes does by itself: Deployments get their pods, and what has lost its owner goes.
 
-use infinicache_operator::kinds::Kind;
+use infinicache_operator::{kinds::Kind, quantity};
 use serde_json::{Value, json};
 
 use super::{key, place};
@@ -69,14 +69,48 @@ fn collect(store: &mut Store) {
 
 /// Pods start, and go once a client has deleted them.
 pub(crate) fn run_pods(store: &mut Store) {
-    for (key, mut pod) in of_kind(store, Kind::POD) {
+    for (key, pod) in of_kind(store, Kind::POD) {
         if !pod["metadata"]["deletionTimestamp"].is_null() {
             store.remove(&key);
-        } else if pod["status"]["podIP"].is_null() {
-            pod["status"] = status(&pod["spec"], hash(&key.1));
+        }
+    }
+    schedule(store);
+}
+
+/// Starts the pods that there is room for, the oldest first.
+pub(super) fn schedule(store: &mut Store) {
+    let mut pods = of_kind(store, Kind::POD);
+    pods.sort_by_key(|(_, pod)| pod["metadata"]["uid"].to_string());
+    for (key, mut pod) in pods {
+        if pod["status"]["podIP"].is_null() {
+            pod["status"] = if fits(store, &pod) {
+                status(&pod["spec"], hash(&key.1))
+            } else {
+                json!({ "phase": "Pending", "conditions": [{
+                    "type": "PodScheduled",
+                    "status": "False",
+                    "reason": "Unschedulable",
+                    "message": "0/1 nodes are available: 1 Insufficient memory",
+                }] })
+            };
             store.replace(&key, pod);
         }
     }
+}
+
+/// Returns the bytes of memory that a pod requests.
+pub(crate) fn requested(pod: &Value) -> u64 {
+    let memory = pod["spec"]["containers"][0]["resources"]["requests"]["memory"].as_str();
+    memory.and_then(quantity::bytes).unwrap_or(0)
+}
+
+/// Whether the cluster has room for a pod beside those that run.
+pub(super) fn fits(store: &Store, pod: &Value) -> bool {
+    store.memory.is_none_or(|memory| {
+        let pods = store.list(&place(Kind::POD), "").into_iter();
+        let running = pods.filter(|it| it["status"]["phase"] == "Running");
+        running.map(requested).sum::<u64>() + requested(pod) <= memory
+    })
 }
 
 /// How an object names the one that it belongs to.
@@ -91,7 +125,8 @@ pub(super) fn owner(object: &Value) -> Value {
 
 /// A pod of an owner.
 pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
-    let image = &template["spec"]["containers"][0]["image"];
+    let container = &template["spec"]["containers"][0];
+    let (image, resources) = (&container["image"], &container["resources"]);
     json!({
         "apiVersion": "v1",
         "kind": "Pod",
@@ -101,7 +136,7 @@ pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
             "annotations": template["metadata"]["annotations"].as_object().cloned().unwrap_or_default(),
             "ownerReferences": [self::owner(owner)],
         },
-        "spec": { "containers": [{ "name": "it", "image": image }] },
+        "spec": { "containers": [{ "name": "it", "image": image, "resources": resources }] },
         "status": {},
     })
 }
@@ -112,6 +147,7 @@ fn status(spec: &Value, number: u32) -> Value {
     let is_there = !image.contains("missing");
     let ready = if is_there { "True" } else { "False" };
     let mut status = json!({
+        "phase": if is_there { "Running" } else { "Pending" },
         "podIP": format!("100::{:x}:{:x}", number >> 16, number & 0xffff),
         "conditions": [{ "type": "Ready", "status": ready }],
     });

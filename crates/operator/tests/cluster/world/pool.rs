@@ -6,7 +6,10 @@ use std::{
 };
 
 use infinicache_operator::{
-    desired::secrets::{POOL_SECRET, entry},
+    desired::{
+        merge::merge_fields,
+        secrets::{POOL_SECRET, entry},
+    },
     kinds::Kind,
     proxies::Proxies,
 };
@@ -16,7 +19,7 @@ use infinicache_wire::{
     control::{NodeState, NodeStatus},
 };
 use infinicache_witness::{Electorate, Record};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{knative, kubernetes::of_kind};
 use crate::api::{Api, store::Store};
@@ -41,6 +44,12 @@ pub(crate) struct Pool {
     pub(crate) idle: u64,
     /// How its backing store is.
     pub(crate) backing: Option<StoreReport>,
+    /// Fields that replace those of the leader's report. Without any, it reports like version 0.1.0.
+    pub(crate) overrides: Map<String, Value>,
+    /// Pods of proxies that do not answer, whatever their status says.
+    pub(crate) unreachable: BTreeSet<String>,
+    /// Whether the proxies are still loading, so that none serves.
+    pub(crate) is_loading: bool,
 }
 
 impl Pools {
@@ -85,7 +94,7 @@ impl Pools {
 
 impl Pool {
     fn act(&mut self, cache: &str, store: &mut Store) {
-        let Some(proxy) = proxy(store, cache) else {
+        let Some(proxy) = proxy(store, cache).filter(|_| !self.is_loading) else {
             return;
         };
         self.tell_witness(cache, store);
@@ -141,6 +150,7 @@ impl Pool {
             knative::start(store, &service);
             *self.held.entry(name).or_default() += bytes;
         }
+        self.tell_witness(cache, store);
     }
 
     /// Nodes that hold nothing fall asleep.
@@ -174,8 +184,8 @@ impl Pool {
             .iter()
             .partition(|name| listed.contains_key(*name) || is_member(name));
         let closed = listed.is_empty().then_some(ClosedReason::NoNode);
-        CacheReport {
-            closed,
+        let mut report = json!(CacheReport {
+            closed: self.is_loading.then_some(ClosedReason::Loading).or(closed),
             objects: u64::from(self.held.values().any(|bytes| *bytes > 0)),
             losses_survivable: 1,
             store: self.backing.clone(),
@@ -185,7 +195,9 @@ impl Pool {
             nodes: shown.into_iter().map(node).collect(),
             released: released.into_iter().cloned().collect(),
             ..CacheReport::default()
-        }
+        });
+        merge_fields(&mut report, &self.overrides);
+        serde_json::from_value(report).unwrap()
     }
 }
 
@@ -247,7 +259,9 @@ impl Proxies for Reporter {
         let mut pods = of_kind(&state.store, Kind::POD).into_iter();
         let (key, pod) = pods.find(|(_, pod)| pod["status"]["podIP"] == address)?;
         let cache = pod["metadata"]["labels"][CACHE].as_str()?;
-        if pod["status"]["conditions"][0]["status"] != "True" {
+        let mut pools = self.pools.lock().unwrap();
+        let is_ready = pod["status"]["conditions"][0]["status"] == "True";
+        if !is_ready || pools.of(cache).unreachable.contains(&key.1) {
             return None;
         }
         // The first one that is ready leads.
@@ -257,7 +271,6 @@ impl Proxies for Reporter {
                 ..CacheReport::default()
             });
         }
-        let mut pools = self.pools.lock().unwrap();
         Some(pools.of(cache).report(cache, &state.store))
     }
 }

@@ -1,0 +1,77 @@
+//! Polls the leaders of caches between reconciles, so that nodes are created as soon as they are wanted.
+//!
+//! A reconcile takes more than a dozen requests to the API. A poll takes one to the leader.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream};
+use tokio::time;
+
+use crate::{observed::Observed, proxies::Proxies};
+
+/// The pause between two polls of all leaders.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many leaders are polled concurrently.
+const CONCURRENCY: usize = 32;
+
+/// The leaders to poll, by namespace and name of their caches.
+#[derive(Debug, Default)]
+pub struct Leaders(Mutex<BTreeMap<(String, String), Leader>>);
+
+/// A leader, as the last reconcile saw it.
+#[derive(Clone, Debug)]
+struct Leader {
+    address: String,
+    wanted_nodes: usize,
+}
+
+impl Leader {
+    fn of(observed: &Observed) -> Option<Self> {
+        let mut pods = observed.proxies();
+        let pod = pods.find(|pod| Some(&pod.name) == observed.leading.as_ref())?;
+        Some(Self {
+            address: pod.address.clone()?,
+            wanted_nodes: observed.leader()?.wanted_nodes?,
+        })
+    }
+}
+
+impl Leaders {
+    /// Records what a reconcile saw of a cache. Without a leader that reports demand, it is not polled.
+    pub fn record(&self, namespace: &str, name: &str, observed: Option<&Observed>) {
+        let key = (namespace.to_owned(), name.to_owned());
+        match observed.and_then(Leader::of) {
+            Some(leader) => drop(self.lock().insert(key, leader)),
+            None => drop(self.lock().remove(&key)),
+        }
+    }
+
+    /// Waits for the next poll, and returns namespace and name of each cache that wants more nodes.
+    ///
+    /// Such a cache, and one whose leader does not answer, is not polled again until its next reconcile.
+    pub async fn poll(&self, proxies: &impl Proxies) -> Vec<(String, String)> {
+        time::sleep(INTERVAL).await;
+        let leaders = self.lock().clone();
+        let polls = stream::iter(leaders).map(|(key, leader)| async move {
+            let report = proxies.report(&leader.address).await;
+            let wanted = report.and_then(|it| it.wanted_nodes);
+            let wants_more = wanted > Some(leader.wanted_nodes);
+            if wants_more || wanted.is_none() {
+                self.lock().remove(&key);
+            }
+            wants_more.then_some(key)
+        });
+        let polled: Vec<_> = polls.buffer_unordered(CONCURRENCY).collect().await;
+        polled.into_iter().flatten().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Leader>> {
+        // Each entry is whole at any time.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,150 @@
+//! Decides which nodes are created, and which unusable ones are given up: pure.
+//!
+//! A new Knative Service starts a pod once, which stays for the window and the retention. So a class
+//! starts with the fewest nodes that give the fault tolerance, and more are created on demand:
+//!
+//! - for the class `memory`, as many as the leader reports in `wanted_nodes`;
+//! - for other classes once they are about to be used, and for proxies of 0.1.0, which report no
+//!   demand: enough for the full code at once, and the others a few at a time.
+
+use std::collections::BTreeSet;
+
+use infinicache_wire::{NodeClass, cache_report::CacheReport};
+
+use super::step::{PlanStep, SeenObject};
+use crate::{
+    desired::Desired,
+    kinds::Kind,
+    observed::{
+        Observed,
+        nodes::{NodeSeen, Outage, START_SECONDS},
+    },
+};
+
+/// Nodes beyond the width of a value, so that values are written at full width while two are gone.
+const SPARE: usize = 2;
+
+/// How many nodes that the cache does not need yet may have their first pod at a time.
+const FIRST_PODS: usize = 4;
+
+/// How much longer than window and retention the first pod of a node may take to be gone, in seconds.
+const ENDING: i64 = 90;
+
+/// Returns how many usable memory nodes the cache needs now, within the limits of its spec.
+pub fn wanted_nodes(desired: &Desired<'_>, report: Option<&CacheReport>) -> usize {
+    let wanted = report.map(|it| it.wanted_nodes.unwrap_or_else(|| desired.width()));
+    let wanted = wanted
+        .unwrap_or(0)
+        .min(desired.pool(NodeClass::Memory).nodes);
+    wanted.max(desired.fewest_nodes(NodeClass::Memory))
+}
+
+/// Returns the numbers of the nodes to create now. `nodes` are those of the class within its maximum.
+pub(super) fn missing(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    class: NodeClass,
+    nodes: &[&NodeSeen<'_>],
+) -> Vec<usize> {
+    let pool = desired.pool(class);
+    let existing: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
+    // One that is being deleted has to be gone before it can be created again.
+    let is_free = |number: &usize| {
+        !existing.contains(number) && observed.part(Kind::NODE, &pool.name(*number)).is_none()
+    };
+    let needed = match observed.leader() {
+        Some(report) if is_filled_ahead(desired, report, class) => {
+            (desired.width() + SPARE).max(nodes.len() + ahead(desired, observed, nodes))
+        }
+        report if class.is_memory() => {
+            wanted_nodes(desired, report) + substitutes(desired, observed, nodes)
+        }
+        _ => desired.fewest_nodes(class),
+    };
+    let count = needed.saturating_sub(nodes.len());
+    let free = (0..pool.nodes).filter(is_free).enumerate();
+    // The nodes that `nodes.min` keeps awake are those with the lowest numbers.
+    free.take_while(|(index, number)| *index < count || *number < pool.warm)
+        .map(|(_, number)| number)
+        .collect()
+}
+
+/// Deletes memory nodes that never started, once the others are enough.
+pub(super) fn abandon(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    nodes: &[&NodeSeen<'_>],
+) -> Vec<PlanStep> {
+    let Some(report) = observed.leader().filter(|it| it.wanted_nodes.is_some()) else {
+        return Vec::new();
+    };
+    let is_usable = |node: &&&NodeSeen<'_>| node.was_ready() && node.outage().is_none();
+    if nodes.iter().filter(is_usable).count() < wanted_nodes(desired, Some(report)) {
+        return Vec::new();
+    }
+    let warm = desired.pool(NodeClass::Memory).warm;
+    let optional = nodes
+        .iter()
+        .filter(|it| it.class.is_memory() && it.number >= warm);
+    optional
+        .filter(|node| !node.was_ready() && node.outage().is_some())
+        .map(|node| PlanStep::Delete(SeenObject::of(Kind::NODE, node.live)))
+        .collect()
+}
+
+/// Returns how many more nodes are needed because existing ones cannot be used.
+fn substitutes(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> usize {
+    let count = |outage| {
+        nodes
+            .iter()
+            .filter(|it| it.outage() == Some(outage))
+            .count()
+    };
+    // In a full cluster each substitute would get a substitute, up to `nodes.max`. And a proxy that is
+    // starting waits for every node that exists.
+    let attempts = observed.leader().map_or(0, |_| desired.batch());
+    count(Outage::Unreachable) + count(Outage::CannotStart).min(attempts)
+}
+
+/// Whether the nodes of a class are created without the leader asking for them.
+fn is_filled_ahead(desired: &Desired<'_>, report: &CacheReport, class: NodeClass) -> bool {
+    if report.wanted_nodes.is_none() {
+        return true;
+    }
+    let used = |class: NodeClass| match class {
+        NodeClass::Memory => report.used_bytes,
+        _ => {
+            let nodes = report.nodes.iter().filter(|it| it.class == class);
+            nodes.map(|it| it.used).sum()
+        }
+    };
+    let is_half_full = |class| used(class) >= desired.most_bytes(class) / 2;
+    let mut nearer = desired.classes().filter(|it| *it < class);
+    !class.is_memory()
+        && (used(class) > 0 || desired.has_policy_for(class) || nearer.any(is_half_full))
+}
+
+/// Returns how many more nodes may be created before they are needed.
+fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> usize {
+    let starting = nodes.iter().filter(|node| !node.is_settled());
+    if starting.clone().any(|node| node.age() > START_SECONDS) {
+        return 0;
+    }
+    let are_all_used = |report: &CacheReport| {
+        let used = report
+            .nodes
+            .iter()
+            .filter(|node| node.used > 0 && nodes.iter().any(|it| it.class == node.class));
+        used.count() >= nodes.len()
+    };
+    if observed.leader().is_some_and(are_all_used) {
+        // The next will be needed too.
+        return FIRST_PODS.saturating_sub(starting.count());
+    }
+    let life = desired.life.window + desired.life.retention;
+    let life = life.as_secs() as i64 + ENDING;
+    // One that has just been created has no pod yet, but will.
+    let has_pod = |node: &NodeSeen<'_>| !node.pods.is_empty() || !node.is_settled();
+    let is_first = |node: &&&NodeSeen<'_>| has_pod(node) && node.age() < life;
+    FIRST_PODS.saturating_sub(nodes.iter().filter(is_first).count())
+}

@@ -1,0 +1,93 @@
+//! Adds up lost values across leaders, and reports recent losses in a condition.
+//!
+//! A leader counts from zero. The totals are kept in the status, so they survive the operator too.
+
+use infinicache_wire::cache_report::ClosedReason;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::{
+    conditions::{Verdict, seconds},
+    view::View,
+};
+use crate::resource::status::{CountedTerm, Losses};
+
+/// The condition of a cache that lost values recently.
+pub const DATA_LOST: &str = "DataLost";
+
+/// The reason for values that lost more chunks than their parity.
+pub const OBJECTS_LOST: &str = "ObjectsLost";
+
+/// The reason for a leader that could not recover the content.
+pub const RESTARTED_EMPTY: &str = "RestartedEmpty";
+
+/// The annotation of a cache that acknowledges its losses so far: each new value does.
+pub const LOSSES_SEEN: &str = "infinicache.io/losses-seen";
+
+/// For how many seconds a loss is reported in the condition.
+const REPORTED_SECONDS: i64 = 24 * 3600;
+
+/// Returns the losses in the status with those that the leader has reported since.
+pub(super) fn losses(view: &View<'_>) -> Option<Losses> {
+    let before = view.cache.status.as_ref().and_then(|it| it.losses.clone());
+    let mut losses = before.clone().unwrap_or_default();
+    let seen = view.cache.annotations().get(LOSSES_SEEN);
+    if seen.is_some() && seen != losses.acknowledged.as_ref() {
+        losses.acknowledged = seen.cloned();
+        (losses.last_loss_at, losses.last_empty_restart_at) = (None, None);
+    }
+    count(view, &mut losses);
+    (before.is_some() || losses != Losses::default()).then_some(losses)
+}
+
+fn count(view: &View<'_>, losses: &mut Losses) {
+    let observed = view.observed;
+    let (Some(report), Some(pod)) = (&observed.report, &observed.reporting) else {
+        return;
+    };
+    // A proxy that is out of touch may have been deposed, and its term counted already.
+    if !matches!(report.closed, None | Some(ClosedReason::NoNode)) {
+        return;
+    }
+    let term = CountedTerm {
+        leader: format!("{pod}/{}", report.epoch),
+        objects: i64::try_from(report.lost_objects).unwrap_or(i64::MAX),
+        restarted_empty: report.restarted_empty,
+    };
+    // Proxies of 0.1.0 report no epoch: a smaller count is the only sign of a new term in the same pod.
+    let counted = losses.term.take();
+    let counted = counted.filter(|it| it.leader == term.leader && it.objects <= term.objects);
+    let counted = counted.unwrap_or_default();
+    let now = Some(seconds(observed.at).to_string());
+    if term.objects > counted.objects {
+        losses.objects = losses
+            .objects
+            .saturating_add(term.objects - counted.objects);
+        losses.last_loss_at.clone_from(&now);
+    }
+    // A new cache that opens without some of its nodes had nothing to lose.
+    if term.restarted_empty && !counted.restarted_empty && observed.has_served {
+        losses.empty_restarts += 1;
+        losses.last_empty_restart_at = now;
+    }
+    losses.term = (term.objects > 0 || term.restarted_empty).then_some(term);
+}
+
+/// Returns the condition `DataLost`, if there was a recent loss that nobody has acknowledged.
+pub(super) fn verdict(losses: &Losses, now: Timestamp) -> Option<Verdict> {
+    let is_recent = |time: &&String| {
+        let time = time.parse::<Timestamp>();
+        time.is_ok_and(|time| now.as_second() - time.as_second() < REPORTED_SECONDS)
+    };
+    let total = losses.objects;
+    if let Some(time) = losses.last_empty_restart_at.as_ref().filter(is_recent) {
+        let message = format!(
+            "the cache restarted empty at {time}: the leader reached too few nodes to recover their \
+             values, whose number is unknown"
+        );
+        return Some(Verdict::so(DATA_LOST, RESTARTED_EMPTY, message));
+    }
+    let time = losses.last_loss_at.as_ref().filter(is_recent)?;
+    let message = format!("values were lost, most recently at {time}; total so far: {total}");
+    Some(Verdict::so(DATA_LOST, OBJECTS_LOST, message))
+}
