@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt, StreamExt, future::join_all};
+use futures_util::{FutureExt, StreamExt, future::join_all, stream};
 use infinicache_backoff::Backoff;
 use infinicache_daemon::chain;
 use kube::{
@@ -78,7 +78,26 @@ pub async fn run<P: Proxies + Clone>(
                 }
             })
     });
-    join_all(running).await;
+    tokio::select! {
+        _ = join_all(running) => {}
+        () = follow_demand(&overseer.context) => {}
+    }
+}
+
+/// Reconciles each cache as soon as its leader wants more nodes. Never returns.
+async fn follow_demand(context: &Context<impl Proxies>) {
+    loop {
+        let caches = stream::iter(context.leaders.poll(&context.proxies).await);
+        let growing =
+            caches.for_each_concurrent(usize::from(AT_ONCE), |(namespace, name)| async move {
+                match reconcile(context, &namespace, &name).await {
+                    Ok(done) => _ = context.metrics.steps.inc_by(done.steps as u64),
+                    // The periodic reconcile tries again, and reports the error if it lasts.
+                    Err(error) => debug!(namespace, name, error = chain(&error), "not reconciled"),
+                }
+            });
+        growing.await;
+    }
 }
 
 /// What tells of changes in a namespace, or in all.
