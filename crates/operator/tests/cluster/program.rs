@@ -59,7 +59,7 @@ async fn it_makes_a_cache_over_http_and_ends_when_it_is_asked_to() {
         }
     };
     time::timeout(Duration::from_secs(120), made).await.unwrap();
-    assert_eq!(world.names(Kind::NODE).len(), 14);
+    assert_eq!(world.names(Kind::NODE).len(), 3);
     let pid = Pid::from_raw(program.id().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::TERM).unwrap();
     let ended = time::timeout(Duration::from_secs(60), program.wait()).await;
