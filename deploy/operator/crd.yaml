@@ -42,6 +42,12 @@ spec:
     - jsonPath: .status.lossesSurvivable
       name: Survives
       type: integer
+    - jsonPath: .status.conditions[?(@.type=="DataLost")].reason
+      name: Lost
+      type: string
+    - jsonPath: .status.observedAt
+      name: Observed
+      type: date
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -49,6 +55,14 @@ spec:
       name: Defined
       priority: 1
       type: integer
+    - jsonPath: .status.classes[?(@.name=="disk")].used
+      name: Disk
+      priority: 1
+      type: string
+    - jsonPath: .status.parked
+      name: Parked
+      priority: 1
+      type: string
     - jsonPath: .status.version
       name: Version
       priority: 1
@@ -421,7 +435,9 @@ spec:
                       rule: "isQuantity(string(self)) && !string(self).endsWith('m') ? quantity(string(self)).compareTo(quantity('64Mi')) >= 0 : string(self).matches('(?i)^([0-9]+ *(b|bytes?)?|([0-9]+[.]?|[0-9]*[.][0-9]+) *([kmgtp]i?b?|e[+]?[0-9]+))$')"
                   min:
                     default: 0
-                    description: Nodes that have a pod though they hold nothing
+                    description: >-
+                      Nodes that always have a pod; values are spread over at least so many, up to
+                      the full code
                     format: int32
                     maximum: 500.0
                     minimum: 0.0
@@ -688,8 +704,54 @@ spec:
               capacity:
                 description: What the nodes that are awake can hold
                 type: string
+              classes:
+                description: The nodes of other classes than memory, and what they hold
+                items:
+                  description: The nodes of a class other than memory.
+                  properties:
+                    capacity:
+                      description: What those that are awake can hold
+                      type: string
+                    name:
+                      default: ""
+                      description: The name of the class
+                      type: string
+                    nodes:
+                      default:
+                        awake: 0
+                        defined: 0
+                        draining: 0
+                        pending: 0
+                      description: Its nodes
+                      properties:
+                        awake:
+                          default: 0
+                          description: Nodes that have a ready pod
+                          format: int32
+                          type: integer
+                        defined:
+                          default: 0
+                          description: Nodes that can be woken
+                          format: int32
+                          type: integer
+                        draining:
+                          default: 0
+                          description: Nodes that are being emptied, to be deleted
+                          format: int32
+                          type: integer
+                        pending:
+                          default: 0
+                          description: Nodes that have a pod which is not ready
+                          format: int32
+                          type: integer
+                      type: object
+                    used:
+                      description: What values and their parity take of that
+                      type: string
+                  type: object
+                type: array
               conditions:
-                description: "Ready, and what else there is to say: Reconciling, Stalled, Degraded, Full, UpdateAvailable"
+                description: "Ready, and what else there is to say: Reconciling, Stalled, Degraded, DataLost, Full, UpdateAvailable"
                 items:
                   properties:
                     lastTransitionTime:
@@ -740,16 +802,58 @@ spec:
               hitRatio:
                 description: Of reads, how many found a value
                 type: string
+              losses:
+                description: The values that the cache has lost since its creation
+                properties:
+                  acknowledged:
+                    description: The last value of the annotation infinicache.io/losses-seen
+                    type: string
+                  emptyRestarts:
+                    default: 0
+                    description: How often a leader could not recover the content, and started empty
+                    format: int64
+                    type: integer
+                  lastEmptyRestartAt:
+                    description: When the cache last restarted empty, unless that was acknowledged
+                    format: date-time
+                    type: string
+                  lastLossAt:
+                    description: When a value was last lost, unless that was acknowledged
+                    format: date-time
+                    type: string
+                  objects:
+                    default: 0
+                    description: Values that lost more chunks than their parity
+                    format: int64
+                    type: integer
+                  term:
+                    description: What the totals already include of the current leader
+                    properties:
+                      leader:
+                        default: ""
+                        description: Its pod and its epoch
+                        type: string
+                      objects:
+                        default: 0
+                        description: Lost values
+                        format: int64
+                        type: integer
+                      restartedEmpty:
+                        default: false
+                        description: Whether it started empty
+                        type: boolean
+                    type: object
+                type: object
               lossesSurvivable:
                 description: How many nodes may be lost at once without any value being lost
                 format: int32
                 type: integer
               nodes:
-                description: The nodes
+                description: The nodes of the class memory
                 properties:
                   awake:
                     default: 0
-                    description: Nodes that have a process
+                    description: Nodes that have a ready pod
                     format: int32
                     type: integer
                   defined:
@@ -762,13 +866,31 @@ spec:
                     description: Nodes that are being emptied, to be deleted
                     format: int32
                     type: integer
+                  pending:
+                    default: 0
+                    description: Nodes that have a pod which is not ready
+                    format: int32
+                    type: integer
                 type: object
               objects:
                 description: How many values there are
                 format: int64
                 type: integer
+              observedAt:
+                description: >-
+                  When the operator last confirmed this status; it is stale if that is more than
+                  90 s ago
+                format: date-time
+                type: string
               observedGeneration:
                 description: Which generation of the spec this is about
+                format: int64
+                type: integer
+              parked:
+                description: The size of those
+                type: string
+              parkedObjects:
+                description: How many of them are only in the backing store
                 format: int64
                 type: integer
               proxies:
