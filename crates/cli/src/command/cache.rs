@@ -1,16 +1,18 @@
 //! `infinicache cache`: the caches of a cluster, whose operator looks after them.
 
 mod create;
+mod quotas;
 mod refusal;
+mod scale;
 mod text;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use infinicache_operator::caches::{self, CacheName, Scaling};
+use infinicache_operator::caches::{self, CacheName};
 use kube::Client;
 
 use self::{create::Create, refusal::explained};
-use crate::{exit, human, kubeconfig};
+use crate::{exit, kubeconfig};
 
 const EXAMPLES: &str = "  \
   infinicache cache create acme/media --nodes 14 --memory 1Gi
@@ -101,7 +103,7 @@ impl Task {
                 cache,
                 nodes,
                 dry_run,
-            } => scale(client, &cache, nodes, dry_run).await,
+            } => scale::run(client, &cache, nodes, dry_run).await,
             Self::Credentials { cache } => {
                 let found = caches::credentials(client, &cache)
                     .await
@@ -119,25 +121,4 @@ impl Task {
             }
         }
     }
-}
-
-async fn scale(client: &Client, cache: &CacheName, nodes: i32, dry_run: bool) -> Result<()> {
-    let scaling = Scaling::of(&caches::get(client, cache).await.map_err(explained)?, nodes);
-    let mut text = format!(
-        "{cache}: at most {} nodes, {} until now\n",
-        scaling.to, scaling.from
-    );
-    if scaling.emptied > 0 {
-        text += &format!("{} nodes are emptied, then deleted\n", scaling.emptied);
-    }
-    if let (true, Some((used, capacity))) = (scaling.evicts(), scaling.fill) {
-        let (used, capacity) = (human::bytes(used), human::bytes(capacity));
-        text += &format!("{used} are stored, {capacity} fit: values that are not used go\n");
-    }
-    if !dry_run {
-        caches::scale(client, cache, nodes)
-            .await
-            .map_err(explained)?;
-    }
-    exit::print(&text)
 }

@@ -1,6 +1,14 @@
 //! The operator and its caches: what is seen of them, and what that means.
 
-use infinicache_operator::{Cache, kinds::Kind};
+use infinicache_operator::{
+    Cache,
+    kinds::Kind,
+    status::{
+        freshness::staleness,
+        health::STORE_REACHABLE,
+        losses::{DATA_LOST, LOSSES_SEEN},
+    },
+};
 use kube::{
     Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams},
@@ -12,6 +20,7 @@ use super::{
     facts::{Condition, Seen, condition, text_at},
     finding::Finding,
 };
+use crate::human;
 
 /// The Deployments of the operator and of the doorman.
 const PROGRAMS: &str = "app.kubernetes.io/part-of=infinicache,\
@@ -133,6 +142,23 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     }
     let is_so = |aspect: &str| told(cache, aspect).filter(|(status, _)| status == "True");
     let mut findings = Vec::new();
+    if let Some(age) = text_at(cache, "/status/observedAt").and_then(|it| staleness(&it)) {
+        let found = format!(
+            "the status is stale: it was last confirmed {} ago",
+            human::time(age)
+        );
+        let advice = "see whether the operator runs, and what it logs; the cache may be down";
+        findings.push(Finding::bad(&subject, found, advice));
+    }
+    if let Some((_, why)) = is_so(DATA_LOST) {
+        let advice = format!(
+            "reload the values if needed; this clears after 24 hours, or by: \
+             kubectl -n {} annotate cache {} {LOSSES_SEEN}=\"$(date +%s)\" --overwrite",
+            cache.namespace().unwrap_or_default(),
+            cache.name_any()
+        );
+        findings.push(Finding::bad(&subject, why, &advice));
+    }
     if let Some((_, why)) = is_so("Stalled") {
         let advice = "docs/operator.md says what each reason means";
         findings.push(Finding::bad(
@@ -151,6 +177,10 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
             format!("is not ready: {ready_why}"),
             advice,
         ));
+    }
+    if let Some((_, why)) = told(cache, STORE_REACHABLE).filter(|(status, _)| status == "False") {
+        let advice = "check spec.store, its Secret and the network policies";
+        findings.push(Finding::bad(&subject, why, advice));
     }
     for (aspect, advice) in [
         ("Degraded", "it repairs itself, if nodes can be had"),

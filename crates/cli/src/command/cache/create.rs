@@ -5,14 +5,14 @@ use clap::Args;
 use infinicache_daemon::ByteSize;
 use infinicache_operator::{
     caches::{
-        self, CacheName,
-        organisation::{self, Quota},
+        self, CacheName, organisation,
+        quota::{self, Quota},
     },
     resource::CacheSpec,
 };
 use kube::Client;
 
-use super::refusal::explained;
+use super::{quotas, refusal::explained};
 use crate::exit;
 
 /// What the cache is to be like. All else is written with `kubectl edit`.
@@ -59,18 +59,23 @@ impl Create {
     pub(super) async fn run(self, client: &Client) -> Result<()> {
         let (cache, spec) = (&self.cache, self.spec());
         let quota = match self.quota {
-            Some(ByteSize(memory)) => Some(Quota { memory }),
+            Some(ByteSize(memory)) => Some(Quota {
+                memory,
+                is_computed: false,
+            }),
             None => Quota::of(&spec).filter(|_| !self.no_quota),
         };
         let is_new = organisation::found(client, &cache.namespace, quota).await;
         if is_new.map_err(explained)? {
             exit::say(format_args!("namespace {} made", cache.namespace));
         }
+        let shortfalls = quota::shortfalls(client, cache, &spec).await;
         caches::create(client, cache, spec)
             .await
             .map_err(explained)?;
+        let raised = quotas::fit(client, &cache.namespace, shortfalls, false).await;
         exit::print(&format!(
-            "{cache} is being made: `kubectl -n {} wait cache/{} --for=condition=Ready` tells when it serves\n",
+            "{raised}{cache} is being made: `kubectl -n {} wait cache/{} --for=condition=Ready` tells when it serves\n",
             cache.namespace, cache.name
         ))
     }

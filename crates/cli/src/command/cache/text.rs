@@ -1,30 +1,34 @@
 //! Caches as text.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use infinicache_operator::{
     Cache,
     resource::status::{CacheStatus, NodeCounts},
+    status::{freshness::staleness, losses::DATA_LOST},
 };
 use kube::ResourceExt;
 
-use crate::table::{
-    Side::{Left, Right},
-    table,
+use crate::{
+    human,
+    table::{
+        Side::{Left, Right},
+        table,
+    },
 };
 
 /// A line for each cache.
 pub(super) fn list(caches: &[Cache]) -> String {
     let row = |cache: &Cache| {
         let status = cache.status.clone().unwrap_or_default();
-        let ready = status.conditions.iter().find(|it| it.type_ == "Ready");
+        let summary = summary(&status);
         let figures = status.figures;
         let number = |number: Option<i64>| number.map_or("-".into(), |it| it.to_string());
         let nodes = status.nodes.map(|nodes| i64::from(nodes.awake));
         [
             cache.namespace().unwrap_or_default(),
             cache.name_any(),
-            ready.map_or("Unseen".into(), |it| it.reason.clone()),
+            summary,
             number(nodes),
             cache.spec.nodes.max.to_string(),
             figures.used.unwrap_or("-".into()),
@@ -46,49 +50,108 @@ pub(super) fn list(caches: &[Cache]) -> String {
     table(columns, &rows)
 }
 
+/// Returns the reason of `Ready` with that of a recent loss, or else that the status is stale.
+fn summary(status: &CacheStatus) -> String {
+    if let Some(age) = stale_for(status) {
+        return format!("Stale ({})", human::time(age));
+    }
+    let reason = |aspect: &str| {
+        let condition = status.conditions.iter().find(|it| it.type_ == aspect);
+        condition.map(|it| it.reason.as_str())
+    };
+    let ready = reason("Ready").unwrap_or("Unseen");
+    reason(DATA_LOST).map_or(ready.into(), |lost| format!("{ready},{lost}"))
+}
+
+fn stale_for(status: &CacheStatus) -> Option<Duration> {
+    staleness(status.observed_at.as_ref()?)
+}
+
 /// All that is known of a cache.
 pub(super) fn status(cache: &Cache) -> String {
-    let CacheStatus {
-        conditions,
-        endpoint,
-        version,
-        nodes,
-        figures,
-        ..
-    } = cache.status.clone().unwrap_or_default();
-    if conditions.is_empty() {
+    let status = cache.status.clone().unwrap_or_default();
+    if status.conditions.is_empty() {
         return "no operator has seen it yet\n".into();
     }
     let mut text = String::new();
     // Writing to a string cannot fail.
-    for it in conditions {
+    if let Some(age) = stale_for(&status) {
+        let age = human::time(age);
+        let _ = writeln!(
+            text,
+            "STALE: the operator last confirmed this {age} ago; run `infinicache doctor --caches`"
+        );
+    }
+    for it in &status.conditions {
         let _ = writeln!(
             text,
             "{:15}  {:7}  {}: {}",
             it.type_, it.status, it.reason, it.message
         );
     }
-    let NodeCounts {
-        defined,
-        awake,
-        draining,
-    } = nodes.unwrap_or_default();
-    let max = cache.spec.nodes.max;
-    let nodes = format!("{awake} of {defined} awake, {draining} draining, at most {max}");
-    let used = match (figures.used, figures.capacity) {
-        (Some(used), Some(capacity)) => format!("{used} of {capacity}"),
-        _ => "-".into(),
-    };
-    for (what, told) in [
-        ("endpoint", endpoint.unwrap_or_default()),
-        ("version", version.unwrap_or_default()),
-        ("nodes", nodes),
-        ("used", used),
-        ("hit ratio", figures.hit_ratio.unwrap_or("-".into())),
-    ] {
+    for (what, told) in details(cache, status) {
         let _ = writeln!(text, "{what:15}  {told}");
     }
     text
+}
+
+/// Returns a heading and a text for each line below the conditions.
+fn details(cache: &Cache, status: CacheStatus) -> Vec<(String, String)> {
+    let figures = status.figures;
+    let nodes = counts(status.nodes.unwrap_or_default());
+    let mut lines = vec![
+        ("endpoint".into(), status.endpoint.unwrap_or_default()),
+        ("version".into(), status.version.unwrap_or_default()),
+        (
+            "nodes".into(),
+            format!("{nodes}, at most {}", cache.spec.nodes.max),
+        ),
+        ("used".into(), fill(figures.used, figures.capacity)),
+    ];
+    for class in figures.classes {
+        let (nodes, used) = (counts(class.nodes), fill(class.used, class.capacity));
+        lines.push((
+            format!("class {}", class.name),
+            format!("{nodes}; used {used}"),
+        ));
+    }
+    if let Some(objects) = figures.parked_objects {
+        let bytes = figures
+            .parked
+            .map(|it| format!(", {it}"))
+            .unwrap_or_default();
+        lines.push(("parked".into(), format!("{objects} objects{bytes}")));
+    }
+    if let Some(losses) = status.losses {
+        let (objects, restarts) = (losses.objects, losses.empty_restarts);
+        lines.push((
+            "lost".into(),
+            format!("{objects} objects; empty restarts: {restarts}"),
+        ));
+    }
+    lines.push(("hit ratio".into(), figures.hit_ratio.unwrap_or("-".into())));
+    lines
+}
+
+fn counts(nodes: NodeCounts) -> String {
+    let NodeCounts {
+        defined,
+        awake,
+        pending,
+        draining,
+    } = nodes;
+    let pending = match pending {
+        0 => String::new(),
+        _ => format!(", {pending} pending"),
+    };
+    format!("{awake} of {defined} awake{pending}, {draining} draining")
+}
+
+fn fill(used: Option<String>, capacity: Option<String>) -> String {
+    match (used, capacity) {
+        (Some(used), Some(capacity)) => format!("{used} of {capacity}"),
+        _ => "-".into(),
+    }
 }
 
 #[cfg(test)]
@@ -146,5 +209,43 @@ used             8.2Gi of 10Gi
 hit ratio        0.93
 ";
         assert_eq!(status(&cache()), expected);
+    }
+
+    #[test]
+    fn losses_classes_parked_values_and_staleness_are_shown() {
+        let mut document = json!(cache());
+        let more = json!({ "status": {
+            "nodes": { "pending": 2 },
+            "parkedObjects": 56,
+            "parked": "3Gi",
+            "losses": { "objects": 13, "emptyRestarts": 1 },
+            "classes": [{
+                "name": "disk", "nodes": { "defined": 6, "awake": 6 }, "used": "1Gi", "capacity": "6Gi",
+            }],
+        } });
+        infinicache_operator::desired::merge::merge(&mut document, &more);
+        let mut cache: Cache = serde_json::from_value(document).unwrap();
+        let conditions = &mut cache.status.as_mut().unwrap().conditions;
+        let mut lost = conditions[0].clone();
+        (lost.type_, lost.reason) = (DATA_LOST.into(), "RestartedEmpty".into());
+        conditions.push(lost);
+        let text = status(&cache);
+        for line in [
+            "nodes            12 of 14 awake, 2 pending, 0 draining, at most 14",
+            "class disk       6 of 6 awake, 0 draining; used 1Gi of 6Gi",
+            "parked           56 objects, 3Gi",
+            "lost             13 objects; empty restarts: 1",
+        ] {
+            assert!(text.lines().any(|it| it == line), "{text}");
+        }
+        assert!(list(std::slice::from_ref(&cache)).contains("Serving,RestartedEmpty"));
+
+        cache.status.as_mut().unwrap().observed_at = Some("2020-01-01T00:00:00Z".into());
+        assert!(status(&cache).starts_with("STALE"));
+        let listed = list(&[cache]);
+        assert!(
+            listed.contains("Stale") && !listed.contains("Serving"),
+            "{listed}"
+        );
     }
 }

@@ -84,6 +84,29 @@ async fn each_cache_is_as_its_operator_says() {
 }
 
 #[tokio::test]
+async fn a_serving_cache_is_bad_if_it_lost_values_its_store_fails_or_its_status_is_stale() {
+    let programs = ["operator", "doorman"].map(|name| program(name, true));
+    let serving = ["Ready", "True", "Serving"];
+    for condition in [
+        ["DataLost", "True", "ObjectsLost"],
+        ["DataLost", "True", "RestartedEmpty"],
+        ["StoreReachable", "False", "StoreFails"],
+    ] {
+        assert_eq!(
+            complaints(&programs, &[cache(&[serving, condition])]).await,
+            [format!("bad cache acme/media: {}: why", condition[2])]
+        );
+    }
+    let mut stale = cache(&[serving]);
+    stale["status"]["observedAt"] = json!("2020-01-01T00:00:00Z");
+    let found = complaints(&programs, &[stale]).await;
+    assert!(
+        found[0].starts_with("bad cache acme/media: the status is stale"),
+        "{found:?}"
+    );
+}
+
+#[tokio::test]
 async fn operator_and_doorman_are_missed_where_they_are_needed() {
     let well = [cache(&[["Ready", "True", "Serving"]])];
     assert_eq!(
