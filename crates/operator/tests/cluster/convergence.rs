@@ -164,17 +164,17 @@ async fn converges(happenings: Vec<Happening>) {
     let version = |secret: &Value| secret["metadata"]["resourceVersion"].clone();
     assert_eq!(version(&after), version(&theirs));
     let writes = world.api.state().writes.len();
-    let mut status = world.status("media");
+    let conditions = world.status("media")["conditions"].take();
     for _ in 0..3 {
         assert_eq!(world.reconcile("media").await.unwrap().steps, 0);
         world.act();
     }
-    // The timestamp of the status follows the real clock, so a refresh may have been due.
-    status["observedAt"] = world.status("media")["observedAt"].take();
-    assert_eq!(world.status("media"), status);
+    assert_eq!(world.status("media")["conditions"], conditions);
     let state = world.api.state();
     let is_refresh = |write: &String| write == "patch caches media";
     let written = &state.writes[writes..];
+    // The timestamp and the figures follow the real clock, so a refresh of each may have been due.
+    assert!(written.len() <= 2, "{written:?}");
     assert!(written.iter().all(is_refresh), "{written:?}");
     assert!(state.store.objects.contains_key(&cache_key("media")));
 }

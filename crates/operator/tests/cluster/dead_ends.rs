@@ -27,14 +27,14 @@ fn count_with(world: &World, memory: &str) -> usize {
     world.names(Kind::NODE).into_iter().filter(has_it).count()
 }
 
-/// Returns a cluster with so much memory, in which the cache `media` has had a minute to start.
+/// Returns a cluster with so much memory, in which the cache `media` has tried to start.
 async fn cramped(memory: u64, spec: Value, is_loading: bool) -> World {
     let world = World::new();
     world.api.state().store.memory = Some(memory);
     world.report("media", json!({ "wanted_nodes": 3 }));
     world.pools().of("media").is_loading = is_loading;
     world.write("media", spec);
-    world.run("media", 6, 10).await;
+    world.run("media", 4, 1).await;
     let [_, reason, _] = world.condition("media", "Stalled").unwrap();
     assert_eq!(reason, "Unschedulable");
     world
@@ -154,8 +154,8 @@ async fn pods_that_have_ended_do_not_stall_an_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_missed_their_progress_deadline_start_once_there_is_room() {
-    let world = cramped(3 * GIB, json!({}), true).await;
-    world.run("media", 20, 100).await;
+    let world = cramped(3 * GIB, nodes(3, "1Gi"), true).await;
+    world.run("media", 10, 200).await;
     world.pass(700);
     world.act();
     world.api.state().store.memory = None;

@@ -146,7 +146,7 @@ async fn unschedulable_nodes_get_few_substitutes_and_go_when_no_longer_wanted() 
     let world = serving(json!({}), 3).await;
     world.api.state().store.memory = Some(6 * GIB);
     want(&world, 7);
-    world.run("media", 8, 60).await;
+    world.run("media", 6, 60).await;
     assert_eq!(node_count(&world), 7 + 2, "4 run, and the cluster is full");
     let nodes = &world.status("media")["nodes"];
     assert_eq!([&nodes["awake"], &nodes["pending"]], [4, 5]);
