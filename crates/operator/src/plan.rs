@@ -3,6 +3,7 @@
 //! Each plan begins with the newest spec and with what there is, and remembers nothing. So it does
 //! not matter after which step the operator ended, nor whether its last answer was heard.
 
+mod content;
 pub mod hibernation;
 pub mod nodes;
 mod replacement;

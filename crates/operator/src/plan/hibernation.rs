@@ -10,11 +10,10 @@
 //! value that was written in the last moment is lost, nor one of a cache whose proxies were stopped by
 //! hand.
 
-use infinicache_witness::{Electorate, Record};
-use kube::ResourceExt;
 use serde_json::Value;
 
 use super::{
+    content::holds_nothing,
     nodes::Work,
     step::{PlanStep, SeenObject, toward},
 };
@@ -23,9 +22,6 @@ use crate::{
     kinds::Kind,
     observed::Observed,
 };
-
-/// The annotation in which proxies write who leads, and whether there is anything.
-const LEADER: &str = "infinicache.io/leader";
 
 /// How a cache sleeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,18 +56,6 @@ pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> 
     }
     let is_idle = observed.leader().is_some_and(|it| it.is_idle_for(after));
     if is_idle { Sleep::Drowsy } else { Sleep::Awake }
-}
-
-/// Whether proxies have written that no node holds anything.
-pub(super) fn holds_nothing(desired: &Desired<'_>, observed: &Observed) -> bool {
-    electorate(desired, observed) == Some(Electorate::Nobody)
-}
-
-/// Returns who elects the leader according to the Lease; none, if no proxy has written it.
-pub(super) fn electorate(desired: &Desired<'_>, observed: &Observed) -> Option<Electorate> {
-    let lease = observed.part(Kind::LEASE, &desired.names.proxy())?;
-    let record: Record = serde_json::from_str(lease.annotations().get(LEADER)?).ok()?;
-    Some(record.electorate)
 }
 
 /// How many proxies there are to be now. They go only once clients are led to the doormen.

@@ -8,10 +8,9 @@
 use std::collections::BTreeSet;
 
 use infinicache_wire::{NodeClass, control::NodeState};
-use infinicache_witness::Electorate;
 
 use super::{
-    hibernation::electorate,
+    content::is_unused,
     replacement::replace,
     step::{PlanStep, SeenObject},
     supply,
@@ -149,13 +148,6 @@ fn growth(
         defined: nodes.len() + missing,
         max: desired.pool(class).nodes,
     })
-}
-
-/// Whether a cache has never opened, so that no node holds anything.
-pub(super) fn is_unused(desired: &Desired<'_>, observed: &Observed) -> bool {
-    // A restored cache has no status. But a leader writes the Lease before it stores anything.
-    let has_members = electorate(desired, observed).is_some_and(|it| it != Electorate::Nobody);
-    !observed.has_served && observed.leader().is_none() && !has_members
 }
 
 /// Empties nodes that are too many, and deletes those that are empty.

@@ -9,8 +9,7 @@ use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
 use super::{
-    hibernation::holds_nothing,
-    nodes::is_unused,
+    content::{holds_nothing, is_unused},
     step::{PlanStep, SeenObject, own},
 };
 use crate::{
