@@ -14,6 +14,7 @@
 
 mod common_name;
 mod congestion;
+mod dual_stack;
 #[cfg(feature = "simulation")]
 mod either;
 pub mod entrance;
@@ -34,6 +35,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
+pub use dual_stack::addresses;
 #[cfg(feature = "simulation")]
 pub use either::{Listener, ReadHalf, Stream, WriteHalf};
 pub use keepalive::Keepalive;
@@ -60,6 +62,8 @@ pub type WriteHalf = tcp::OwnedWriteHalf;
 
 /// A listener whose connections are not paced, and kept alive.
 ///
+/// `[::]` accepts IPv4 and IPv6, or IPv4 alone on a host without IPv6.
+///
 /// # Errors
 ///
 /// If the address cannot be bound.
@@ -72,7 +76,7 @@ pub async fn listen(address: SocketAddr, keepalive: Keepalive) -> io::Result<Lis
     if infinicache_host::simulation::is_running() {
         return simulation::Listener::bind(address).map(Listener::Simulated);
     }
-    let listener = TcpListener::bind(address).await?;
+    let listener = dual_stack::bind(address).await?;
     congestion::avoid_pacing(&listener);
     keepalive.apply(&listener);
     Ok(listener.into())
@@ -117,7 +121,7 @@ pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Resul
 pub async fn accept(listener: &Listener) -> (Stream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok(accepted) => return accepted,
+            Ok((stream, peer)) => return (stream, dual_stack::canonical(peer)),
             Err(error) => {
                 // Typically EMFILE: retrying at once would spin.
                 warn!(%error, "cannot accept a connection");
@@ -150,7 +154,7 @@ pub async fn connect(
     Err(failure)
 }
 
-/// The addresses that a name stands for, `host:port`.
+/// The addresses that a name stands for, `host:port`. An IPv6 address needs no brackets.
 ///
 /// # Errors
 ///

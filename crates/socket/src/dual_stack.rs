@@ -1,0 +1,116 @@
+//! Listeners for IPv4 and IPv6 at once.
+//!
+//! `[::]` means every address of the host, in whichever families it has. One configuration therefore
+//! works on IPv4, IPv6 and dual-stack clusters.
+
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+};
+
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket};
+use tracing::debug;
+
+use crate::{BACKLOG, Stream};
+
+/// Binds `address`. `[::]` also accepts IPv4, and becomes `0.0.0.0` on a host without IPv6.
+pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        bind_all(address.port(), TcpSocket::new_v6()).await
+    } else {
+        TcpListener::bind(address).await
+    }
+}
+
+async fn bind_all(port: u16, ipv6: io::Result<TcpSocket>) -> io::Result<TcpListener> {
+    let unsupported = match ipv6 {
+        Ok(socket) => {
+            // The default depends on the system: net.ipv6.bindv6only on Linux.
+            sockopt::set_ipv6_v6only(&socket, false)?;
+            socket.set_reuseaddr(true)?;
+            match socket.bind((Ipv6Addr::UNSPECIFIED, port).into()) {
+                Ok(()) => return socket.listen(BACKLOG.unsigned_abs()),
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(error) => error,
+    };
+    debug!(error = %unsupported, port, "IPv6 is unavailable; listening on IPv4 only");
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
+}
+
+/// Turns `[::ffff:10.0.0.1]:1`, as a dual-stack listener reports IPv4, into `10.0.0.1:1`.
+pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
+
+/// Returns the peer's and the local address of an accepted connection. Those of an IPv4 client are
+/// IPv4 addresses, even if the listener accepts both families.
+///
+/// # Errors
+///
+/// If the connection is already closed.
+pub fn addresses(stream: &Stream) -> io::Result<(SocketAddr, SocketAddr)> {
+    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    Ok((canonical(peer), canonical(local)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use rustix::io::Errno;
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::{Keepalive, accept, listen, resolve};
+
+    #[tokio::test]
+    async fn clients_of_both_families_are_accepted_with_their_own_addresses() {
+        let all = (Ipv6Addr::UNSPECIFIED, 0).into();
+        let listener = listen(all, Keepalive::PROMPT).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mut loopbacks = vec![IpAddr::from(Ipv4Addr::LOCALHOST)];
+        if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
+            loopbacks.push(Ipv6Addr::LOCALHOST.into());
+        }
+        for ip in loopbacks {
+            let client = TcpStream::connect((ip, port)).await.unwrap();
+            let (stream, peer) = accept(&listener).await;
+            assert_eq!(peer, client.local_addr().unwrap());
+            assert_eq!(addresses(&stream).unwrap(), (peer, (ip, port).into()));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_host_without_ipv6_listens_on_ipv4() {
+        let listener = bind_all(0, Err(Errno::AFNOSUPPORT.into())).await.unwrap();
+        assert_eq!(listener.local_addr().unwrap().ip(), Ipv4Addr::UNSPECIFIED);
+    }
+
+    #[tokio::test]
+    async fn a_port_in_use_is_an_error() {
+        let mut address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+        let first = bind(address).await.unwrap();
+        address.set_port(first.local_addr().unwrap().port());
+        let error = bind(address).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+    }
+
+    /// Manifests write `$(POD_IP):PORT`, and cannot know whether the address needs brackets.
+    #[tokio::test]
+    async fn an_ipv6_address_resolves_with_and_without_brackets() {
+        for (name, expected) in [
+            ("[fd00::1]:6381", "[fd00::1]:6381"),
+            ("fd00::1:6381", "[fd00::1]:6381"),
+            ("fd00:::6381", "[fd00::]:6381"),
+            ("1:2:3:4:5:6:7:8:6381", "[1:2:3:4:5:6:7:8]:6381"),
+        ] {
+            let expected: SocketAddr = expected.parse().unwrap();
+            assert_eq!(resolve(name).await.unwrap(), [expected]);
+        }
+    }
+}
