@@ -107,7 +107,8 @@ impl Front {
 
     async fn one(&self, stream: Stream, tls: Option<&TlsServer>) -> Result<(), SessionError> {
         stream.set_nodelay(true)?;
-        let (peer, local) = (stream.peer_addr()?.to_string(), stream.local_addr()?);
+        let (peer, local) = infinicache_socket::addresses(&stream)?;
+        let peer = peer.to_string();
         let Entered {
             reader,
             writer,

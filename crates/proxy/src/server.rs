@@ -234,7 +234,7 @@ async fn serve_one<S: Store>(
     // Replies are gathered before they are written, so nothing is gained by
     // the kernel's gathering them again.
     stream.set_nodelay(true)?;
-    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let (peer, local) = infinicache_socket::addresses(&stream)?;
     let Entered {
         reader,
         writer,
