@@ -3,16 +3,17 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
+  # [::] is IPv4 and IPv6, whichever the pod has.
   name: infinicache
   namespace: infinicache
   labels:
     app.kubernetes.io/part-of: infinicache
     app.kubernetes.io/component: proxy
 data:
-  INFINICACHE_LISTEN: 0.0.0.0:6379
-  INFINICACHE_ADMIN_LISTEN: 0.0.0.0:6380
-  INFINICACHE_NODE_LISTEN: 0.0.0.0:6381
-  INFINICACHE_PEER_LISTEN: 0.0.0.0:6383
+  INFINICACHE_LISTEN: "[::]:6379"
+  INFINICACHE_ADMIN_LISTEN: "[::]:6380"
+  INFINICACHE_NODE_LISTEN: "[::]:6381"
+  INFINICACHE_PEER_LISTEN: "[::]:6383"
   INFINICACHE_SECRET_FILE: /etc/infinicache/secret/pool-secret
   INFINICACHE_DATA: "10"
   INFINICACHE_PARITY: "2"

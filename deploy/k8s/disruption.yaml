@@ -1,5 +1,5 @@
 # How many pods may be evicted at once when hosts are drained.
-# One node after another: each hands over what it holds before it is gone.
+# The next node may go once the replacement is ready, even if the old pod is still handing over.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

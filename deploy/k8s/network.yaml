@@ -66,11 +66,17 @@ spec:
               app.kubernetes.io/component: node
       ports:
         - {protocol: TCP, port: 6382}
-    # Wakes go to the ingress of Knative.
+    # Wakes go to the ingress of Knative. The Knative Operator installs it in knative-serving.
     - to:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: kourier-system
+          podSelector:
+            matchLabels:
+              app: 3scale-kourier-gateway
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: knative-serving
           podSelector:
             matchLabels:
               app: 3scale-kourier-gateway
@@ -89,7 +95,8 @@ spec:
       ports:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
-    # The Kubernetes API, which is no pod: by the ports that it usually has, wherever it is.
+    # The Kubernetes API, which is no pod: by the ports that it usually has, wherever it is. Port 443
+    # is also that of stores and origins; deploy/components/store opens others.
     - to:
         - ipBlock:
             cidr: 0.0.0.0/0
@@ -100,6 +107,25 @@ spec:
         - {protocol: TCP, port: 6443}
         - {protocol: TCP, port: 8443}
         - {protocol: TCP, port: 16443}
+    # Credentials for a store, from the pod's cloud identity: the metadata service of AWS, Google
+    # Cloud and Azure, and the agent of EKS Pod Identity.
+    - to:
+        - ipBlock:
+            cidr: 169.254.169.254/32
+        - ipBlock:
+            cidr: fd00:ec2::254/128
+        - ipBlock:
+            cidr: 169.254.170.23/32
+        - ipBlock:
+            cidr: fd00:ec2::23/128
+      ports:
+        - {protocol: TCP, port: 80}
+    # The same of GKE's Workload Identity without Dataplane V2.
+    - to:
+        - ipBlock:
+            cidr: 169.254.169.252/32
+      ports:
+        - {protocol: TCP, port: 988}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -126,6 +152,8 @@ spec:
               app: activator
       ports:
         - {protocol: TCP, port: 8012}
+        # With Knative's `system-internal-tls`.
+        - {protocol: TCP, port: 8112}
     # The autoscaler probes the sidecar, and counts requests there.
     - from:
         - namespaceSelector:

@@ -44,6 +44,12 @@ spec:
             matchLabels:
               app.kubernetes.io/part-of: infinicache
               app.kubernetes.io/component: proxy
+          # Counting the old pods of a rolling update could put all new ones on one host.
+          matchLabelKeys: [pod-template-hash]
+      # Leave a dead host after 10 s. The default is 300 s.
+      tolerations:
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
       # Replies under way have 20 s to end.
       terminationGracePeriodSeconds: 45
       securityContext:
@@ -62,6 +68,7 @@ spec:
             - --namespace=$(POD_NAMESPACE)
             - --selector=infinicache.io/pool=default
             # The proxy that wakes a node, and a name for when it is gone: the next one has another address.
+            # No brackets: they are invalid around IPv4, and optional around IPv6.
             - --advertise=$(POD_IP):6381,infinicache-nodes.$(POD_NAMESPACE).svc:6381
             # All of them, this one included.
             - --peers=infinicache-nodes.$(POD_NAMESPACE).svc:6383

@@ -39,7 +39,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -130,7 +130,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -221,7 +221,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -312,7 +312,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -403,7 +403,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -494,7 +494,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -585,7 +585,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -676,7 +676,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -767,7 +767,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -858,7 +858,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -949,7 +949,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -1040,7 +1040,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -1131,7 +1131,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN
@@ -1222,7 +1222,7 @@ spec:
         - containerPort: 8080
         env:
         - name: INFINICACHE_LISTEN_ADDRESS
-          value: "0.0.0.0"
+          value: "::"
         - name: INFINICACHE_DIRECT_PORT
           value: "6382"
         - name: INFINICACHE_DRAIN

@@ -6,8 +6,8 @@ use crate::service::Map;
 
 /// A budget that lets one of the selected pods go at a time.
 ///
-/// A node hands over what it holds before it is gone. There may be one proxy only: a budget that
-/// kept it would keep its host from ever being drained.
+/// The next eviction is allowed once the replacement is ready, even if the old pod is still handing
+/// over. There may be one proxy only: a budget that kept it would block every drain of its host.
 pub fn one_at_a_time(name: &str, namespace: &str, labels: &Map, selector: &Map) -> Value {
     json!({
         "apiVersion": "policy/v1",

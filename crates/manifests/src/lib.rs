@@ -8,6 +8,7 @@
 //! - [`pod_lifetime`]: how long a pod stays that gets no request;
 //! - [`service`]: the shape of a Knative Service, as far as nodes need it;
 //! - [`proxy`]: the Deployment of the proxy, its Services and its configuration;
+//! - [`hosts`]: how pods spread over hosts, and leave a dead one;
 //! - [`budget`]: how many pods may be evicted at once.
 //!
 //! A node is a Knative Service of its own, because Knative wakes Services and not pods: one name to
@@ -19,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 pub mod budget;
+pub mod hosts;
 pub mod node;
 pub mod pod_lifetime;
 pub mod pool;

@@ -215,7 +215,7 @@ fn container(pool: &PoolManifest) -> Container {
 fn variables() -> Vec<Variable> {
     let variable = |name, value: String| Variable { name, value };
     vec![
-        variable("INFINICACHE_LISTEN_ADDRESS", "0.0.0.0".into()),
+        variable("INFINICACHE_LISTEN_ADDRESS", "::".into()),
         variable("INFINICACHE_DIRECT_PORT", DIRECT_PORT.to_string()),
         variable("INFINICACHE_DRAIN", format!("{}s", TIMEOUT - DRAIN_MARGIN)),
         variable("INFINICACHE_SECRET_FILE", format!("{SECRET}/pool-secret")),

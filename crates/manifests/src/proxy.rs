@@ -6,6 +6,7 @@ use infinicache_daemon::ByteSize;
 use serde_json::{Value, json};
 
 use crate::{
+    hosts,
     node::{NON_ROOT, POOL_LABEL},
     service::{Map, map},
 };
@@ -87,10 +88,11 @@ impl ProxySettings {
     pub fn variables(&self) -> Map {
         let secret = format!("{SECRETS}/pool-secret");
         map([
-            ("INFINICACHE_LISTEN", &format!("0.0.0.0:{REDIS_PORT}")),
-            ("INFINICACHE_ADMIN_LISTEN", &format!("0.0.0.0:{ADMIN_PORT}")),
-            ("INFINICACHE_NODE_LISTEN", &format!("0.0.0.0:{NODE_PORT}")),
-            ("INFINICACHE_PEER_LISTEN", &format!("0.0.0.0:{PEER_PORT}")),
+            // `[::]` is IPv4 and IPv6, whichever the pod has.
+            ("INFINICACHE_LISTEN", &format!("[::]:{REDIS_PORT}")),
+            ("INFINICACHE_ADMIN_LISTEN", &format!("[::]:{ADMIN_PORT}")),
+            ("INFINICACHE_NODE_LISTEN", &format!("[::]:{NODE_PORT}")),
+            ("INFINICACHE_PEER_LISTEN", &format!("[::]:{PEER_PORT}")),
             ("INFINICACHE_SECRET_FILE", &secret),
             ("INFINICACHE_DATA", &self.data.to_string()),
             ("INFINICACHE_PARITY", &self.parity.to_string()),
@@ -194,12 +196,8 @@ impl ProxyManifest {
             "containers": [self.container()],
             "volumes": [self.volume()],
             // The loss of a host is to leave one.
-            "topologySpreadConstraints": [{
-                "maxSkew": 1,
-                "topologyKey": "kubernetes.io/hostname",
-                "whenUnsatisfiable": "ScheduleAnyway",
-                "labelSelector": { "matchLabels": self.selector },
-            }],
+            "topologySpreadConstraints": hosts::spread(&self.selector),
+            "tolerations": hosts::tolerations(),
         });
         if !self.pull_secrets.is_empty() {
             let names = self.pull_secrets.iter();
@@ -221,7 +219,7 @@ impl ProxyManifest {
                 "--namespace=$(POD_NAMESPACE)",
                 format!("--selector={POOL_LABEL}={}", self.pool),
                 // The one that wakes a node, and a name for when it is gone: the next one has another
-                // address.
+                // address. No brackets: they are invalid around IPv4, and optional around IPv6.
                 format!("--advertise=$(POD_IP):{NODE_PORT},{peers}:{NODE_PORT}"),
                 format!("--peers={peers}:{PEER_PORT}"),
                 // A Lease says which one leads while no node is awake.

@@ -4,6 +4,8 @@ metadata:
   name: infinicache
   namespace: infinicache
 spec:
+  # The autoscaler sets the number. Each apply would reset a field that is given here.
+  replicas: null
   template:
     spec:
       containers:
