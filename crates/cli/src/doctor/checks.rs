@@ -15,7 +15,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     [
         platform::kubernetes(&facts.kubernetes),
         platform::serving(&facts.serving),
-        platform::ingress(&facts.settings["config-network"], &facts.kourier),
+        platform::ingress(
+            &facts.settings["config-network"],
+            &facts.kourier,
+            &facts.serving,
+        ),
         settings::autoscaler(&facts.settings["config-autoscaler"]),
         settings::defaults(&facts.settings["config-defaults"], &facts.nodes),
         settings::features(&facts.settings["config-features"]),

@@ -46,7 +46,7 @@ pub struct Facts {
     pub kubernetes: Seen<String>,
     /// The Deployments of Knative Serving.
     pub serving: Seen<Vec<DynamicObject>>,
-    /// The Deployments of Kourier.
+    /// The Deployments in `kourier-system`.
     pub kourier: Seen<Vec<DynamicObject>>,
     /// ConfigMaps of Knative Serving, by name.
     pub settings: BTreeMap<&'static str, Seen<DynamicObject>>,

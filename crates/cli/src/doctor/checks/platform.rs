@@ -57,6 +57,7 @@ pub(super) fn serving(deployments: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
 pub(super) fn ingress(
     network: &Seen<DynamicObject>,
     kourier: &Seen<Vec<DynamicObject>>,
+    serving: &Seen<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
     let subject = "ingress";
     let network = match network {
@@ -91,15 +92,14 @@ pub(super) fn ingress(
     }
     let advice = "install kourier.yaml of the release of net-kourier that fits Knative Serving";
     let missing = || Finding::bad(subject, "Kourier is chosen and not installed", advice);
-    let kourier = match kourier {
-        Ok(kourier) => kourier,
-        Err(error) => return unseen(subject, error, missing),
-    };
-    let gateway = kourier
-        .iter()
-        .find(|it| it.name_any() == "3scale-kourier-gateway");
-    let Some(gateway) = gateway else {
-        return vec![missing()];
+    // kourier.yaml installs it in kourier-system, and the Knative Operator beside Serving.
+    let places = [kourier, serving];
+    let mut deployments = places.into_iter().flatten().flatten();
+    let Some(gateway) = deployments.find(|it| it.name_any() == "3scale-kourier-gateway") else {
+        return match places.into_iter().find_map(|it| it.as_ref().err()) {
+            Some(error) => unseen(subject, error, missing),
+            None => vec![missing()],
+        };
     };
     let unavailable = available(subject, "3scale-kourier-gateway", Some(gateway));
     match unavailable {

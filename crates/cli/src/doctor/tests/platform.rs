@@ -103,3 +103,15 @@ async fn the_doctor_reports_settings_in_the_way_of_nodes() {
         .complains("bad config-defaults: a request may take 300 s, and nodes ask for 600 s")
         .await;
 }
+
+#[tokio::test]
+async fn kourier_is_found_where_the_knative_operator_installs_it() {
+    let mut cluster = Cluster::well();
+    let gateway = cluster.0[KOURIER].1["items"][0].clone();
+    let (_, serving) = cluster.0.get_mut(SERVING).unwrap();
+    serving["items"].as_array_mut().unwrap().push(gateway);
+    cluster.has(KOURIER, list([]));
+    assert_eq!(cluster.complaints().await, [""; 0]);
+    cluster.refuses(KOURIER, 403);
+    assert_eq!(cluster.complaints().await, [""; 0]);
+}
