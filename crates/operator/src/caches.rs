@@ -184,7 +184,7 @@ pub async fn edit_policies<T>(
 /// How applications connect to a cache. There is a password in it, so it cannot be printed by mistake.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// What most clients take: `redis://:password@host:port`.
+    /// What most clients take: `redis://default:password@host:port`.
     pub uri: String,
     /// The password; none, if there is none, or users have their own.
     pub password: Option<String>,

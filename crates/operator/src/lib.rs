@@ -14,16 +14,21 @@
 //! - [`plan`]: the next steps; [`act`] takes them;
 //! - [`status`], [`events`], [`metrics`]: what the operator tells of a cache;
 //! - [`mod@reconcile`]: all of that once; [`controller`]: whenever something has changed;
+//! - [`client`], [`election`]: the API client, and which replica reconciles;
+//! - `tolerations`: how pods leave a dead host;
 //! - [`install`]: what a cluster is given for the operator to run;
 //! - [`caches`]: what the command line does with caches;
-//! - [`doorman`]: another program, for caches whose proxies are not there.
+//! - [`doorman`]: another program, for caches whose proxies are not there; [`roster`]: which of
+//!   its replicas are alive.
 #![forbid(unsafe_code)]
 
 pub mod act;
 pub mod caches;
+pub mod client;
 pub mod controller;
 pub mod desired;
 pub mod doorman;
+pub mod election;
 pub mod events;
 pub mod install;
 pub mod kinds;
@@ -36,8 +41,10 @@ pub mod proxies;
 pub mod quantity;
 pub mod reconcile;
 pub mod resource;
+pub mod roster;
 pub mod settings;
 pub mod status;
+mod tolerations;
 pub mod version;
 
 pub use reconcile::{Context, reconcile};

@@ -77,6 +77,12 @@ impl OperatorMetrics {
         }
     }
 
+    /// Forgets all caches: a replica that does not lead would report stale conditions.
+    pub fn forget_caches(&self) {
+        let mut caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        caches.clear();
+    }
+
     /// All of them, as Prometheus reads them.
     pub fn render(&self) -> String {
         // Held until the text is there: another reader would find none of them.

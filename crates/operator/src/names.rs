@@ -3,9 +3,9 @@
 //! | name | what |
 //! | --- | --- |
 //! | `NAME` | the Service that clients connect to, and the Secret that tells them how |
-//! | `NAME-proxy` | the Deployment of the proxies, their account, rights, budget and policy, and the Lease by which one leads |
-//! | `NAME-leader` | the right to write that Lease |
-//! | `NAME-door` | the doormen, as endpoints of the Service that clients connect to |
+//! | `NAME-proxy` | the Deployment of the proxies, their account, budget and policy, and the Lease by which one leads |
+//! | `NAME-leader` | their rights: to write that Lease, and to watch nodes and pods |
+//! | `NAME-door`, `NAME-door-2` | the doormen, as endpoints of the Service that clients connect to, for each of its address families |
 //! | `NAME-peers` | the Service that nodes dial, and by which proxies find each other |
 //! | `NAME-pool` | the Secret that proxy and nodes share |
 //! | `NAME-node` | budget and policy of the nodes |
@@ -51,7 +51,7 @@ impl Names {
         format!("{}-proxy", self.cache)
     }
 
-    /// The right to say which proxy leads.
+    /// The Role of the proxies, and its binding.
     pub fn leader(&self) -> String {
         format!("{}-leader", self.cache)
     }

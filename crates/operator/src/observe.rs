@@ -8,20 +8,17 @@ use std::collections::BTreeMap;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use k8s_openapi::jiff::Timestamp;
 use kube::{
-    Api, Client, Error, ResourceExt,
+    Client, Error, ResourceExt,
     api::{DynamicObject, ListParams},
 };
 
 use crate::{
-    desired::{
-        Desired,
-        doorman::{DOOR_LABEL, DOORMAN},
-        secrets::password_entry,
-    },
+    desired::{Desired, secrets::password_entry},
     kinds::Kind,
-    observed::{Observed, PodSeen, condition, doormen::Doormen},
+    observed::{Observed, PodSeen, condition},
     proxies::Proxies,
     resource::Cache,
+    roster,
 };
 
 /// Looks at all of it.
@@ -45,6 +42,7 @@ pub async fn observe(
         refused_pods: Vec::new(),
         missing_secrets: Vec::new(),
         own_password: None,
+        store_keys: None,
         has_knative: true,
         report: None,
         leading: None,
@@ -71,7 +69,7 @@ pub async fn observe(
     observed.pods = pods.iter().map(PodSeen::read).collect();
     secrets(client, cache, desired, &mut observed).await?;
     if desired.hibernate_after.is_some() {
-        observed.doormen = doormen(client, &desired.settings.namespace).await?;
+        observed.doormen = roster::find(client, &desired.settings.namespace).await?;
     }
     (observed.report, observed.leading) = ask(proxies, &observed).await;
     Ok(observed)
@@ -116,31 +114,6 @@ fn is_of_a_cache(object: &DynamicObject) -> bool {
     owners.any(|owner| owner.controller == Some(true) && owner.kind == "Cache")
 }
 
-/// The doormen of the cluster; none, if the operator may look after some namespaces only.
-async fn doormen(client: &Client, namespace: &str) -> Result<Option<Doormen>, Error> {
-    let doors = Api::<DynamicObject>::all_with(client.clone(), &Kind::SLICE.resource());
-    let doors = doors.list(&ListParams::default().labels(DOOR_LABEL)).await;
-    let doors = match doors {
-        Err(Error::Api(status)) if status.code == 403 => return Ok(None),
-        doors => doors?.items,
-    };
-    let port = |door: &DynamicObject| {
-        let name = (door.namespace()?, door.name_any());
-        Some((name, Doormen::port(door)?))
-    };
-    let component = format!("app.kubernetes.io/component={DOORMAN}");
-    let pods = Kind::POD.api(client, namespace);
-    let pods = pods.list(&ListParams::default().labels(&component)).await?;
-    let pods = pods.items.iter().map(PodSeen::read);
-    let ready = pods.filter(|pod| pod.ready && !pod.leaving);
-    let mut addresses: Vec<String> = ready.filter_map(|pod| pod.address).collect();
-    addresses.sort();
-    Ok(Some(Doormen {
-        addresses,
-        ports: doors.iter().filter_map(port).collect(),
-    }))
-}
-
 async fn secrets(
     client: &Client,
     cache: &Cache,
@@ -162,6 +135,7 @@ async fn secrets(
         if let Some(it) = password.filter(|it| it.name == name) {
             observed.own_password = password_entry(&secret, &it.key);
         }
+        observed.store_keys = desired.store_keys(&secret).or(observed.store_keys.take());
     }
     Ok(())
 }

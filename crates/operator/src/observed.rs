@@ -33,6 +33,8 @@ pub struct Observed {
     pub missing_secrets: Vec<String>,
     /// The password that its user has chosen, if there is one.
     pub own_password: Option<String>,
+    /// A digest of the Secret that `store.secretRef` names, if it exists.
+    pub store_keys: Option<String>,
     /// Whether the cluster has Knative Services.
     pub has_knative: bool,
     /// What the proxy that leads tells, or another if none does.

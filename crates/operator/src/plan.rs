@@ -51,7 +51,8 @@ impl ReconcilePlan {
         }
         let mut steps = secrets(desired, observed, fresh);
         steps.extend(rotation::rotate(desired, observed, fresh));
-        let around = desired.around();
+        let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
+        let around = desired.around_running(proxies, observed.store_keys.as_deref());
         steps.extend(superfluous(&around, observed));
         let is_ours = |part: &CachePart| version.is_rendered() || part.kind != Kind::DEPLOYMENT;
         let around = around.into_iter().filter(is_ours);

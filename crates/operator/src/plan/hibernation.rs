@@ -19,7 +19,11 @@ use super::{
     step::{PlanStep, SeenObject, toward},
 };
 use crate::{
-    desired::{Desired, secrets::entry},
+    desired::{
+        CachePart, Desired,
+        doorman::{endpoints, family_of},
+        secrets::entry,
+    },
     kinds::Kind,
     observed::Observed,
 };
@@ -91,21 +95,47 @@ fn is_door_open(desired: &Desired<'_>, observed: &Observed) -> bool {
     endpoints.any(|it| it["conditions"]["ready"] == true && is_there(&it["addresses"][0]))
 }
 
-/// What is to be done about the list of doormen.
-pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> Option<PlanStep> {
-    let name = desired.names.door();
-    let live = observed.part(Kind::SLICE, &name);
+/// Returns the steps for the lists of doormen: one list for each address family of the Service.
+pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> Vec<PlanStep> {
     let has_proxy = observed.proxies().any(|pod| pod.ready && !pod.leaving);
-    if desired.hibernate_after.is_none() {
+    let doors = match desired.hibernate_after {
         // Clients that are led there are served until there is a proxy.
-        let live = live.filter(|it| has_proxy && it.metadata.deletion_timestamp.is_none());
-        return live.map(|live| PlanStep::Delete(SeenObject::of(Kind::SLICE, live)));
+        None => has_proxy.then(Vec::new),
+        Some(_) => doors(desired, observed, sleep != Sleep::Awake || !has_proxy),
+    };
+    let Some(mut doors) = doors else {
+        return Vec::new();
+    };
+    let mut steps = Vec::new();
+    for live in observed.of_kind(Kind::SLICE) {
+        let is_named = |door: &CachePart| door.name() == live.name_any();
+        let wanted = doors.iter().find(|it| is_named(it));
+        // The family of a slice is immutable.
+        if wanted.is_none_or(|it| it.object.data["addressType"] != live.data["addressType"]) {
+            doors.retain(|it| !is_named(it));
+            if live.metadata.deletion_timestamp.is_none() {
+                steps.push(PlanStep::Delete(SeenObject::of(Kind::SLICE, live)));
+            }
+        }
     }
-    let doormen = observed.doormen.as_ref()?;
-    let port = doormen.port_of(&(desired.names.namespace.clone(), name))?;
-    let secret = observed.part(Kind::SECRET, &desired.names.cache);
+    steps.extend(doors.into_iter().filter_map(|it| toward(it, observed)));
+    steps
+}
+
+/// Returns the lists of doormen that a cache should have, if that is known.
+fn doors(desired: &Desired<'_>, observed: &Observed, is_open: bool) -> Option<Vec<CachePart>> {
+    let (names, doormen) = (&desired.names, observed.doormen.as_ref()?);
+    let port = doormen.port_of(&(names.namespace.clone(), names.door()))?;
+    let secret = observed.part(Kind::SECRET, &names.cache);
     let password = secret.and_then(|secret| entry(secret, "password"));
-    let is_open = sleep != Sleep::Awake || !has_proxy;
-    let door = desired.door(&doormen.addresses, port, is_open, password.as_deref());
-    toward(door, observed)
+    let service = observed.part(Kind::SERVICE, &names.cache)?;
+    let families: Vec<&str> = match service.data["spec"]["ipFamilies"].as_array() {
+        Some(families) => families.iter().filter_map(Value::as_str).collect(),
+        None => vec![doormen.addresses.first().map_or("IPv4", |it| family_of(it))],
+    };
+    let door = |(index, family)| {
+        let endpoints = endpoints(&doormen.addresses, &doormen.hosts, family, is_open);
+        desired.door((index, family), &endpoints, port, password.as_deref())
+    };
+    Some(families.into_iter().enumerate().map(door).collect())
 }
