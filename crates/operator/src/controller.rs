@@ -23,11 +23,13 @@ use kube::{
 use tracing::{debug, warn};
 
 use crate::{
+    client::WATCH_SECONDS,
     kinds::Kind,
     names::CACHE_LABEL,
     proxies::Proxies,
     reconcile::{Context, reconcile},
     resource::Cache,
+    tolerations,
 };
 
 /// How many caches are reconciled at once.
@@ -35,9 +37,6 @@ const AT_ONCE: u16 = 4;
 
 /// For how long changes of one cache are gathered: a rollout is many.
 const GATHERING: Duration = Duration::from_millis(500);
-
-/// How long a watch lasts before it is resumed, in seconds.
-const WATCH_SECONDS: u32 = 240;
 
 /// How long is waited after a failure of one cache.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
@@ -78,7 +77,14 @@ pub async fn run<P: Proxies + Clone>(
                 }
             })
     });
-    join_all(running).await;
+    let client = &overseer.context.client;
+    let pods = places
+        .iter()
+        .map(|place| tolerations::run(client, place.as_deref()));
+    tokio::select! {
+        _ = join_all(running) => {}
+        _ = join_all(pods) => {}
+    }
 }
 
 /// What tells of changes in a namespace, or in all.

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use infinicache_manifests::{PodLifetime, budget};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::{Resource, ResourceExt};
+use kube::{Resource, ResourceExt, api::DynamicObject};
 
 pub use self::part::CachePart;
 pub(crate) use self::tiers::POLICIES;
@@ -50,7 +50,7 @@ const MAX_OUTAGE: Duration = Duration::from_hours(1);
 const MIN_HIBERNATE_AFTER: Duration = Duration::from_mins(1);
 const MIN_PROXY_MEMORY: u64 = 128 << 20;
 
-/// The ClusterRole with which proxies look at nodes and pods of their namespace.
+/// The ClusterRole that operators of version 0.1 bound to the proxies of each cache.
 pub const PROXY_ROLE: &str = "infinicache-proxy";
 
 /// What a cache is to consist of.
@@ -145,6 +145,18 @@ impl<'a> Desired<'a> {
 
     /// All but the nodes and the Secrets, in the order in which they are needed.
     pub fn around(&self) -> Vec<CachePart> {
+        self.around_running(None, None)
+    }
+
+    /// Like [`Self::around`], given the live Deployment of the `proxies` and the digest of the store's
+    /// Secret.
+    pub fn around_running(
+        &self,
+        proxies: Option<&DynamicObject>,
+        store_keys: Option<&str>,
+    ) -> Vec<CachePart> {
+        // While the Secret is missing, new pods could not start: leave the running ones.
+        let store_keys = store_keys.or_else(|| tiers::running_store_keys(proxies?));
         let proxy = self.proxy();
         let mut parts = self.rights();
         parts.extend(self.services(&proxy));
@@ -152,7 +164,7 @@ impl<'a> Desired<'a> {
             parts.extend(self.policies());
         }
         parts.extend(["proxy", "node"].map(|component| self.budget(component)));
-        parts.push(self.deployment(&proxy));
+        parts.push(self.deployment(&proxy, store_keys));
         parts
     }
 

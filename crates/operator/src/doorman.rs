@@ -15,13 +15,14 @@ use std::{
 use anyhow::{Context as _, ensure};
 use axum::{Router, http::StatusCode, routing::get};
 use futures_util::future::{BoxFuture, select_ok};
+use infinicache_backoff::Backoff;
 use infinicache_daemon::{chain, process_metrics};
 use infinicache_doorman::{Door, Lobby, Login, Sleeper};
 use infinicache_host::task;
 use infinicache_manifests::proxy::REDIS_PORT;
 use infinicache_socket::{Keepalive, Listener, listen};
 use kube::{
-    Api, Client, ResourceExt,
+    Client, ResourceExt,
     api::{DynamicObject, ListParams, Patch, PatchParams},
 };
 use serde_json::json;
@@ -30,14 +31,16 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::{
+    client::{unless_changed, with_deadline},
     desired::{
         access::TLS_PORT,
-        doorman::{DOOR_LABEL, LOGIN},
+        doorman::{LOGIN, REPLICAS},
     },
     kinds::Kind,
     names::{CACHE_LABEL, Names},
     observed::doormen::Doormen,
     proxies::ClusterProxies,
+    roster,
 };
 
 /// How often the lists of endpoints are read.
@@ -46,11 +49,19 @@ const READING: Duration = Duration::from_secs(2);
 /// How often a proxy that starts is looked for.
 const LOOKING: Duration = Duration::from_millis(200);
 
+/// The waits between the attempts of a request during a wake.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+
+/// How often such a request is retried.
+const RETRIES: u32 = 4;
+
 /// A cache that may sleep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Guarded {
     names: Names,
     login: Login,
+    /// How many proxies it has when it is awake.
+    replicas: u32,
 }
 
 impl Guarded {
@@ -61,7 +72,16 @@ impl Guarded {
         };
         let login = door.annotations().get(LOGIN);
         let login = login.map_or(Login::Elsewhere, |text| Login::read(text));
-        Some((Doormen::port(door)?, Self { names, login }))
+        let replicas = door.annotations().get(REPLICAS);
+        let replicas = replicas.and_then(|it| it.parse().ok()).unwrap_or(1).max(1);
+        Some((
+            Doormen::port(door)?,
+            Self {
+                names,
+                login,
+                replicas,
+            },
+        ))
     }
 }
 
@@ -107,10 +127,8 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
 }
 
 async fn guarded(client: &Client) -> Result<BTreeMap<u16, Guarded>, kube::Error> {
-    let api = Api::<DynamicObject>::all_with(client.clone(), &Kind::SLICE.resource());
-    let doors = api.list(&ListParams::default().labels(DOOR_LABEL)).await?;
+    let mut doors = roster::doors(client).await?;
     // Of two that chose the same port, the first keeps it.
-    let mut doors = doors.items;
     doors.sort_by_key(|door| std::cmp::Reverse((door.namespace(), door.name_any())));
     Ok(doors.iter().filter_map(Guarded::read).collect())
 }
@@ -125,7 +143,12 @@ async fn follow(
     client: &Client,
     lobby: &Lobby,
 ) {
-    doors.retain(|port, (guarded, _)| caches.get(port) == Some(guarded));
+    let outdated = doors.extract_if(.., |port, (guarded, _)| caches.get(port) != Some(guarded));
+    for (_, (_, listening)) in outdated.collect::<Vec<_>>() {
+        // The port must be free before it is bound again.
+        listening.abort();
+        let _ = listening.await;
+    }
     for (port, guarded) in caches {
         if doors.contains_key(&port) {
             continue;
@@ -142,6 +165,7 @@ async fn follow(
         let sleeper = Arc::new(ClusterCache {
             client: client.clone(),
             names: guarded.names.clone(),
+            replicas: guarded.replicas,
             port: match guarded.login {
                 Login::Tls => TLS_PORT,
                 _ => REDIS_PORT,
@@ -155,17 +179,14 @@ async fn follow(
 
 /// A listener on all addresses, of both families if there are both.
 pub async fn anywhere(port: u16) -> std::io::Result<Listener> {
-    let keepalive = Keepalive::PROMPT;
-    match listen((Ipv6Addr::UNSPECIFIED, port).into(), keepalive).await {
-        Ok(listener) => Ok(listener),
-        Err(_) => listen(([0, 0, 0, 0], port).into(), keepalive).await,
-    }
+    listen((Ipv6Addr::UNSPECIFIED, port).into(), Keepalive::PROMPT).await
 }
 
 /// A cache of a cluster, as its doorman knows it.
 struct ClusterCache {
     client: Client,
     names: Names,
+    replicas: u32,
     /// The port on which its proxies serve clients.
     port: u16,
 }
@@ -173,18 +194,24 @@ struct ClusterCache {
 impl Sleeper for ClusterCache {
     fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>> {
         Box::pin(async move {
-            self.start()
+            while !retried(|| self.start())
                 .await
-                .context("its Deployment cannot be scaled")?;
+                .context("its Deployment cannot be scaled")?
+            {
+                time::sleep(LOOKING).await;
+            }
             let proxies = ClusterProxies::default();
             loop {
-                let asked = self.addresses().await?.into_iter().map(|address| {
-                    let proxies = &proxies;
-                    Box::pin(async move {
-                        ensure!(proxies.is_ready(&address).await, "it is not ready");
-                        Ok(SocketAddr::new(address.parse::<IpAddr>()?, self.port))
-                    })
-                });
+                let asked = retried(|| self.addresses())
+                    .await?
+                    .into_iter()
+                    .map(|address| {
+                        let proxies = &proxies;
+                        Box::pin(async move {
+                            ensure!(proxies.is_ready(&address).await, "it is not ready");
+                            Ok(SocketAddr::new(address.parse::<IpAddr>()?, self.port))
+                        })
+                    });
                 let asked: Vec<_> = asked.collect();
                 if !asked.is_empty()
                     && let Ok((address, _)) = select_ok(asked).await
@@ -197,15 +224,36 @@ impl Sleeper for ClusterCache {
     }
 }
 
+/// Retries a request that got no answer: a failed wake would fail every client that is held.
+async fn retried<T, F>(request: impl Fn() -> F) -> Result<T, kube::Error>
+where
+    F: Future<Output = Result<T, kube::Error>>,
+{
+    for failures in 0..RETRIES {
+        match request().await {
+            Err(kube::Error::Api(status)) if status.code < 500 => {
+                return Err(kube::Error::Api(status));
+            }
+            Err(error) => warn!(error = chain(&error), "API request failed; retrying"),
+            answered => return answered,
+        }
+        time::sleep(BACKOFF.jittered(failures, getrandom::u32().unwrap_or(0))).await;
+    }
+    request().await
+}
+
 impl ClusterCache {
-    /// Starts a proxy if there is none; the operator starts the others.
-    async fn start(&self) -> Result<(), kube::Error> {
+    /// Starts the proxies if there are none. All of them, because the operator may be gone, and a single
+    /// one could be scheduled onto a host that has just died.
+    ///
+    /// Returns false if the Deployment changed concurrently.
+    async fn start(&self) -> Result<bool, kube::Error> {
         let deployments = Kind::DEPLOYMENT.api(&self.client, &self.names.namespace);
         let name = self.names.proxy();
-        let scale = deployments.get_scale(&name).await?;
+        let scale = with_deadline(deployments.get_scale(&name)).await?;
         let replicas = scale.spec.and_then(|spec| spec.replicas).unwrap_or(0);
         if replicas > 0 {
-            return Ok(());
+            return Ok(true);
         }
         info!(
             cache = self.names.cache,
@@ -214,24 +262,19 @@ impl ClusterCache {
         );
         let patch = json!({
             "metadata": { "resourceVersion": scale.metadata.resource_version },
-            "spec": { "replicas": 1 },
+            "spec": { "replicas": self.replicas },
         });
-        let params = PatchParams::default();
-        let scaled = deployments
-            .patch_scale(&name, &params, &Patch::Merge(patch))
-            .await;
-        match scaled {
-            // Another doorman was first, or the operator.
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-            scaled => scaled.map(drop),
-        }
+        let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+        let scaled = with_deadline(deployments.patch_scale(&name, &params, &patch)).await;
+        // After a conflict, look again: the change need not have been another wake.
+        Ok(unless_changed(scaled)?.is_some())
     }
 
     /// Where its proxies are, be they ready or not: kubelet and the API take longer to tell than they do.
     async fn addresses(&self) -> Result<Vec<String>, kube::Error> {
         let slices = Kind::SLICE.api(&self.client, &self.names.namespace);
         let service = format!("kubernetes.io/service-name={}", self.names.peers());
-        let slices = slices.list(&ListParams::default().labels(&service)).await?;
+        let slices = with_deadline(slices.list(&ListParams::default().labels(&service))).await?;
         let endpoints = slices
             .items
             .iter()

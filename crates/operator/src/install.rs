@@ -9,11 +9,11 @@
 pub mod chart;
 pub mod rights;
 
-use infinicache_manifests::{budget, map, proxy::ADMIN_PORT};
+use infinicache_manifests::{Map, budget, hosts, map, proxy::ADMIN_PORT};
 use serde_json::{Value, json};
 
 use crate::{
-    desired::{doorman::DOORMAN, merge::merge},
+    desired::{PROXY_ROLE, doorman::DOORMAN, merge::merge},
     resource::crd,
 };
 
@@ -66,21 +66,19 @@ pub fn definition() -> Value {
 
 /// All but that.
 pub fn documents(place: &Installation) -> Vec<Value> {
-    let (operator, doorman) = (Program::operator(), Program::doorman());
-    let mut documents = operator.documents(place, &rights::operator());
-    documents.push(rights::role(
-        crate::desired::PROXY_ROLE,
-        &rights::proxy(),
-        &operator.labels(),
-    ));
-    documents.extend(doorman.documents(place, &rights::doorman()));
-    // One after the other: those who are held by one are served before it goes.
-    documents.push(budget::one_at_a_time(
-        doorman.name,
-        &place.namespace,
-        &serde_json::from_value(doorman.labels()).expect("labels are texts"),
-        &map([("app.kubernetes.io/name", doorman.name)]),
-    ));
+    let operator = Program::operator();
+    let mut documents = operator.documents(place, &rights::operator(), &rights::election());
+    documents.extend(needed_by_caches(place));
+    documents
+}
+
+/// Returns those of [`documents`] that caches need in order to serve.
+fn needed_by_caches(place: &Installation) -> Vec<Value> {
+    let doorman = Program::doorman();
+    let proxy = rights::role(PROXY_ROLE, &rights::proxy(), &labels());
+    let mut documents = vec![proxy];
+    documents.extend(rights::door_policy(doorman.name, &doorman.labels()));
+    documents.extend(doorman.documents(place, &rights::doorman(), &rights::roster()));
     documents
 }
 
@@ -88,7 +86,8 @@ pub fn documents(place: &Installation) -> Vec<Value> {
 struct Program {
     name: &'static str,
     component: &'static str,
-    replicas: u32,
+    /// The limits of its rolling update.
+    strategy: Value,
     /// Merged into its pod.
     pod: Value,
     /// Merged into its container.
@@ -108,36 +107,32 @@ impl Program {
         Self {
             name: NAME,
             component: "operator",
-            // Caches serve without it, so one is enough. Two would do no harm: each step holds only for
-            // what was seen.
-            replicas: 1,
+            strategy: json!({ "maxUnavailable": 1, "maxSurge": 1 }),
             pod: json!({}),
-            container: json!({ "livenessProbe": probe("/healthz") }),
+            container: json!({
+                "readinessProbe": probe("/healthz"),
+                "livenessProbe": probe("/healthz"),
+            }),
         }
     }
 
-    /// It has no need of the operator, and clients need it: so there are two, on two hosts if there are.
+    /// It has no need of the operator, and the clients of hibernated caches need it.
     fn doorman() -> Self {
-        let selector = json!({ "app.kubernetes.io/name": DOORMAN_NAME });
         Self {
             name: DOORMAN_NAME,
             component: DOORMAN,
-            replicas: 2,
-            pod: json!({
-                "terminationGracePeriodSeconds": 60,
-                "topologySpreadConstraints": [{
-                    "maxSkew": 1,
-                    "topologyKey": "kubernetes.io/hostname",
-                    "whenUnsatisfiable": "ScheduleAnyway",
-                    "labelSelector": { "matchLabels": selector },
-                }],
-            }),
+            strategy: json!({ "maxUnavailable": 0, "maxSurge": 1 }),
+            pod: json!({ "terminationGracePeriodSeconds": 60 }),
             container: json!({
                 "args": ["doorman"],
                 "readinessProbe": probe("/readyz"),
                 "livenessProbe": probe("/healthz"),
             }),
         }
+    }
+
+    fn selector(&self) -> Map {
+        map([("app.kubernetes.io/name", self.name)])
     }
 
     fn labels(&self) -> Value {
@@ -148,7 +143,13 @@ impl Program {
         })
     }
 
-    fn documents(&self, place: &Installation, rights: &[rights::Rule]) -> Vec<Value> {
+    /// Returns its documents, with the rights `everywhere` and those in its `own` namespace.
+    fn documents(
+        &self,
+        place: &Installation,
+        everywhere: &[rights::Rule],
+        own: &[rights::Rule],
+    ) -> Vec<Value> {
         let account = json!({
             "apiVersion": "v1",
             "kind": "ServiceAccount",
@@ -156,23 +157,46 @@ impl Program {
             // Its pods ask for its token.
             "automountServiceAccountToken": false,
         });
-        let binding = json!({
+        let cluster_role = rights::role(self.name, everywhere, &self.labels());
+        let cluster_binding = self.binding(place, &cluster_role);
+        let mut role = rights::role(self.name, own, &self.labels());
+        role["kind"] = json!("Role");
+        role["metadata"] = self.metadata(place);
+        // With another name: users bind the ClusterRole by RoleBindings of its own name.
+        role["metadata"]["name"] = json!(format!("{}-leases", self.name));
+        let binding = self.binding(place, &role);
+        let labels = serde_json::from_value(self.labels()).expect("labels are texts");
+        let budget = budget::one_at_a_time(self.name, &place.namespace, &labels, &self.selector());
+        let deployment = self.deployment(place);
+        vec![
+            account,
+            cluster_role,
+            cluster_binding,
+            role,
+            binding,
+            deployment,
+            budget,
+        ]
+    }
+
+    /// Returns the binding of its account to `role`, a Role or a ClusterRole.
+    fn binding(&self, place: &Installation, role: &Value) -> Value {
+        let kind = role["kind"].as_str().expect("a role has a kind");
+        json!({
             "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": "ClusterRoleBinding",
-            "metadata": { "name": self.name, "labels": self.labels() },
+            "kind": format!("{kind}Binding"),
+            "metadata": role["metadata"],
             "roleRef": {
                 "apiGroup": "rbac.authorization.k8s.io",
-                "kind": "ClusterRole",
-                "name": self.name,
+                "kind": kind,
+                "name": role["metadata"]["name"],
             },
             "subjects": [{
                 "kind": "ServiceAccount",
                 "name": self.name,
                 "namespace": place.namespace,
             }],
-        });
-        let role = rights::role(self.name, rights, &self.labels());
-        vec![account, role, binding, self.deployment(place)]
+        })
     }
 
     fn metadata(&self, place: &Installation) -> Value {
@@ -191,6 +215,8 @@ impl Program {
                 "seccompProfile": { "type": "RuntimeDefault" },
             },
             "containers": [self.container(place)],
+            "topologySpreadConstraints": hosts::spread(&self.selector()),
+            "tolerations": hosts::tolerations(),
         });
         merge(&mut pod, &self.pod);
         for (field, value) in place.pod.as_object().into_iter().flatten() {
@@ -201,9 +227,11 @@ impl Program {
             "kind": "Deployment",
             "metadata": self.metadata(place),
             "spec": {
-                "replicas": self.replicas,
+                // On two hosts, so that the loss of one leaves a replica.
+                "replicas": 2,
+                "strategy": { "type": "RollingUpdate", "rollingUpdate": self.strategy },
                 "revisionHistoryLimit": 3,
-                "selector": { "matchLabels": { "app.kubernetes.io/name": self.name } },
+                "selector": { "matchLabels": self.selector() },
                 "template": { "metadata": { "labels": self.labels() }, "spec": pod },
             },
         })
@@ -219,6 +247,10 @@ impl Program {
                 {
                     "name": "POD_NAMESPACE",
                     "valueFrom": { "fieldRef": { "fieldPath": "metadata.namespace" } },
+                },
+                {
+                    "name": "POD_NAME",
+                    "valueFrom": { "fieldRef": { "fieldPath": "metadata.name" } },
                 },
                 { "name": "INFINICACHE_PROXY_IMAGE", "value": proxy },
                 { "name": "INFINICACHE_NODE_IMAGE", "value": node },

@@ -9,15 +9,19 @@ use clap::Parser;
 use infinicache_daemon::{files, signals, telemetry};
 use infinicache_doorman::Lobby;
 use infinicache_operator::{
-    Context,
+    Context, client,
     controller::{self, Scope},
-    doorman, metrics,
+    doorman,
+    election::Election,
+    metrics,
     proxies::ClusterProxies,
+    roster,
     settings::{Other, Program},
 };
 use infinicache_socket::Listener;
-use kube::Client;
+use kube::{Client, Config};
 use tokio::time;
+use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 /// How long a doorman that is to go lets clients in: the operator takes it off their lists meanwhile.
@@ -32,17 +36,23 @@ async fn main() -> anyhow::Result<()> {
         settings,
         namespaces,
         admin_port,
+        lease,
+        pod_name,
         other,
     } = Program::parse();
     telemetry::init_from_env()?;
     files::raise_limit();
     let stopped = signals::stop()?;
-    let client = Client::try_default()
+    let config = Config::infer()
         .await
         .context("no Kubernetes API: neither in a pod nor with a kubeconfig")?;
+    let client = client::with_timeouts(config).context("unusable Kubernetes configuration")?;
     let admin = doorman::anywhere(admin_port).await;
     let admin = admin.with_context(|| format!("cannot listen on port {admin_port}"))?;
     if let Some(Other::Doorman) = other {
+        if let Some(pod) = pod_name {
+            tokio::spawn(roster::run(client.clone(), settings.namespace, pod));
+        }
         answer_for_caches(client, admin, stopped).await;
         return Ok(());
     }
@@ -55,9 +65,52 @@ async fn main() -> anyhow::Result<()> {
     let context = Context::new(client, ClusterProxies::default(), settings);
     let pages = metrics::routes(context.metrics.clone());
     tokio::spawn(infinicache_pages::serve(Arc::new(admin), pages, pending()));
-    controller::run(context, scope, stopped).await;
+    if lease == "none" {
+        controller::run(context, scope, stopped).await;
+    } else {
+        // A container that restarts keeps the name of its pod.
+        let random =
+            getrandom::u64().map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
+        let identity = format!(
+            "{}_{random:016x}",
+            pod_name.as_deref().unwrap_or("operator")
+        );
+        let (client, namespace) = (context.client.clone(), &context.settings.namespace);
+        let election = Election::new(client, namespace, &lease, identity);
+        reconcile_while_leading(election, &context, &scope, stopped).await;
+    }
     info!("operator ended");
     Ok(())
+}
+
+/// Reconciles caches whenever this replica leads, until `stopped` completes.
+async fn reconcile_while_leading(
+    election: Election,
+    context: &Context<ClusterProxies>,
+    scope: &Scope,
+    stopped: impl Future<Output = ()> + Send + 'static,
+) {
+    /// Clears the metrics of caches when a term ends, which may be by cancellation.
+    struct Term<'a>(&'a metrics::OperatorMetrics);
+
+    impl Drop for Term<'_> {
+        fn drop(&mut self) {
+            self.0.forget_caches();
+        }
+    }
+
+    let stop = CancellationToken::new();
+    let stopping = stop.clone();
+    tokio::spawn(async move {
+        stopped.await;
+        stopping.cancel();
+    });
+    let term = || async {
+        let _term = Term(&context.metrics);
+        let shutdown = stop.clone().cancelled_owned();
+        controller::run(context.clone(), scope.clone(), shutdown).await;
+    };
+    election.run(&stop, term).await;
 }
 
 /// Is a doorman until `stopped` completes, and for a while after that.

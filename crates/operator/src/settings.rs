@@ -24,6 +24,19 @@ pub struct Program {
     #[arg(long, global = true, env = "INFINICACHE_ADMIN_PORT", default_value_t = ADMIN_PORT)]
     pub admin_port: u16,
 
+    /// Lease in the operator's namespace by which its replicas elect a leader, or "none"
+    #[arg(
+        long,
+        env = "INFINICACHE_OPERATOR_LEASE",
+        value_name = "NAME",
+        default_value = "infinicache-operator"
+    )]
+    pub lease: String,
+
+    /// Name of this pod; a doorman without it does not watch the other doormen
+    #[arg(long, global = true, env = "POD_NAME", value_name = "NAME")]
+    pub pod_name: Option<String>,
+
     /// The subcommand, or `None` to run the operator.
     #[command(subcommand)]
     pub other: Option<Other>,

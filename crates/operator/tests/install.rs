@@ -49,6 +49,10 @@ fn rendered(template: &str) -> Vec<Value> {
         let (expression, after) = after.split_once(" }}").unwrap();
         let value = match expression.strip_prefix("toJson .Values.") {
             Some(name) => values[name].to_string(),
+            None if expression.starts_with("concat ") => {
+                assert_eq!(values["tolerations"], serde_json::json!([]));
+                expression.split('`').nth(1).unwrap().to_owned()
+            }
             None if expression == ".Release.Namespace" => install::NAMESPACE.into(),
             None => {
                 let name = expression.strip_prefix(".Values.").unwrap();
@@ -69,7 +73,9 @@ fn lean(mut document: Value) -> Value {
         if let Value::Object(fields) = value {
             fields.values_mut().for_each(prune);
             fields.retain(|_, value| {
-                *value != serde_json::json!({}) && *value != serde_json::json!([])
+                !value.is_null()
+                    && *value != serde_json::json!({})
+                    && *value != serde_json::json!([])
             });
         } else if let Value::Array(items) = value {
             items.iter_mut().for_each(prune);
@@ -84,7 +90,12 @@ fn both_ways_install_the_same() {
     let by_kustomize = install::documents(&Installation::default());
     let by_helm = rendered(&chart::operator().unwrap());
     assert_eq!(by_helm.len(), by_kustomize.len());
-    for (helm, kustomize) in by_helm.into_iter().zip(by_kustomize) {
+    for (mut helm, kustomize) in by_helm.into_iter().zip(by_kustomize) {
+        let annotations = helm["metadata"]["annotations"].as_object_mut();
+        let policy = annotations.and_then(|it| it.remove("helm.sh/resource-policy"));
+        let name = helm["metadata"]["name"].as_str().unwrap();
+        // Caches need everything but the operator itself.
+        assert_eq!(policy.is_none(), name.starts_with(install::NAME), "{name}");
         assert_eq!(lean(helm), lean(kustomize));
     }
     let mut definition = rendered(&chart::crd().unwrap()).remove(0);
@@ -95,4 +106,21 @@ fn both_ways_install_the_same() {
         .unwrap()
         .remove("annotations");
     assert_eq!(definition, install::definition());
+}
+
+#[test]
+fn operator_and_doorman_survive_the_loss_of_a_host() {
+    let all = install::documents(&Installation::default());
+    let deployments: Vec<_> = all.iter().filter(|it| it["kind"] == "Deployment").collect();
+    assert_eq!(deployments.len(), 2);
+    for deployment in deployments {
+        let spec = &deployment["spec"];
+        let pod = &spec["template"]["spec"];
+        assert_eq!(spec["replicas"], 2);
+        let spread = &pod["topologySpreadConstraints"][0];
+        assert_eq!(spread["topologyKey"], "kubernetes.io/hostname");
+        assert_eq!(spread["labelSelector"], spec["selector"]);
+        let seconds = [0, 1].map(|index| &pod["tolerations"][index]["tolerationSeconds"]);
+        assert_eq!(seconds, [10, 10]);
+    }
 }

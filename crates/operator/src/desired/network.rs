@@ -1,8 +1,9 @@
 //! Which pods may talk to each other, as network policies.
 //!
-//! A proxy may connect to anything: it needs the API server, DNS and Knative's ingress, which are
-//! elsewhere on every cluster, so a policy would protect nothing and break much. Nodes, which hold
-//! the values, reach each other, their proxies and DNS.
+//! A proxy may connect to anything: it needs the API server, DNS, Knative's ingress, the store,
+//! origins and the cloud's identity service, which are elsewhere on every cluster, so a policy would
+//! protect nothing and break much. Nodes, which hold the values,
+//! reach each other, their proxies and DNS.
 
 use infinicache_manifests::proxy::{ADMIN_PORT, NODE_PORT, PEER_PORT, REDIS_PORT};
 use serde_json::{Value, json};
@@ -64,14 +65,16 @@ fn around_proxy(it: &Desired<'_>) -> Value {
 
 fn around_nodes(it: &Desired<'_>) -> Value {
     let mut peers = vec![own(it, "proxy"), own(it, "node")];
-    peers.extend(clients(it));
+    // Clients outside the cluster come through the Service, and never reach a node.
+    peers.extend(clients(it).into_iter().filter(|it| it["ipBlock"].is_null()));
     let serving = |app| pods("knative-serving", "app", app);
     json!({
         "podSelector": { "matchLabels": it.names.selector("node") },
         "policyTypes": ["Ingress", "Egress"],
         "ingress": [
-            // Wakes come through the activator; the autoscaler probes and counts.
-            { "from": [serving("activator")], "ports": ports(&[8012]) },
+            // Wakes come through the activator; the autoscaler probes and counts. With Knative's
+            // `system-internal-tls`, the activator uses 8112.
+            { "from": [serving("activator")], "ports": ports(&[8012, 8112]) },
             { "from": [serving("autoscaler")], "ports": ports(&[8012, 9090]) },
             // Nodes that go hand over to others; proxies, and clients of the library, move units themselves.
             { "from": peers, "ports": ports(&[DIRECT_PORT]) },

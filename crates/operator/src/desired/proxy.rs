@@ -54,7 +54,7 @@ impl Desired<'_> {
         }
     }
 
-    pub(super) fn deployment(&self, proxy: &ProxyManifest) -> CachePart {
+    pub(super) fn deployment(&self, proxy: &ProxyManifest, store_keys: Option<&str>) -> CachePart {
         let mut document = proxy.deployment();
         document["metadata"]["labels"][VERSION] = json!(self.settings.version);
         let spec = &mut document["spec"];
@@ -63,7 +63,12 @@ impl Desired<'_> {
         fields.remove("replicas");
         spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
             json!(self.client_port());
-        tiers::equip(&self.cache.spec, &self.tiers, &mut spec["template"]);
+        tiers::equip(
+            &self.cache.spec,
+            &self.tiers,
+            store_keys,
+            &mut spec["template"],
+        );
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
             merge_fields(&mut spec["template"], patch);
         }
@@ -75,6 +80,18 @@ impl Desired<'_> {
         let mut clients = proxy.client_service(&self.names.cache, &[("redis", REDIS_PORT)]);
         if service.kind == ServiceKind::LoadBalancer {
             clients["spec"]["type"] = json!("LoadBalancer");
+            let clients_of_spec = self.cache.spec.access.clients.iter().flatten();
+            let blocks = clients_of_spec.filter_map(|it| it.ip_block.as_ref());
+            let ranges: Vec<&str> = blocks.map(|it| it.cidr.as_str()).collect();
+            if !ranges.is_empty() {
+                // Otherwise the network policy would see the address of a host, not the client's.
+                clients["spec"]["externalTrafficPolicy"] = json!("Local");
+                // The policy does not cover the doorman.
+                clients["spec"]["loadBalancerSourceRanges"] = json!(ranges);
+            }
+        }
+        if let Some(policy) = service.ip_family_policy {
+            clients["spec"]["ipFamilyPolicy"] = json!(policy);
         }
         if !service.annotations.is_empty() {
             clients["metadata"]["annotations"] = json!(service.annotations);

@@ -1,8 +1,10 @@
 //! What proxies may do with the API: look at nodes and pods, and say which one of them leads.
+//!
+//! All of it is in a Role that belongs to the cache, so that it outlives the operator's installation.
 
 use serde_json::{Value, json};
 
-use super::{CachePart, Desired, PROXY_ROLE};
+use super::{CachePart, Desired};
 use crate::kinds::Kind;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -18,30 +20,37 @@ impl Desired<'_> {
             // The pods of proxies ask for its token; no other gets one.
             "automountServiceAccountToken": false,
         });
-        let rules = json!([{
+        let watch = |kind: Kind| {
+            json!({
+                "apiGroups": [kind.group],
+                "resources": [kind.plural],
+                "verbs": ["get", "list", "watch"],
+            })
+        };
+        let lease = json!({
             "apiGroups": [Kind::LEASE.group],
             "resources": [Kind::LEASE.plural],
             "resourceNames": [name],
             "verbs": ["get", "update"],
-        }]);
+        });
+        let rules = json!([lease, watch(Kind::NODE), watch(Kind::POD)]);
         vec![
             self.part(Kind::SERVICE_ACCOUNT, account),
-            binding(self, &name, "ClusterRole", PROXY_ROLE),
             self.part(Kind::LEASE, json!({ "metadata": metadata(self, &name) })),
             self.part(
                 Kind::ROLE,
                 json!({ "metadata": metadata(self, &role), "rules": rules }),
             ),
-            binding(self, &role, "Role", &role),
+            binding(self, &role),
         ]
     }
 }
 
 /// What gives a role to the proxies of a cache.
-fn binding(it: &Desired<'_>, name: &str, kind: &str, role: &str) -> CachePart {
+fn binding(it: &Desired<'_>, role: &str) -> CachePart {
     let document = json!({
-        "metadata": metadata(it, name),
-        "roleRef": { "apiGroup": GROUP, "kind": kind, "name": role },
+        "metadata": metadata(it, role),
+        "roleRef": { "apiGroup": GROUP, "kind": "Role", "name": role },
         "subjects": [{
             "kind": "ServiceAccount",
             "name": it.names.proxy(),

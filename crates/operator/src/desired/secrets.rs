@@ -84,8 +84,8 @@ impl Desired<'_> {
             None => "redis",
         };
         let host = format!("{}.{}.svc", self.names.cache, self.names.namespace);
-        // Of a password of yours, whatever is in it.
-        let proof = password.map_or(String::new(), |it| format!(":{}@", escaped(it)));
+        // redis-cli sends an empty user name as it is, and the server refuses that.
+        let proof = password.map_or(String::new(), |it| format!("default:{}@", escaped(it)));
         let mut entries = vec![
             ("type", "redis".to_owned()),
             ("provider", "infinicache".to_owned()),

@@ -3,12 +3,41 @@
 //! The policies are an annotation of their pods, which the kubelet gives them as a file. So a change
 //! is a rolling update, and one that a proxy refuses ends none that runs.
 
-use infinicache_manifests::proxy::SECRETS;
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
+use infinicache_manifests::proxy::SECRETS;
+use kube::{ResourceExt, api::DynamicObject};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::Desired;
 use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
 pub(crate) const POLICIES: &str = "infinicache.io/policies";
+
+/// The annotation of the proxies' pods with a digest of the store's Secret. Variables are fixed when
+/// a container starts, so new keys need a rolling update.
+const STORE_KEYS: &str = "infinicache.io/store-keys";
+
+impl Desired<'_> {
+    /// Returns a digest of the data in `secret`, if it is the one that `store.secretRef` names.
+    pub fn store_keys(&self, secret: &DynamicObject) -> Option<String> {
+        let wanted = self.cache.spec.store.as_ref()?.secret_ref.as_ref()?;
+        if secret.name_any() != wanted.name {
+            return None;
+        }
+        let entries = secret.data["data"].as_object().into_iter().flatten();
+        let entries: BTreeMap<_, _> = entries.collect();
+        // With the uid, equal keys of two caches have different digests.
+        let digest = Sha256::digest(json!([self.owner.uid, entries]).to_string());
+        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+}
+
+/// Returns the digest of the store's Secret in the pod template of the Deployment `proxies`.
+pub(super) fn running_store_keys(proxies: &DynamicObject) -> Option<&str> {
+    proxies.data["spec"]["template"]["metadata"]["annotations"][STORE_KEYS].as_str()
+}
 
 /// The store and the policies of a spec, as proxies read them.
 #[derive(Clone, Debug)]
@@ -38,9 +67,17 @@ impl TierSettings {
 }
 
 /// Adds credentials and policies to the template of the proxies' pods.
-pub(super) fn equip(spec: &CacheSpec, settings: &TierSettings, pod: &mut Value) {
+pub(super) fn equip(
+    spec: &CacheSpec,
+    settings: &TierSettings,
+    store_keys: Option<&str>,
+    pod: &mut Value,
+) {
     if let Some(secret) = spec.store.as_ref().and_then(|it| it.secret_ref.as_ref()) {
         pod["spec"]["containers"][0]["envFrom"] = json!([{ "secretRef": secret }]);
+        if let Some(digest) = store_keys {
+            pod["metadata"]["annotations"][STORE_KEYS] = json!(digest);
+        }
     }
     let Some(policies) = &settings.policies else {
         return;

@@ -1,11 +1,13 @@
 //! The same for Helm: some texts are what Helm fills in.
 //!
 //! Helm never upgrades what is in a chart's `crds/`, so the definition is a template too, and stays
-//! when the chart goes: with it, all caches would go.
+//! when the chart goes: with it, all caches would go. So does what those caches need in order to
+//! serve, above all the doormen.
 
+use infinicache_manifests::hosts;
 use serde_json::{Value, json};
 
-use super::{Installation, definition, documents};
+use super::{Installation, definition, documents, needed_by_caches};
 
 /// A value of the chart, as a text.
 fn text(name: &str) -> Value {
@@ -19,6 +21,14 @@ fn whole(name: &str) -> Value {
 
 const WHOLE: &str = "{{ toJson .Values.";
 
+/// A placeholder for the expression that joins the user's tolerations and ours.
+const TOLERATIONS: &str = "TOLERATIONS";
+
+/// Makes `helm uninstall` leave `document` in the cluster.
+fn keep(document: &mut Value) {
+    document["metadata"]["annotations"] = json!({ "helm.sh/resource-policy": "keep" });
+}
+
 /// `templates/crd.yaml`.
 ///
 /// # Errors
@@ -26,7 +36,7 @@ const WHOLE: &str = "{{ toJson .Values.";
 /// If it cannot be written as YAML.
 pub fn crd() -> anyhow::Result<String> {
     let mut definition = definition();
-    definition["metadata"]["annotations"] = json!({ "helm.sh/resource-policy": "keep" });
+    keep(&mut definition);
     template(&[definition])
 }
 
@@ -44,11 +54,19 @@ pub fn operator() -> anyhow::Result<String> {
         pod: json!({
             "imagePullSecrets": whole("imagePullSecrets"),
             "nodeSelector": whole("nodeSelector"),
-            "tolerations": whole("tolerations"),
+            "tolerations": TOLERATIONS,
             "affinity": whole("affinity"),
         }),
     };
-    template(&documents(&place))
+    let (mut documents, needed) = (documents(&place), needed_by_caches(&place));
+    let kept = documents.iter_mut().filter(|it| needed.contains(it));
+    kept.for_each(keep);
+    // The user's come first: for each taint, Kubernetes uses the first toleration that matches.
+    let ours = hosts::tolerations();
+    let both = format!(
+        "{{{{ concat (default list .Values.tolerations) (fromJsonArray `{ours}`) | toJson }}}}"
+    );
+    Ok(template(&documents)?.replace(TOLERATIONS, &both))
 }
 
 /// `values.yaml`: what holds unless the user overrides it.

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{desired::PROXY_ROLE, kinds::Kind};
+use crate::{desired::doorman::DOOR_LABEL, kinds::Kind};
 
 /// Verbs on one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,8 +12,6 @@ pub struct Rule {
     pub group: &'static str,
     /// The resource, and what of it: `caches/status`.
     pub resource: String,
-    /// The one object that this is about, if it is about one.
-    pub name: Option<&'static str>,
     /// What may be done.
     pub verbs: &'static [&'static str],
 }
@@ -26,7 +24,6 @@ fn of_group(group: &'static str, resource: &str, verbs: &'static [&'static str])
     Rule {
         group,
         resource: resource.into(),
-        name: None,
         verbs,
     }
 }
@@ -46,17 +43,15 @@ pub fn operator() -> Vec<Rule> {
         of_group("apps", "deployments/scale", &["patch"]),
         rule(Kind::SERVICE, MADE),
         rule(Kind::SERVICE_ACCOUNT, MADE),
-        rule(Kind::POD, &["list", "delete"]),
+        rule(Kind::POD, &["list", "watch", "patch", "delete"]),
         rule(Kind::SECRET, &["get", "create", "patch"]),
         rule(Kind::ROLE, MADE),
         rule(Kind::ROLE_BINDING, MADE),
         rule(Kind::LEASE, MADE),
-        // What it gives to proxies: it takes these rights to give them, or that of binding a role.
+        // Only an account that has a right may grant it, and the operator grants these to proxies.
         rule(Kind::LEASE, &["get", "update"]),
-        Rule {
-            name: Some(PROXY_ROLE),
-            ..of_group("rbac.authorization.k8s.io", "clusterroles", &["bind"])
-        },
+        rule(Kind::NODE, &["get"]),
+        rule(Kind::POD, &["get"]),
         rule(Kind::SLICE, &["list", "create", "patch", "delete"]),
         rule(Kind::BUDGET, MADE),
         rule(Kind::POLICY, &["list", "create", "patch", "delete"]),
@@ -64,33 +59,85 @@ pub fn operator() -> Vec<Rule> {
     ]
 }
 
-/// What a proxy may do in the namespace of its cache: look at nodes and pods. Beside that it may write
-/// the Lease of its own cache, by a Role that each cache has.
+/// What the operator may do in its own namespace: elect a leader. These are separate, because the
+/// others may be bound in the namespaces of caches only.
+pub fn election() -> Vec<Rule> {
+    vec![rule(Kind::LEASE, &["get", "create", "patch"])]
+}
+
+/// What the proxies of a cache need from the ClusterRole that an operator of version 0.1 bound to
+/// them, until this operator has added it to the cache's own Role.
 pub fn proxy() -> Vec<Rule> {
     const LOOK: &[&str] = &["get", "list", "watch"];
     vec![rule(Kind::NODE, LOOK), rule(Kind::POD, LOOK)]
 }
 
-/// What a doorman may do: find the caches that may sleep, and start their proxies.
+/// What a doorman may do: find the caches that may sleep, update their endpoints, and start their
+/// proxies. [`door_policy`] limits which endpoints.
 pub fn doorman() -> Vec<Rule> {
     vec![
-        rule(Kind::SLICE, &["list"]),
+        rule(Kind::SLICE, &["list", "patch"]),
         of_group("apps", "deployments/scale", &["get", "patch"]),
+    ]
+}
+
+/// What a doorman may do in its own namespace: find out which doormen are alive.
+pub fn roster() -> Vec<Rule> {
+    vec![
+        rule(Kind::POD, &["list"]),
+        rule(Kind::LEASE, &["list", "create", "patch"]),
+    ]
+}
+
+/// Returns an admission policy and its binding that limit the account `name` to the endpoints of
+/// slices that lead to the doormen. RBAC cannot select by label, and the right to patch any slice
+/// would let it redirect any Service of the cluster.
+pub fn door_policy(name: &str, labels: &Value) -> [Value; 2] {
+    let document = |kind: &str, spec: Value| {
+        json!({
+            "apiVersion": "admissionregistration.k8s.io/v1",
+            "kind": kind,
+            "metadata": { "name": name, "labels": labels },
+            "spec": spec,
+        })
+    };
+    // In any namespace: kustomize can move the account, but would not rewrite this text.
+    let user = "request.userInfo.username";
+    let is_doorman =
+        format!("{user}.startsWith('system:serviceaccount:') && {user}.endsWith(':{name}')");
+    let is_door =
+        format!("has(oldObject.metadata.labels) && '{DOOR_LABEL}' in oldObject.metadata.labels");
+    let mut checks = vec![is_door];
+    let fields = ["metadata.labels", "metadata.annotations", "ports"];
+    checks.extend(fields.map(|field| format!("object.{field} == oldObject.{field}")));
+    let message = "a doorman may change only the endpoints of its own EndpointSlices";
+    let check = |expression| json!({ "expression": expression, "message": message });
+    let policy = json!({
+        "failurePolicy": "Fail",
+        "matchConstraints": { "resourceRules": [{
+            "apiGroups": [Kind::SLICE.group],
+            "apiVersions": [Kind::SLICE.version],
+            "operations": ["UPDATE"],
+            "resources": [Kind::SLICE.plural],
+        }] },
+        "matchConditions": [{ "name": "doorman", "expression": is_doorman }],
+        "validations": checks.into_iter().map(check).collect::<Value>(),
+    });
+    let binding = json!({ "policyName": name, "validationActions": ["Deny"] });
+    [
+        document("ValidatingAdmissionPolicy", policy),
+        document("ValidatingAdmissionPolicyBinding", binding),
     ]
 }
 
 /// A ClusterRole with these rights.
 pub fn role(name: &str, rules: &[Rule], labels: &Value) -> Value {
     let rule = |rule: &Rule| {
-        let mut written = json!({
+        json!({
             "apiGroups": [rule.group],
             "resources": [rule.resource],
             "verbs": rule.verbs,
-        });
-        if let Some(name) = rule.name {
-            written["resourceNames"] = json!([name]);
-        }
-        written
+        })
     };
     json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",

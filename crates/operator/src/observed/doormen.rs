@@ -10,8 +10,10 @@ const FIRST_PORT: u16 = 20_000;
 /// The doormen of a cluster, and the ports that are taken there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Doormen {
-    /// Those that are ready.
+    /// The addresses of those that are alive, in all families.
     pub addresses: Vec<String>,
+    /// The host of each address.
+    pub hosts: BTreeMap<String, String>,
     /// Which cache has which port, by namespace and name of its list of doormen.
     pub ports: BTreeMap<(String, String), u16>,
 }

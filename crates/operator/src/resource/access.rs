@@ -36,7 +36,7 @@ pub struct CacheAccess {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
-    /// Pods that may connect; those of the cache's own namespace, if not given
+    /// Pods and address ranges that may connect; pods of the cache's own namespace, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]
     pub clients: Option<Vec<ClientPods>>,
@@ -127,13 +127,19 @@ pub struct Tls {
     pub client_ca_secret_ref: Option<AuthorityKey>,
 }
 
-/// Pods that may connect, as a NetworkPolicy names them.
+/// Pods or addresses that may connect, as a NetworkPolicy names them.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(extend("x-kubernetes-validations" = rules(&[(
-    "has(self.namespaceSelector) || has(self.podSelector)",
-    "access.clients: each names pods, namespaces or both",
-)])))]
+#[schemars(extend("x-kubernetes-validations" = rules(&[
+    (
+        "has(self.namespaceSelector) || has(self.podSelector) || has(self.ipBlock)",
+        "access.clients: each names pods, namespaces or both",
+    ),
+    (
+        "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))",
+        "access.clients: an ipBlock must be an entry of its own, without selectors",
+    ),
+])))]
 pub struct ClientPods {
     /// Their namespaces; the cache's own, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -142,6 +148,36 @@ pub struct ClientPods {
     /// The pods; all of these namespaces, if not given
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_selector: Option<LabelSelector>,
+
+    /// Addresses outside the cluster, such as the clients of a LoadBalancer
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ip_block: Option<IpBlock>,
+}
+
+/// A range of addresses.
+// The API server would refuse the whole NetworkPolicy for an invalid one, and leave the cache open.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[schemars(extend("x-kubernetes-validations" = rules(&[
+    (
+        "isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()",
+        "access.clients: ipBlock.cidr must be a range such as 192.0.2.0/24 or 2001:db8::/32",
+    ),
+    (
+        "!has(self.except) || !isCIDR(self.cidr) || self.except.all(it, isCIDR(it) \
+         && cidr(it) == cidr(it).masked() && cidr(self.cidr).containsCIDR(it) \
+         && cidr(it).prefixLength() > cidr(self.cidr).prefixLength())",
+        "access.clients: each of ipBlock.except must be a smaller range within ipBlock.cidr",
+    ),
+])))]
+pub struct IpBlock {
+    /// The range, such as 192.0.2.0/24 or 2001:db8::/32
+    #[schemars(length(max = 49))]
+    pub cidr: String,
+
+    /// Ranges within it that may not connect
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 49)))]
+    pub except: Vec<String>,
 }
 
 /// Labels that something has to have.
@@ -197,6 +233,21 @@ pub struct ClientService {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
+
+    /// Whether it has addresses of both families on a dual-stack cluster; SingleStack, if not given
+    #[serde(rename = "ipFamilyPolicy", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "IpFamilyPolicy")]
+    pub ip_family_policy: Option<IpFamilyPolicy>,
+}
+
+/// Whether a Service has addresses of one family or of both.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "they mean what they do in Kubernetes")]
+#[allow(clippy::enum_variant_names, reason = "Kubernetes names them")]
+pub enum IpFamilyPolicy {
+    SingleStack,
+    PreferDualStack,
+    RequireDualStack,
 }
 
 /// Whether the cache is for the cluster alone.

@@ -47,7 +47,8 @@ async fn start_proxy(address: Ipv4Addr, port: u16) {
 fn hibernated(port: u16, login: &str) -> World {
     let world = World::new();
     let labels = json!({ "infinicache.io/cache": "media", "infinicache.io/door": "true" });
-    let metadata = json!({ "labels": labels, "annotations": { "infinicache.io/login": login } });
+    let annotations = json!({ "infinicache.io/login": login, "infinicache.io/replicas": "2" });
+    let metadata = json!({ "labels": labels, "annotations": annotations });
     let door = json!({ "metadata": metadata, "ports": [{ "port": port }] });
     let mut state = world.api.state();
     state.store.add(key(Kind::SLICE, "media-door"), door);
@@ -108,7 +109,7 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
 
     let address = own_address(proxy_port);
     let started = async {
-        while replicas() != 1 {
+        while replicas() != 2 {
             time::sleep(Duration::from_millis(20)).await;
         }
         start_proxy(address, proxy_port).await;

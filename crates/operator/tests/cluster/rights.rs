@@ -7,6 +7,7 @@ use infinicache_operator::{
     install::rights::{self, Rule},
     kinds::Kind,
 };
+use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use tokio::{sync::oneshot, time};
 
@@ -81,6 +82,15 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
     );
     until(&world, "it serves", serves).await;
     until(&world, "it is whole", || world.names(Kind::NODE).len() == 6).await;
+    let toleration = json!({ "key": "node.kubernetes.io/unreachable", "tolerationSeconds": 300 });
+    let pod = world.names(Kind::POD).remove(0);
+    world.edit(Kind::POD, &pod, |it| {
+        it["spec"]["tolerations"] = json!([toleration])
+    });
+    let seconds = || {
+        world.object(Kind::POD, &pod).unwrap()["spec"]["tolerations"][0]["tolerationSeconds"].take()
+    };
+    until(&world, "its toleration is shorter", || seconds() == 10).await;
     // Watches have fallen behind, and begin anew.
     world.api.state().store.forget();
     // Fewer nodes, no policies and no doormen.
@@ -116,9 +126,13 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
     running.await.unwrap();
 
     // What it gives to proxies it does not do, and of its own objects it has to change each sort.
-    let is_given =
-        |right: &Right| right.resource == "leases" && ["get", "update"].contains(&&*right.verb);
-    let is_asked_for = |right: &Right| right.verb != "bind" && !is_given(right);
+    let is_asked_for = |right: &Right| {
+        let right = (&*right.resource, &*right.verb);
+        !matches!(
+            right,
+            ("leases" | "pods" | "services", "get") | ("leases", "update")
+        )
+    };
     let unused: Vec<Right> = {
         let state = world.api.state();
         let asked_for = all.into_iter().filter(is_asked_for);
@@ -140,4 +154,48 @@ fn secrets_are_never_listed() {
     assert_eq!(verbs, ["get", "create", "patch"]);
     let rules: Value = rights::role("any", &rights::operator(), &json!({}))["rules"].take();
     assert!(!rules.to_string().contains('*'));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_of_an_earlier_version_gets_its_own_rights_and_a_valid_uri_without_a_restart() {
+    let mut world = World::new();
+    world.write(
+        "media",
+        json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": 5 } }),
+    );
+    world.settle("media").await;
+    let role = world.object(Kind::ROLE, "media-leader").unwrap();
+    let secret = world.object(Kind::SECRET, "media").unwrap();
+    // As the operator of version 0.1 wrote them.
+    world.edit(Kind::ROLE, "media-leader", |it| {
+        it["rules"] = json!([role["rules"][0]])
+    });
+    world.edit(Kind::SECRET, "media", |it| {
+        it["data"]["uri"] = json!(ByteString(b"redis://:password@media.acme.svc:6379".into()));
+    });
+    world.edit(Kind::DEPLOYMENT, "media-proxy", |it| {
+        it["spec"]["template"]["spec"]["tolerations"] = json!([]);
+    });
+    let templates = |world: &World| {
+        let parts = [
+            (Kind::DEPLOYMENT, "media-proxy"),
+            (Kind::NODE, "media-node-0"),
+        ];
+        parts.map(|(kind, name)| world.object(kind, name).unwrap()["spec"]["template"].take())
+    };
+    let before = templates(&world);
+
+    world.context.settings.version = "2.0".into();
+    world.settle("media").await;
+    assert_eq!(templates(&world), before);
+    assert_eq!(
+        world.object(Kind::SECRET, "media").unwrap()["data"],
+        secret["data"]
+    );
+    let rules = world.object(Kind::ROLE, "media-leader").unwrap()["rules"].take();
+    let legacy = rights::role("any", &rights::proxy(), &json!({}))["rules"].take();
+    assert_eq!(
+        rules.as_array().unwrap()[1..],
+        legacy.as_array().unwrap()[..]
+    );
 }

@@ -1,0 +1,119 @@
+//! Makes the pods of caches leave a dead host after seconds.
+//!
+//! Kubernetes gives each pod tolerations that keep it on a dead host for 300 s. Knative refuses
+//! other ones in a Service unless a feature flag is set, but `tolerationSeconds` of a running pod may
+//! be changed. So the operator shortens the defaults. That restarts nothing, and also covers caches
+//! of earlier versions, and proxies whose `podTemplate` replaces the tolerations.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::TryStreamExt;
+use infinicache_backoff::Backoff;
+use infinicache_manifests::hosts::{DEAD_HOST_SECONDS, DEAD_HOST_TAINTS};
+use kube::{
+    Api, Client, ResourceExt,
+    api::{DynamicObject, Patch, PatchParams},
+    runtime::{WatchStreamExt, watcher},
+};
+use serde_json::{Value, json};
+use tokio::time::{self, Instant};
+use tracing::warn;
+
+use crate::{
+    client::{WATCH_SECONDS, unless_changed},
+    kinds::Kind,
+    names::CACHE_LABEL,
+};
+
+/// What Kubernetes fills in. Any other value was chosen by someone, and stays.
+const DEFAULT_SECONDS: i64 = 300;
+
+const LONGEST_WAIT: Duration = Duration::from_mins(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), LONGEST_WAIT);
+
+/// Shortens the tolerations of all pods of caches in `namespace`, or in the cluster. Never returns.
+pub(crate) async fn run(client: &Client, namespace: Option<&str>) {
+    let mut failures = 0_u32;
+    loop {
+        let began = Instant::now();
+        // A new watch lists all pods, including one whose patch has just failed.
+        if let Err(error) = follow(client, namespace).await {
+            let error = format!("{error:#}");
+            warn!(error, "cannot shorten the tolerations of pods");
+        }
+        if began.elapsed() > LONGEST_WAIT {
+            failures = 0;
+        }
+        time::sleep(BACKOFF.jittered(failures, getrandom::u32().unwrap_or(0))).await;
+        failures = failures.saturating_add(1);
+    }
+}
+
+async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> {
+    let api = match namespace {
+        Some(namespace) => Kind::POD.api(client, namespace),
+        None => Api::all_with(client.clone(), &Kind::POD.resource()),
+    };
+    let config = watcher::Config::default().timeout(WATCH_SECONDS);
+    let mut pods = pin!(watcher(api, config.labels(CACHE_LABEL)).applied_objects());
+    while let Some(pod) = pods.try_next().await? {
+        let Some(patch) = shortened(&pod) else {
+            continue;
+        };
+        let api = Kind::POD.api(client, &pod.namespace().unwrap_or_default());
+        let (name, params) = (pod.name_any(), PatchParams::default());
+        match unless_changed(api.patch(&name, &params, &Patch::Merge(patch)).await) {
+            // After a conflict, the watch delivers the newer pod.
+            Ok(_) => {}
+            // An admission rule for one namespace must not stop the others.
+            Err(kube::Error::Api(status)) if [400, 403, 422].contains(&status.code) => {
+                let error = status.message;
+                warn!(pod = name, error, "shorter tolerations were refused");
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the patch that shortens the default tolerations of `pod`, if it has any.
+fn shortened(pod: &DynamicObject) -> Option<Value> {
+    let before = pod.data.pointer("/spec/tolerations")?.as_array()?;
+    let mut tolerations = before.clone();
+    for toleration in &mut tolerations {
+        let is_of_dead_host = DEAD_HOST_TAINTS.iter().any(|key| toleration["key"] == *key);
+        if is_of_dead_host && toleration["tolerationSeconds"] == DEFAULT_SECONDS {
+            toleration["tolerationSeconds"] = json!(DEAD_HOST_SECONDS);
+        }
+    }
+    let is_needed = tolerations != *before && pod.metadata.deletion_timestamp.is_none();
+    is_needed.then(|| {
+        json!({
+            "metadata": { "resourceVersion": pod.resource_version() },
+            "spec": { "tolerations": tolerations },
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_tolerations_of_a_dead_host_are_shortened() {
+        let tolerations = |unreachable: i64| {
+            json!([
+                { "key": "spot", "tolerationSeconds": 300 },
+                { "key": "node.kubernetes.io/not-ready", "tolerationSeconds": 600 },
+                { "key": "node.kubernetes.io/not-ready" },
+                { "key": "node.kubernetes.io/unreachable", "tolerationSeconds": unreachable },
+            ])
+        };
+        let patch = |seconds| {
+            let pod = json!({ "metadata": {}, "spec": { "tolerations": tolerations(seconds) } });
+            shortened(&serde_json::from_value(pod).unwrap())
+        };
+        assert_eq!(patch(300).unwrap()["spec"]["tolerations"], tolerations(10));
+        assert_eq!(patch(10), None);
+    }
+}
