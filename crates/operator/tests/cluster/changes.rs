@@ -248,7 +248,10 @@ async fn the_secret_shows_a_changed_password_and_none_that_is_not_asked_for() {
     });
     world.settle("media").await;
     assert_eq!(told("password").as_deref(), Some("hunter2"));
-    assert_eq!(told("uri").unwrap(), "redis://:hunter2@media.acme.svc:6379");
+    assert_eq!(
+        told("uri").unwrap(),
+        "redis://default:hunter2@media.acme.svc:6379"
+    );
 
     let mut spec = small(5);
     spec["access"] = json!({ "authentication": "None" });

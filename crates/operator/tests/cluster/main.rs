@@ -9,6 +9,7 @@
 //! - `units`: sizes, durations, dates and passwords as people write them;
 //! - `convergence`: from whatever state, whatever goes wrong on the way;
 //! - `hibernation`: its proxies go, and come back; `doorman`: who has them started;
+//! - `availability`: leader election and dead doormen; `store_keys`: their rotation;
 //! - `rights`: what is done is what may be done;
 //! - `program`: the program itself, over HTTP;
 //! - `scenarios`, `script`: what is so here and in a real cluster; `truth`: a real one is asked.
@@ -16,6 +17,7 @@
 mod api;
 mod world;
 
+mod availability;
 mod changes;
 mod convergence;
 mod creation;
@@ -25,6 +27,7 @@ mod program;
 mod rights;
 mod scenarios;
 mod script;
+mod store_keys;
 mod trouble;
 mod truth;
 mod units;

@@ -88,7 +88,10 @@ async fn a_cache_serves_with_a_password_of_its_own(world: World) {
     let told = |key: &str| told(&world, &binding, key).unwrap();
     let password = told("password");
     assert_eq!(password.len(), 64);
-    assert_eq!(told("uri"), format!("redis://:{password}@{host}:6379"));
+    assert_eq!(
+        told("uri"),
+        format!("redis://default:{password}@{host}:6379")
+    );
     assert_eq!(
         [told("type"), told("host"), told("port")],
         ["redis", &*host, "6379"]
@@ -148,7 +151,10 @@ async fn what_a_spec_does_not_say_any_more_leaves_the_objects(world: World) {
     assert_eq!(pod()["tolerations"][0]["key"], "cache");
     assert_eq!(world.names(Kind::POLICY), ["media-node", "media-proxy"]);
     have(&world, 5, json!({ "network": { "policies": "None" } })).await;
-    assert_eq!(pod()["tolerations"], Value::Null);
+    assert_eq!(
+        pod()["tolerations"][0]["key"],
+        "node.kubernetes.io/not-ready"
+    );
     let service = world.object(Kind::SERVICE, "media").unwrap();
     assert_eq!(service["metadata"]["annotations"]["a"], Value::Null);
     assert_eq!(world.names(Kind::POLICY), [""; 0]);

@@ -1,10 +1,12 @@
 //! The same, asked of a real API server: it says what ours says, and the operator does there what it does here.
 //!
 //! - [`server`]: a real one, on this machine;
+//! - [`installed`]: failovers of the operator and the doorman there;
 //! - [`mirror`]: how those who act in a cluster of ours act in a real one.
 //!
 //! `INFINICACHE_WRITE_DOCS=1` records its answers anew.
 
+mod installed;
 pub(crate) mod mirror;
 mod server;
 
@@ -12,6 +14,7 @@ use std::env;
 
 use futures_util::future::join_all;
 use infinicache_operator::install;
+use serde_json::json;
 
 use self::{
     mirror::Mirror,
@@ -60,6 +63,12 @@ async fn run_doormen(system: &Mirror) {
     {
         store.objects = system.read().await;
         run_pods(&mut store);
+        // The Services of caches are IPv4 here.
+        let pods = store.objects.values_mut().filter(|it| it["kind"] == "Pod");
+        for (pod, number) in pods.zip(1..) {
+            let ipv4 = format!("192.0.2.{number}");
+            pod["status"]["podIPs"] = json!([{ "ip": pod["status"]["podIP"] }, { "ip": ipv4 }]);
+        }
         system.write(&store.objects).await;
     }
 }

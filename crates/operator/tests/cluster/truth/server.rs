@@ -54,10 +54,10 @@ fn free_ports() -> [u16; 2] {
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        let name = format!("{}-kubernetes", std::process::id());
+        let [store, port] = free_ports();
+        let name = format!("{}-{port}-kubernetes", std::process::id());
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         fs::create_dir_all(&directory).unwrap();
-        let [store, port] = free_ports();
         let mut server = Self {
             programs: Vec::new(),
             directory,
@@ -93,7 +93,7 @@ impl Server {
                 "--service-account-key-file=keys/apiserver.key",
                 "--service-account-signing-key-file=keys/apiserver.key",
                 "--service-account-issuer=https://kubernetes.default.svc",
-                "--service-cluster-ip-range=10.96.0.0/16",
+                "--service-cluster-ip-range=10.96.0.0/16,fd00:10:96::/112",
                 "--authorization-mode=RBAC",
                 "--token-auth-file=tokens.csv",
             ],
@@ -140,7 +140,7 @@ impl Server {
         })
     }
 
-    async fn client(&self, token: &str) -> Client {
+    pub(crate) async fn client(&self, token: &str) -> Client {
         let config: Kubeconfig = serde_json::from_value(self.kubeconfig(token)).unwrap();
         let options = KubeConfigOptions::default();
         let config = Config::from_custom_kubeconfig(config, &options)
@@ -178,20 +178,28 @@ impl Server {
                 &format!("--controllers={CONTROLLERS}"),
             ],
         );
-        let account = format!(
-            "/api/v1/namespaces/{}/serviceaccounts/{}/token",
-            install::NAMESPACE,
-            install::NAME
-        );
+        let operator = self.client(&self.token(install::NAME).await).await;
+        [admin, operator]
+    }
+
+    /// Returns a token of a ServiceAccount of the installation.
+    pub(crate) async fn token(&self, account: &str) -> String {
+        self.token_in(install::NAMESPACE, account).await
+    }
+
+    pub(crate) async fn token_in(&self, namespace: &str, account: &str) -> String {
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
         let token =
             json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {} });
-        let request = http::Request::post(account).header("content-type", "application/json");
+        let request = http::Request::post(path).header("content-type", "application/json");
         let request = request.body(token.to_string().into_bytes()).unwrap();
-        let token: Value = admin.request(request).await.unwrap();
-        let operator = self
-            .client(token["status"]["token"].as_str().unwrap())
-            .await;
-        [admin, operator]
+        let token: Value = self.client(ADMIN).await.request(request).await.unwrap();
+        token["status"]["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns the path of a file that is removed with the server.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
     }
 }
 
