@@ -88,6 +88,8 @@ rules:
   - pods
   verbs:
   - list
+  - watch
+  - patch
   - delete
 - apiGroups:
   - ""
@@ -129,13 +131,17 @@ rules:
   - get
   - update
 - apiGroups:
-  - rbac.authorization.k8s.io
-  resourceNames:
-  - infinicache-proxy
+  - serving.knative.dev
   resources:
-  - clusterroles
+  - services
   verbs:
-  - bind
+  - get
+- apiGroups:
+  - ""
+  resources:
+  - pods
+  verbs:
+  - get
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -187,6 +193,43 @@ subjects:
   name: infinicache-operator
   namespace: infinicache-system
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator-leases
+  namespace: infinicache-system
+rules:
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator-leases
+  namespace: infinicache-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: infinicache-operator-leases
+subjects:
+- kind: ServiceAccount
+  name: infinicache-operator
+  namespace: infinicache-system
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -197,11 +240,16 @@ metadata:
   name: infinicache-operator
   namespace: infinicache-system
 spec:
-  replicas: 1
+  replicas: 2
   revisionHistoryLimit: 3
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-operator
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 1
+    type: RollingUpdate
   template:
     metadata:
       labels:
@@ -216,6 +264,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
           value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
@@ -234,6 +286,10 @@ spec:
         ports:
         - containerPort: 6380
           name: admin
+        readinessProbe:
+          httpGet:
+            path: /healthz
+            port: admin
         resources:
           limits:
             memory: 256Mi
@@ -254,6 +310,39 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: infinicache-operator
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 10
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 10
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: infinicache-operator
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator
+  namespace: infinicache-system
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: infinicache-operator
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -281,6 +370,56 @@ rules:
   - list
   - watch
 ---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: >-
+      request.userInfo.username.startsWith('system:serviceaccount:') &&
+      request.userInfo.username.endsWith(':infinicache-doorman')
+    name: doorman
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - discovery.k8s.io
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - endpointslices
+  validations:
+  - expression: >-
+      has(oldObject.metadata.labels) && 'infinicache.io/door' in
+      oldObject.metadata.labels
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.metadata.labels == oldObject.metadata.labels
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.metadata.annotations == oldObject.metadata.annotations
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.ports == oldObject.ports
+    message: a doorman may change only the endpoints of its own EndpointSlices
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+spec:
+  policyName: infinicache-doorman
+  validationActions:
+  - Deny
+---
 apiVersion: v1
 automountServiceAccountToken: false
 kind: ServiceAccount
@@ -307,6 +446,7 @@ rules:
   - endpointslices
   verbs:
   - list
+  - patch
 - apiGroups:
   - apps
   resources:
@@ -332,6 +472,49 @@ subjects:
   name: infinicache-doorman
   namespace: infinicache-system
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman-leases
+  namespace: infinicache-system
+rules:
+- apiGroups:
+  - ""
+  resources:
+  - pods
+  verbs:
+  - list
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - list
+  - create
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman-leases
+  namespace: infinicache-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: infinicache-doorman-leases
+subjects:
+- kind: ServiceAccount
+  name: infinicache-doorman
+  namespace: infinicache-system
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -347,6 +530,11 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-doorman
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    type: RollingUpdate
   template:
     metadata:
       labels:
@@ -363,6 +551,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
           value: dev.local/infinicache-proxy:0.2.0
         - name: INFINICACHE_NODE_IMAGE
@@ -406,10 +598,21 @@ spec:
           type: RuntimeDefault
       serviceAccountName: infinicache-doorman
       terminationGracePeriodSeconds: 60
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 10
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 10
       topologySpreadConstraints:
       - labelSelector:
           matchLabels:
             app.kubernetes.io/name: infinicache-doorman
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway

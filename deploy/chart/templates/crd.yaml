@@ -90,10 +90,34 @@ spec:
                     - None
                     type: string
                   clients:
-                    description: Pods that may connect; those of the cache's own namespace, if not given
+                    description: >-
+                      Pods and address ranges that may connect; pods of the cache's own namespace, if
+                      not given
                     items:
-                      description: Pods that may connect, as a NetworkPolicy names them.
+                      description: Pods or addresses that may connect, as a NetworkPolicy names them.
                       properties:
+                        ipBlock:
+                          description: Addresses outside the cluster, such as the clients of a LoadBalancer
+                          properties:
+                            cidr:
+                              description: The range, such as 192.0.2.0/24 or 2001:db8::/32
+                              maxLength: 49
+                              type: string
+                            except:
+                              description: Ranges within it that may not connect
+                              items:
+                                maxLength: 49
+                                type: string
+                              maxItems: 16
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "access.clients: ipBlock.cidr must be a range such as 192.0.2.0/24 or 2001:db8::/32"
+                            rule: isCIDR(self.cidr) && cidr(self.cidr) == cidr(self.cidr).masked()
+                          - message: "access.clients: each of ipBlock.except must be a smaller range within ipBlock.cidr"
+                            rule: "!has(self.except) || !isCIDR(self.cidr) || self.except.all(it, isCIDR(it) && cidr(it) == cidr(it).masked() && cidr(self.cidr).containsCIDR(it) && cidr(it).prefixLength() > cidr(self.cidr).prefixLength())"
                         namespaceSelector:
                           description: Their namespaces; the cache's own, if not given
                           properties:
@@ -175,7 +199,9 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - message: "access.clients: each names pods, namespaces or both"
-                        rule: has(self.namespaceSelector) || has(self.podSelector)
+                        rule: has(self.namespaceSelector) || has(self.podSelector) || has(self.ipBlock)
+                      - message: "access.clients: an ipBlock must be an entry of its own, without selectors"
+                        rule: "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))"
                     maxItems: 32
                     minItems: 1
                     type: array
@@ -595,6 +621,15 @@ spec:
                     description: What the cluster's load balancers go by
                     maxProperties: 32
                     type: object
+                  ipFamilyPolicy:
+                    description: >-
+                      Whether it has addresses of both families on a dual-stack cluster; SingleStack,
+                      if not given
+                    enum:
+                    - SingleStack
+                    - PreferDualStack
+                    - RequireDualStack
+                    type: string
                   type:
                     default: ClusterIP
                     description: Whether it is for the cluster alone

@@ -88,6 +88,8 @@ rules:
   - pods
   verbs:
   - list
+  - watch
+  - patch
   - delete
 - apiGroups:
   - ""
@@ -129,13 +131,17 @@ rules:
   - get
   - update
 - apiGroups:
-  - rbac.authorization.k8s.io
-  resourceNames:
-  - infinicache-proxy
+  - serving.knative.dev
   resources:
-  - clusterroles
+  - services
   verbs:
-  - bind
+  - get
+- apiGroups:
+  - ""
+  resources:
+  - pods
+  verbs:
+  - get
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -187,6 +193,43 @@ subjects:
   name: infinicache-operator
   namespace: "{{ .Release.Namespace }}"
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator-leases
+  namespace: "{{ .Release.Namespace }}"
+rules:
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator-leases
+  namespace: "{{ .Release.Namespace }}"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: infinicache-operator-leases
+subjects:
+- kind: ServiceAccount
+  name: infinicache-operator
+  namespace: "{{ .Release.Namespace }}"
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -197,11 +240,16 @@ metadata:
   name: infinicache-operator
   namespace: "{{ .Release.Namespace }}"
 spec:
-  replicas: 1
+  replicas: 2
   revisionHistoryLimit: 3
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-operator
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 1
+    type: RollingUpdate
   template:
     metadata:
       labels:
@@ -217,6 +265,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
           value: "{{ .Values.proxyImage }}"
         - name: INFINICACHE_NODE_IMAGE
@@ -235,6 +287,10 @@ spec:
         ports:
         - containerPort: 6380
           name: admin
+        readinessProbe:
+          httpGet:
+            path: /healthz
+            port: admin
         resources: {{ toJson .Values.resources }}
         securityContext:
           allowPrivilegeEscalation: false
@@ -252,11 +308,37 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: infinicache-operator
-      tolerations: {{ toJson .Values.tolerations }}
+      tolerations: {{ concat (default list .Values.tolerations) (fromJsonArray `[{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":10},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":10}]`) | toJson }}
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: infinicache-operator
+        matchLabelKeys:
+        - pod-template-hash
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-operator
+  namespace: "{{ .Release.Namespace }}"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: infinicache-operator
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: operator
     app.kubernetes.io/name: infinicache-operator
@@ -280,10 +362,66 @@ rules:
   - list
   - watch
 ---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: >-
+      request.userInfo.username.startsWith('system:serviceaccount:') &&
+      request.userInfo.username.endsWith(':infinicache-doorman')
+    name: doorman
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - discovery.k8s.io
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - endpointslices
+  validations:
+  - expression: >-
+      has(oldObject.metadata.labels) && 'infinicache.io/door' in
+      oldObject.metadata.labels
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.metadata.labels == oldObject.metadata.labels
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.metadata.annotations == oldObject.metadata.annotations
+    message: a doorman may change only the endpoints of its own EndpointSlices
+  - expression: object.ports == oldObject.ports
+    message: a doorman may change only the endpoints of its own EndpointSlices
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman
+spec:
+  policyName: infinicache-doorman
+  validationActions:
+  - Deny
+---
 apiVersion: v1
 automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: doorman
     app.kubernetes.io/name: infinicache-doorman
@@ -294,6 +432,8 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: doorman
     app.kubernetes.io/name: infinicache-doorman
@@ -306,6 +446,7 @@ rules:
   - endpointslices
   verbs:
   - list
+  - patch
 - apiGroups:
   - apps
   resources:
@@ -317,6 +458,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: doorman
     app.kubernetes.io/name: infinicache-doorman
@@ -331,9 +474,58 @@ subjects:
   name: infinicache-doorman
   namespace: "{{ .Release.Namespace }}"
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman-leases
+  namespace: "{{ .Release.Namespace }}"
+rules:
+- apiGroups:
+  - ""
+  resources:
+  - pods
+  verbs:
+  - list
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - list
+  - create
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/component: doorman
+    app.kubernetes.io/name: infinicache-doorman
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-doorman-leases
+  namespace: "{{ .Release.Namespace }}"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: infinicache-doorman-leases
+subjects:
+- kind: ServiceAccount
+  name: infinicache-doorman
+  namespace: "{{ .Release.Namespace }}"
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: doorman
     app.kubernetes.io/name: infinicache-doorman
@@ -346,6 +538,11 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: infinicache-doorman
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    type: RollingUpdate
   template:
     metadata:
       labels:
@@ -363,6 +560,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
           value: "{{ .Values.proxyImage }}"
         - name: INFINICACHE_NODE_IMAGE
@@ -403,11 +604,13 @@ spec:
           type: RuntimeDefault
       serviceAccountName: infinicache-doorman
       terminationGracePeriodSeconds: 60
-      tolerations: {{ toJson .Values.tolerations }}
+      tolerations: {{ concat (default list .Values.tolerations) (fromJsonArray `[{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":10},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":10}]`) | toJson }}
       topologySpreadConstraints:
       - labelSelector:
           matchLabels:
             app.kubernetes.io/name: infinicache-doorman
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
@@ -415,6 +618,8 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/component: doorman
     app.kubernetes.io/name: infinicache-doorman
