@@ -12,7 +12,8 @@ use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket};
 use tracing::debug;
 
-use crate::{BACKLOG, Stream};
+/// The accept queue length of a listener on all addresses.
+const BACKLOG: u32 = 1024;
 
 /// Binds `address`. `[::]` also accepts IPv4, and becomes `0.0.0.0` on a host without IPv6.
 pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -30,7 +31,7 @@ async fn bind_all(port: u16, ipv6: io::Result<TcpSocket>) -> io::Result<TcpListe
             sockopt::set_ipv6_v6only(&socket, false)?;
             socket.set_reuseaddr(true)?;
             match socket.bind((Ipv6Addr::UNSPECIFIED, port).into()) {
-                Ok(()) => return socket.listen(BACKLOG.unsigned_abs()),
+                Ok(()) => return socket.listen(BACKLOG),
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => error,
                 Err(error) => return Err(error),
             }
@@ -47,17 +48,6 @@ pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Returns the peer's and the local address of an accepted connection. Those of an IPv4 client are
-/// IPv4 addresses, even if the listener accepts both families.
-///
-/// # Errors
-///
-/// If the connection is already closed.
-pub fn addresses(stream: &Stream) -> io::Result<(SocketAddr, SocketAddr)> {
-    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
-    Ok((canonical(peer), canonical(local)))
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
@@ -66,7 +56,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::{Keepalive, accept, listen, resolve};
+    use crate::{Keepalive, accept, addresses, listen, resolve};
 
     #[tokio::test]
     async fn clients_of_both_families_are_accepted_with_their_own_addresses() {

@@ -35,7 +35,6 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-pub use dual_stack::addresses;
 #[cfg(feature = "simulation")]
 pub use either::{Listener, ReadHalf, Stream, WriteHalf};
 pub use keepalive::Keepalive;
@@ -129,6 +128,17 @@ pub async fn accept(listener: &Listener) -> (Stream, SocketAddr) {
             }
         }
     }
+}
+
+/// Returns the peer's and the local address of an accepted connection. Those of an IPv4 client are
+/// IPv4 addresses, even if the listener accepts both families.
+///
+/// # Errors
+///
+/// If the connection is already closed.
+pub fn addresses(stream: &Stream) -> io::Result<(SocketAddr, SocketAddr)> {
+    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    Ok((dual_stack::canonical(peer), dual_stack::canonical(local)))
 }
 
 /// Connects to the first address behind `name` that answers, after each socket has been prepared.

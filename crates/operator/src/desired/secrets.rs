@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use infinicache_manifests::proxy::REDIS_PORT;
 use infinicache_text::secret::{decode, password};
 use k8s_openapi::ByteString;
-use kube::api::DynamicObject;
+use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::{CachePart, Desired};
 use crate::{kinds::Kind, resource::access::Authentication};
@@ -98,6 +99,19 @@ impl Desired<'_> {
             entries.push(("password", password.into()));
         }
         self.secret(&self.names.cache, "servicebinding.io/redis", entries)
+    }
+
+    /// Returns a digest of the data in `secret`, if it is the one that `store.secretRef` names.
+    pub fn store_keys(&self, secret: &DynamicObject) -> Option<String> {
+        let wanted = self.cache.spec.store.as_ref()?.secret_ref.as_ref()?;
+        if secret.name_any() != wanted.name {
+            return None;
+        }
+        let entries = secret.data["data"].as_object().into_iter().flatten();
+        let entries: BTreeMap<_, _> = entries.collect();
+        // With the uid, equal keys of two caches have different digests.
+        let digest = Sha256::digest(json!([self.owner.uid, entries]).to_string());
+        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     fn secret(

@@ -3,14 +3,10 @@
 //! The policies are an annotation of their pods, which the kubelet gives them as a file. So a change
 //! is a rolling update, and one that a proxy refuses ends none that runs.
 
-use std::collections::BTreeMap;
-
 use infinicache_manifests::proxy::SECRETS;
-use kube::{ResourceExt, api::DynamicObject};
+use kube::api::DynamicObject;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
-use super::Desired;
 use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
 pub(crate) const POLICIES: &str = "infinicache.io/policies";
@@ -18,21 +14,6 @@ pub(crate) const POLICIES: &str = "infinicache.io/policies";
 /// The annotation of the proxies' pods with a digest of the store's Secret. Variables are fixed when
 /// a container starts, so new keys need a rolling update.
 const STORE_KEYS: &str = "infinicache.io/store-keys";
-
-impl Desired<'_> {
-    /// Returns a digest of the data in `secret`, if it is the one that `store.secretRef` names.
-    pub fn store_keys(&self, secret: &DynamicObject) -> Option<String> {
-        let wanted = self.cache.spec.store.as_ref()?.secret_ref.as_ref()?;
-        if secret.name_any() != wanted.name {
-            return None;
-        }
-        let entries = secret.data["data"].as_object().into_iter().flatten();
-        let entries: BTreeMap<_, _> = entries.collect();
-        // With the uid, equal keys of two caches have different digests.
-        let digest = Sha256::digest(json!([self.owner.uid, entries]).to_string());
-        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
-    }
-}
 
 /// Returns the digest of the store's Secret in the pod template of the Deployment `proxies`.
 pub(super) fn running_store_keys(proxies: &DynamicObject) -> Option<&str> {
