@@ -16,7 +16,7 @@ pub struct Config {
     #[arg(long, env = "PORT", default_value_t = 8080)]
     pub port: u16,
 
-    /// Address of the wake endpoint. Containers set `::`, which is IPv4 and IPv6.
+    /// Address of the wake endpoint. Containers set "::", which is IPv4 and IPv6.
     #[arg(
         long,
         env = "INFINICACHE_LISTEN_ADDRESS",
