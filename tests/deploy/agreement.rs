@@ -224,8 +224,6 @@ fn a_rollout_starts_the_next_proxy_before_it_ends_one() {
         let proxy = &one(&all, "Deployment", "infinicache")["spec"];
         assert_eq!(proxy["strategy"]["type"], "RollingUpdate");
         assert_eq!(proxy["strategy"]["rollingUpdate"]["maxUnavailable"], 0);
-        // The only one is lost for as long as it takes to start another.
-        assert_eq!(proxy["replicas"], if name == "local" { 1 } else { 2 });
     }
 }
 
@@ -236,7 +234,9 @@ fn the_autoscaler_starts_more_of_the_proxies_that_there_are() {
     let target = &scaler["scaleTargetRef"];
     let deployment = one(&all, target["kind"].as_str().unwrap(), "infinicache");
     assert_eq!(target["name"], deployment["metadata"]["name"]);
-    assert_eq!(scaler["minReplicas"], deployment["spec"]["replicas"]);
+    assert_eq!(scaler["minReplicas"], 2);
+    // Each apply would reset it, and end the proxies that the autoscaler added.
+    assert_eq!(deployment["spec"].get("replicas"), None);
     let container = &deployment["spec"]["template"]["spec"]["containers"][0];
     assert!(container["resources"]["requests"]["cpu"].is_string());
 }

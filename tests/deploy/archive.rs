@@ -135,3 +135,41 @@ fn a_binary_that_was_not_built_is_named_with_what_builds_it_and_leaves_no_archiv
     assert!(!said.contains("No such file"), "{said}");
     assert!(!file.exists());
 }
+
+/// Cargo accepts `--features infinicache/kubernetes`, for example, and ignores it.
+#[test]
+fn the_documented_build_has_all_four_programs_with_kubernetes() {
+    let page = fs::read_to_string(repository("docs/install.md")).unwrap();
+    let build = page
+        .lines()
+        .find_map(|line| line.strip_prefix("$ cargo build --release "));
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args([
+        "tree",
+        "--offline",
+        "--locked",
+        "--edges=normal",
+        "--depth=0",
+        "--format={p} {f}",
+    ]);
+    tree.args(build.unwrap().split(' '))
+        .current_dir(repository(""));
+    let output = outside::run(&mut tree);
+    assert!(output.status.success(), "{}", outside::said(&output));
+    let packages = String::from_utf8(output.stdout).unwrap();
+    let features = |name: &str| {
+        let line = packages
+            .lines()
+            .find(|line| line.split(' ').next() == Some(name));
+        line.unwrap_or_else(|| panic!("{name}: {packages}"))
+            .rsplit(')')
+            .next()
+            .unwrap()
+            .to_owned()
+    };
+    for name in ["infinicache", "infinicache-replica"] {
+        assert!(features(name).contains("kubernetes"), "{packages}");
+    }
+    features("infinicache-node");
+    features("infinicache-operator");
+}

@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// Every port that a party listens on, and some where none does.
-const PORTS: [u64; 22] = [
-    22, 53, 80, 443, 5353, 6378, 6379, 6380, 6381, 6382, 6383, 6443, 8008, 8012, 8013, 8022, 8080,
-    8081, 8443, 9090, 9091, 16443,
+const PORTS: [u64; 25] = [
+    22, 53, 80, 443, 988, 5353, 6378, 6379, 6380, 6381, 6382, 6383, 6443, 8008, 8012, 8013, 8022,
+    8080, 8081, 8112, 8443, 9000, 9090, 9091, 16443,
 ];
 
 /// A sender or receiver in the cluster, and the names by which the table speaks of it.
@@ -92,6 +92,12 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
             app("3scale-kourier-gateway"),
         ),
         pod(
+            "ingress of the Knative Operator",
+            &["ingress"],
+            &serving,
+            app("3scale-kourier-gateway"),
+        ),
+        pod(
             "ingress controller",
             &[],
             &serving,
@@ -134,6 +140,22 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
             },
         },
     ];
+    for (address, role) in [
+        ("169.254.169.254", "cloud identity"),
+        ("fd00:ec2::254", "cloud identity"),
+        ("169.254.170.23", "cloud identity"),
+        ("fd00:ec2::23", "cloud identity"),
+        ("169.254.169.252", "GKE identity"),
+    ] {
+        parties.push(Party {
+            name: address,
+            roles: vec![role],
+            endpoint: Endpoint {
+                pod: None,
+                address: Some(address),
+            },
+        });
+    }
     let policies = of_kind(all, "networking.k8s.io/v1", "NetworkPolicy");
     for party in &mut parties {
         // Ours let in only the parties that the other rows name.

@@ -70,10 +70,14 @@ fn requested(name: &str, pods: u64) -> Amount {
     let all = overlay(name);
     let sum = Amount::default();
     let proxies = of_kind(&all, "apps/v1", "Deployment");
+    let scalers = of_kind(&all, "autoscaling/v2", "HorizontalPodAutoscaler");
+    let fewest = scalers
+        .first()
+        .and_then(|it| it["spec"]["minReplicas"].as_u64());
     let sum = proxies.iter().fold(sum, |sum, proxy| {
         sum.plus(
             of_pod(&proxy["spec"]["template"]["spec"]),
-            proxy["spec"]["replicas"].as_u64().unwrap(),
+            proxy["spec"]["replicas"].as_u64().or(fewest).unwrap(),
         )
     });
     let nodes = of_kind(&all, "serving.knative.dev/v1", "Service");

@@ -18,6 +18,7 @@
 //! - `refusals`: bad manifests, each refused for what is bad about it;
 //! - `agreement`: what one document says about another is so;
 //! - `flows`: the table in docs/operations.md against the policies;
+//! - `components`, `helm`: the optional components, and the chart;
 //! - `footprint`, `rights`: how little the cache asks for;
 //! - `monitoring`: alerts and dashboards;
 //! - `images`: what the Dockerfiles must agree with (`scripts/check-images` builds them);
@@ -38,8 +39,10 @@ mod shape;
 mod agreement;
 mod archive;
 mod cluster;
+mod components;
 mod flows;
 mod footprint;
+mod helm;
 mod images;
 mod monitoring;
 mod nodes;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     knative,
+    policy::{Endpoint, Labels, Port, allows},
     refusals::{VERSIONS, validated},
 };
 
@@ -26,7 +27,10 @@ fn caches() -> [Cache; 3] {
             "access": {
                 "passwordSecretRef": { "name": "own" },
                 "tls": { "secretRef": { "name": "tls" }, "clientCASecretRef": { "name": "ca" } },
-                "clients": [{ "namespaceSelector": { "matchLabels": { "team": "web" } } }],
+                "clients": [
+                    { "namespaceSelector": { "matchLabels": { "team": "web" } } },
+                    { "ipBlock": { "cidr": "192.0.2.0/24" } },
+                ],
             },
             "service": { "type": "LoadBalancer", "annotations": { "a": "b" } },
             "proxies": { "podTemplate": { "spec": { "tolerations": [{ "key": "cache" }] } } },
@@ -127,4 +131,51 @@ fn the_operator_may_do_no_more_to_its_host_than_the_restricted_profile_allows() 
     let all = install::documents(&Installation::default());
     let operator = all.iter().find(|it| it["kind"] == "Deployment").unwrap();
     crate::rights::assert_restricted(&operator["spec"]["template"]["spec"]);
+}
+
+#[test]
+fn the_policies_of_a_cache_admit_outside_clients_and_an_activator_with_tls() {
+    let [_, cache, _] = caches();
+    let all = around(&cache);
+    let policies: Vec<&Value> = all
+        .iter()
+        .filter(|it| it["kind"] == Kind::POLICY.kind)
+        .collect();
+    let pod = |namespace: &str, labels: Value| {
+        let namespace = Labels::from([("kubernetes.io/metadata.name".into(), namespace.into())]);
+        Endpoint {
+            pod: Some((namespace, serde_json::from_value(labels).unwrap())),
+            address: None,
+        }
+    };
+    let [proxy, node] = ["proxy", "node"].map(|it| {
+        pod(
+            "acme",
+            json!({ "infinicache.io/cache": "media", "app.kubernetes.io/component": it }),
+        )
+    });
+    let [client, stranger] = ["192.0.2.7", "198.51.100.7"].map(|it| Endpoint {
+        pod: None,
+        address: Some(it),
+    });
+    let activator = pod("knative-serving", json!({ "app": "activator" }));
+    for (from, to, number, expected) in [
+        (&client, &proxy, 6390, true),
+        (&stranger, &proxy, 6390, false),
+        (&client, &proxy, 6380, false),
+        (&client, &node, 6382, false),
+        (&activator, &node, 8112, true),
+        // A store, an origin or a cloud's identity service.
+        (&proxy, &stranger, 80, true),
+    ] {
+        let port = Port {
+            protocol: "TCP",
+            number,
+        };
+        assert_eq!(
+            allows(&policies, from, to, port),
+            expected,
+            "{from:?} to {number}"
+        );
+    }
 }

@@ -5,7 +5,7 @@
 //! for Ingress. A pod that no policy selects for a direction may do anything in
 //! it. An address range is taken to hold for pods too, as some networks do.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use serde_json::Value;
 
@@ -102,10 +102,7 @@ fn governs(policy: &Value, direction: Direction, endpoint: &Endpoint) -> bool {
 fn is_peer(peer: &Value, home: &str, endpoint: &Endpoint) -> bool {
     if let Some(range) = peer["ipBlock"]["cidr"].as_str() {
         let is_any = range == "0.0.0.0/0" || range == "::/0";
-        return is_any
-            || endpoint
-                .address
-                .is_some_and(|address| range == format!("{address}/32"));
+        return is_any || endpoint.address.is_some_and(|it| contains(range, it));
     }
     let Some((namespace, labels)) = &endpoint.pod else {
         return false;
@@ -115,6 +112,21 @@ fn is_peer(peer: &Value, home: &str, endpoint: &Endpoint) -> bool {
         selector => selects(selector, namespace),
     };
     in_namespace && (peer["podSelector"].is_null() || selects(&peer["podSelector"], labels))
+}
+
+fn contains(range: &str, address: &str) -> bool {
+    let (network, length) = range.split_once('/').unwrap();
+    let prefix = |text: &str| {
+        let (bits, width) = match text.parse().unwrap() {
+            IpAddr::V4(address) => (address.to_bits().into(), 32),
+            IpAddr::V6(address) => (address.to_bits(), 128),
+        };
+        (
+            width,
+            u32::checked_sub(width, length.parse().unwrap()).map(|rest| bits >> rest),
+        )
+    };
+    prefix(network) == prefix(address)
 }
 
 fn selects(selector: &Value, labels: &Labels) -> bool {
