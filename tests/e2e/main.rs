@@ -92,6 +92,7 @@ mod jobs;
 mod kubernetes;
 mod last_good_files;
 mod leader_change;
+mod manifest_addresses;
 mod measured;
 mod mixing;
 mod model;
