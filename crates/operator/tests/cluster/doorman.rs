@@ -119,7 +119,9 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
         let mut state = world.api.state();
         state.store.add(key(Kind::SLICE, "media-peers-1"), slice);
     };
-    let (answer, ()) = tokio::join!(ask(&mut client, first), started);
+    let started = time::timeout(DEADLINE, started);
+    let (answer, started) = tokio::join!(ask(&mut client, first), started);
+    started.expect("the proxies are started");
     assert_eq!(answer, format!("+{}\r\n", first.trim_end()));
     assert_eq!(ask(&mut client, "GET b\r\n").await, "+GET b\r\n");
 }
