@@ -14,6 +14,7 @@
 
 mod common_name;
 mod congestion;
+mod dual_stack;
 #[cfg(feature = "simulation")]
 mod either;
 pub mod entrance;
@@ -60,6 +61,8 @@ pub type WriteHalf = tcp::OwnedWriteHalf;
 
 /// A listener whose connections are not paced, and kept alive.
 ///
+/// `[::]` accepts IPv4 and IPv6, or IPv4 alone on a host without IPv6.
+///
 /// # Errors
 ///
 /// If the address cannot be bound.
@@ -72,7 +75,7 @@ pub async fn listen(address: SocketAddr, keepalive: Keepalive) -> io::Result<Lis
     if infinicache_host::simulation::is_running() {
         return simulation::Listener::bind(address).map(Listener::Simulated);
     }
-    let listener = TcpListener::bind(address).await?;
+    let listener = dual_stack::bind(address).await?;
     congestion::avoid_pacing(&listener);
     keepalive.apply(&listener);
     Ok(listener.into())
@@ -117,7 +120,7 @@ pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Resul
 pub async fn accept(listener: &Listener) -> (Stream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok(accepted) => return accepted,
+            Ok((stream, peer)) => return (stream, dual_stack::canonical(peer)),
             Err(error) => {
                 // Typically EMFILE: retrying at once would spin.
                 warn!(%error, "cannot accept a connection");
@@ -125,6 +128,17 @@ pub async fn accept(listener: &Listener) -> (Stream, SocketAddr) {
             }
         }
     }
+}
+
+/// Returns the peer's and the local address of an accepted connection. Those of an IPv4 client are
+/// IPv4 addresses, even if the listener accepts both families.
+///
+/// # Errors
+///
+/// If the connection is already closed.
+pub fn addresses(stream: &Stream) -> io::Result<(SocketAddr, SocketAddr)> {
+    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    Ok((dual_stack::canonical(peer), dual_stack::canonical(local)))
 }
 
 /// Connects to the first address behind `name` that answers, after each socket has been prepared.
@@ -150,7 +164,7 @@ pub async fn connect(
     Err(failure)
 }
 
-/// The addresses that a name stands for, `host:port`.
+/// The addresses that a name stands for, `host:port`. An IPv6 address needs no brackets.
 ///
 /// # Errors
 ///

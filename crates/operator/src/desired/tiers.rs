@@ -4,11 +4,21 @@
 //! is a rolling update, and one that a proxy refuses ends none that runs.
 
 use infinicache_manifests::proxy::SECRETS;
+use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
 pub(crate) const POLICIES: &str = "infinicache.io/policies";
+
+/// The annotation of the proxies' pods with a digest of the store's Secret. Variables are fixed when
+/// a container starts, so new keys need a rolling update.
+const STORE_KEYS: &str = "infinicache.io/store-keys";
+
+/// Returns the digest of the store's Secret in the pod template of the Deployment `proxies`.
+pub(super) fn running_store_keys(proxies: &DynamicObject) -> Option<&str> {
+    proxies.data["spec"]["template"]["metadata"]["annotations"][STORE_KEYS].as_str()
+}
 
 /// The store and the policies of a spec, as proxies read them.
 #[derive(Clone, Debug)]
@@ -38,9 +48,17 @@ impl TierSettings {
 }
 
 /// Adds credentials and policies to the template of the proxies' pods.
-pub(super) fn equip(spec: &CacheSpec, settings: &TierSettings, pod: &mut Value) {
+pub(super) fn equip(
+    spec: &CacheSpec,
+    settings: &TierSettings,
+    store_keys: Option<&str>,
+    pod: &mut Value,
+) {
     if let Some(secret) = spec.store.as_ref().and_then(|it| it.secret_ref.as_ref()) {
         pod["spec"]["containers"][0]["envFrom"] = json!([{ "secretRef": secret }]);
+        if let Some(digest) = store_keys {
+            pod["metadata"]["annotations"][STORE_KEYS] = json!(digest);
+        }
     }
     let Some(policies) = &settings.policies else {
         return;

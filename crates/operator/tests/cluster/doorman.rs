@@ -47,7 +47,8 @@ async fn start_proxy(address: Ipv4Addr, port: u16) {
 fn hibernated(port: u16, login: &str) -> World {
     let world = World::new();
     let labels = json!({ "infinicache.io/cache": "media", "infinicache.io/door": "true" });
-    let metadata = json!({ "labels": labels, "annotations": { "infinicache.io/login": login } });
+    let annotations = json!({ "infinicache.io/login": login, "infinicache.io/replicas": "2" });
+    let metadata = json!({ "labels": labels, "annotations": annotations });
     let door = json!({ "metadata": metadata, "ports": [{ "port": port }] });
     let mut state = world.api.state();
     state.store.add(key(Kind::SLICE, "media-door"), door);
@@ -108,7 +109,7 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
 
     let address = own_address(proxy_port);
     let started = async {
-        while replicas() != 1 {
+        while replicas() != 2 {
             time::sleep(Duration::from_millis(20)).await;
         }
         start_proxy(address, proxy_port).await;
@@ -118,7 +119,9 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
         let mut state = world.api.state();
         state.store.add(key(Kind::SLICE, "media-peers-1"), slice);
     };
-    let (answer, ()) = tokio::join!(ask(&mut client, first), started);
+    let started = time::timeout(DEADLINE, started);
+    let (answer, started) = tokio::join!(ask(&mut client, first), started);
+    started.expect("the proxies are started");
     assert_eq!(answer, format!("+{}\r\n", first.trim_end()));
     assert_eq!(ask(&mut client, "GET b\r\n").await, "+GET b\r\n");
 }
