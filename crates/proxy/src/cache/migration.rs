@@ -11,16 +11,8 @@ use infinicache_host::{fail_point, stall_point};
 use infinicache_wire::NodeClass;
 use tracing::{Instrument, debug_span};
 
-use super::{Cache, value_reader::ValueReader};
+use super::{Cache, open::Migration, value_reader::ValueReader};
 use crate::metadata::{catalog::Object, key_locks::HeldKeys};
-
-/// Where a value is rewritten.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Migration {
-    pub(super) class: NodeClass,
-    /// Whether it fails rather than evict other values or reduce the parity.
-    pub(super) is_optional: bool,
-}
 
 /// Writes an object to nodes of `class`, with the code that there are enough for; whether that took
 /// its place.

@@ -13,9 +13,7 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::debug;
 
-use super::{
-    delete::Deletes, migration::Migration, placement::Placement, reservation::Reservations,
-};
+use super::{delete::Deletes, placement::Placement, reservation::Reservations};
 use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
@@ -27,6 +25,14 @@ use crate::{
     metrics::Metrics,
     pool::member::Member,
 };
+
+/// Where a value is rewritten.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Migration {
+    pub(super) class: NodeClass,
+    /// Whether it fails rather than evict other values or reduce the parity.
+    pub(super) is_optional: bool,
+}
 
 /// Opens writes and gives them up. Clones are handles to the same.
 #[derive(Clone)]
