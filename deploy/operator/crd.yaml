@@ -582,13 +582,13 @@ spec:
                 x-kubernetes-list-type: map
               proxies:
                 default:
-                  cpu: 500m
+                  cpu: 200m
                   memory: 1Gi
                   replicas: 2
                 description: The proxies, which clients connect to
                 properties:
                   cpu:
-                    default: 500m
+                    default: 200m
                     description: CPU that is requested for a proxy
                     maxLength: 20
                     x-kubernetes-int-or-string: true

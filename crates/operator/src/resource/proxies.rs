@@ -49,7 +49,7 @@ impl Default for Proxies {
     fn default() -> Self {
         Self {
             replicas: 2,
-            cpu: "500m".into(),
+            cpu: "200m".into(),
             memory: "1Gi".into(),
             pod_template: None,
             otlp_endpoint: None,

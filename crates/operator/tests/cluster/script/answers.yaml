@@ -143,7 +143,7 @@
         min: 0
         surviveOutage: 10m
       proxies:
-        cpu: 500m
+        cpu: 200m
         memory: 1Gi
         replicas: 2
       service:
