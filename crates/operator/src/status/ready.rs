@@ -26,7 +26,8 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
                 "it is idle and has nothing on nodes: the first command starts its proxies";
             Verdict::so(READY, "Hibernated", message)
         }
-        Some(None) => {
+        // The Service leads to a proxy only once its pod is ready.
+        Some(None) if serves => {
             let message = format!("clients connect to {}", view.desired.names.endpoint());
             Verdict::so(READY, "Serving", message)
         }
@@ -57,6 +58,7 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
         Some(Some(ClosedReason::Following)) => {
             Verdict::not(READY, "NoLeader", "no proxy leads: another takes over")
         }
+        Some(None) => Verdict::not(READY, "ProxiesDown", "no proxy pod is ready"),
         None => Verdict::not(READY, "ProxiesDown", "no proxy runs"),
     }
 }

@@ -176,7 +176,7 @@ async fn a_hibernated_cache_has_a_slice_for_each_family_of_its_service() {
     }
     let set_families = async |families: Value| {
         world.edit(Kind::SERVICE, "media", |it| {
-            it["spec"]["ipFamilies"] = families
+            it["spec"]["ipFamilies"] = families;
         });
         world.settle("media").await;
     };

@@ -85,7 +85,7 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
     let toleration = json!({ "key": "node.kubernetes.io/unreachable", "tolerationSeconds": 300 });
     let pod = world.names(Kind::POD).remove(0);
     world.edit(Kind::POD, &pod, |it| {
-        it["spec"]["tolerations"] = json!([toleration])
+        it["spec"]["tolerations"] = json!([toleration]);
     });
     let seconds = || {
         world.object(Kind::POD, &pod).unwrap()["spec"]["tolerations"][0]["tolerationSeconds"].take()
@@ -168,7 +168,7 @@ async fn a_cache_of_an_earlier_version_gets_its_own_rights_and_a_valid_uri_witho
     let secret = world.object(Kind::SECRET, "media").unwrap();
     // As the operator of version 0.1 wrote them.
     world.edit(Kind::ROLE, "media-leader", |it| {
-        it["rules"] = json!([role["rules"][0]])
+        it["rules"] = json!([role["rules"][0]]);
     });
     world.edit(Kind::SECRET, "media", |it| {
         it["data"]["uri"] = json!(ByteString(b"redis://:password@media.acme.svc:6379".into()));

@@ -161,3 +161,16 @@ async fn a_disk_class_has_its_own_counts_and_bytes() {
     );
     assert_eq!(disk["nodes"]["awake"], 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_is_not_ready_while_its_service_has_no_ready_proxy() {
+    let world = serving(json!({}), 3).await;
+    let proxies = world.names(Kind::POD);
+    for pod in proxies.iter().filter(|name| name.contains("proxy")) {
+        world.edit(Kind::POD, pod, |pod| {
+            pod["status"]["conditions"] = json!([{ "type": "Ready", "status": "False" }]);
+        });
+    }
+    let ready = condition_after(&world, json!({}), "Ready").await;
+    assert_eq!(ready, ["False", "ProxiesDown"]);
+}

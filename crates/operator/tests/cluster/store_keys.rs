@@ -27,7 +27,7 @@ async fn proxies_restart_when_the_keys_change_and_only_then() {
     let first = template().await;
 
     world.edit(Kind::SECRET, "s3", |it| {
-        it["metadata"]["labels"]["a"] = json!("b")
+        it["metadata"]["labels"]["a"] = json!("b");
     });
     assert_eq!(template().await, first, "only the metadata changed");
     world.api.state().store.remove(&key(Kind::SECRET, "s3"));
@@ -36,7 +36,7 @@ async fn proxies_restart_when_the_keys_change_and_only_then() {
     assert_eq!(template().await, first, "the same keys are back");
 
     world.edit(Kind::SECRET, "s3", |it| {
-        it["data"]["AWS_SECRET_ACCESS_KEY"] = json!("bmV3")
+        it["data"]["AWS_SECRET_ACCESS_KEY"] = json!("bmV3");
     });
     assert_ne!(template().await, first);
 }

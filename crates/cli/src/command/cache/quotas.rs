@@ -35,7 +35,7 @@ pub(super) async fn fit(
         };
         match obstacle {
             None => {
-                text += &format!("quota {name} is raised from {allowed} to {needed} of memory\n")
+                text += &format!("quota {name} is raised from {allowed} to {needed} of memory\n");
             }
             Some(obstacle) => exit::say(format_args!(
                 "warning: quota {name} allows {allowed} of memory, but the caches of {namespace} \

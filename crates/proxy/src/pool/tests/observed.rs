@@ -182,6 +182,7 @@ async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
     let _guard = tracing::subscriber::set_default(alarms.clone());
     let pool = Pool::found(TIMING, false).await;
     let nowhere = |ready| ServiceSeen {
+        max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready,
@@ -271,6 +272,7 @@ async fn a_name_that_is_not_ready_can_be_used_once_a_wake_has_succeeded() {
 async fn wakes_go_to_the_url_that_was_seen_last() {
     let pool = Pool::found(TIMING, false).await;
     let elsewhere = ServiceSeen {
+        max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: true,
@@ -290,6 +292,7 @@ async fn wakes_go_to_the_url_that_was_seen_last() {
 async fn what_is_configured_stays_whatever_is_observed() {
     let pool = Pool::new(TIMING).await;
     let elsewhere = ServiceSeen {
+        max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: false,
