@@ -8,8 +8,11 @@ use futures_util::{
     future::{self, BoxFuture},
 };
 use hyper::Uri;
+use infinicache_backoff::Backoff;
 use infinicache_daemon::{ByteSize, SecretSource, follow, parse_duration};
 use infinicache_erasure::Code;
+use tokio::time;
+use tracing::warn;
 
 pub use crate::{
     access_options::AccessOptions, deprecated::DeprecatedOptions, last_good::LastGoodDir,
@@ -23,6 +26,9 @@ use crate::{optional_password, policies::Policies, pool::NodeAddress};
 
 /// A backup holds a whole part of a value, and clients need memory beside it.
 const LEAST_BESIDE_STORE: ByteSize = ByteSize(64 << 20);
+
+/// The pause between attempts to reach the backing store. The longest is also the timeout of each.
+const STORE_PROBE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
 /// The configuration of a proxy.
 #[derive(Args, Clone, Debug)]
@@ -328,6 +334,31 @@ impl Config {
                 }
             };
             tokio::join!(users, policies);
+        })
+    }
+
+    /// Returns a future that completes once the backing store has answered, or at once without `--store`.
+    ///
+    /// # Errors
+    ///
+    /// If `--store` is invalid.
+    pub fn reach_store(&self) -> anyhow::Result<impl Future<Output = ()> + Send + use<>> {
+        let bucket = self.tiers.bucket()?.filter(|_| self.tiers.store.is_some());
+        Ok(async move {
+            let Some(bucket) = bucket else { return };
+            for failures in 0.. {
+                let listed = time::timeout(STORE_PROBE.longest(), bucket.list("probe")).await;
+                let error = match listed {
+                    Ok(Ok(_)) => return,
+                    Ok(Err(error)) => error.to_string(),
+                    Err(elapsed) => elapsed.to_string(),
+                };
+                warn!(
+                    event = "store_unreachable",
+                    error, "not ready: cannot reach the backing store"
+                );
+                time::sleep(STORE_PROBE.wait(failures)).await;
+            }
         })
     }
 

@@ -1,7 +1,7 @@
 //! What a replica counts: who leads, how often that changed, and how long it took.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::{Duration, Instant},
 };
 
@@ -26,6 +26,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     roles: Family<ByRole, Gauge>,
     epoch: Gauge,
+    pub(crate) leader_keys: Gauge<u64, AtomicU64>,
     pub(crate) elections: Counter,
     failovers: Histogram,
     leader: Mutex<LastLeader>,
@@ -59,6 +60,9 @@ impl Metrics {
         own.register("role", help, roles.clone());
         let help = "Epoch of the leader that clients are served from";
         own.register("leader_epoch", help, epoch.clone());
+        let leader_keys = Gauge::<u64, AtomicU64>::default();
+        let help = "Keys that the leader had when this replica last followed one";
+        own.register("leader_keys", help, leader_keys.clone());
         let elections = Counter::default();
         let help = "How often this replica tried to lead";
         own.register("elections", help, elections.clone());
@@ -69,6 +73,7 @@ impl Metrics {
             registry,
             roles,
             epoch,
+            leader_keys,
             elections,
             failovers,
             leader: Mutex::new(LastLeader {

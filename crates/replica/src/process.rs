@@ -86,6 +86,7 @@ pub async fn beside_peers(
     let entrances = entrances.cloned().collect();
     let certificate = ports.certificate.clone();
     let files = options.proxy.follow_files()?;
+    let store = options.proxy.reach_store()?;
     let replica = Replica::new(options, ports, secret, witness)?;
 
     let _telling = in_background(listener::serve(
@@ -101,6 +102,8 @@ pub async fn beside_peers(
     let _secrets = in_background(follow_secret(&replica));
     let _certificates = certificate.map(|it| in_background(it.follow()));
     let _files = in_background(files);
+    let has_reached_store = replica.has_reached_store.clone();
+    let _store = in_background(store.map(move |()| has_reached_store.store(true, Relaxed)));
     let front = task::spawn(infinicache_front::serve(
         entrances,
         LeadingProxy::from(replica.leader.subscribe()),
@@ -212,6 +215,7 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
                         members: leader.members(),
                         pool: leader.pool(),
                     };
+                    replica.metrics.leader_keys.set(leader.keys.unwrap_or(0));
                     let address = replica.peers.address(id);
                     replica.know(address.map(|at| KnownLeader {
                         epoch: leader.epoch,

@@ -16,6 +16,9 @@ pub(crate) struct Readiness {
     pub(crate) metrics: Arc<Metrics>,
     /// Whether members hear a leader that this replica does not.
     pub(crate) is_cut_off: Arc<AtomicBool>,
+    /// Whether the backing store has answered since the start, or there is none. Without this, a rolling
+    /// update with wrong keys would replace all proxies by ones that cannot lead.
+    pub(crate) has_reached_store: Arc<AtomicBool>,
     /// How long commands wait for a leader before they get `LOADING`.
     pub(crate) failover_wait: Duration,
 }
@@ -29,6 +32,8 @@ impl Readiness {
             Some("this proxy does not reach the one that leads")
         } else if !self.metrics.has_served() {
             Some("no proxy leads yet")
+        } else if !self.has_reached_store.load(Relaxed) {
+            Some("this proxy has not reached the backing store yet")
         } else if self.metrics.vacancy().is_some_and(is_refusing) {
             Some("no proxy leads, and commands are refused")
         } else {
@@ -49,6 +54,7 @@ mod tests {
         let readiness = Readiness {
             metrics: metrics.clone(),
             is_cut_off: Arc::default(),
+            has_reached_store: Arc::new(AtomicBool::new(true)),
             failover_wait: Duration::from_secs(10),
         };
         assert!(readiness.obstacle().is_some());

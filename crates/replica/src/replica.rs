@@ -54,6 +54,8 @@ pub(crate) struct Replica {
     pub(crate) accepts: watch::Sender<bool>,
     /// Whether members hear a leader that this replica does not.
     pub(crate) is_cut_off: Arc<AtomicBool>,
+    /// See [`Readiness::has_reached_store`].
+    pub(crate) has_reached_store: Arc<AtomicBool>,
     pub(crate) metrics: Arc<Metrics>,
     /// What happens to the sessions of its front.
     pub(crate) sessions: Arc<Counters>,
@@ -106,6 +108,7 @@ impl Replica {
             leader_tls_port: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
             is_cut_off: Arc::default(),
+            has_reached_store: Arc::default(),
             metrics: Arc::new(Metrics::new(sessions.clone())),
             sessions,
             shedder: Shedder::default(),
@@ -121,6 +124,7 @@ impl Replica {
         Readiness {
             metrics: self.metrics.clone(),
             is_cut_off: self.is_cut_off.clone(),
+            has_reached_store: self.has_reached_store.clone(),
             failover_wait: self.options.failover_wait,
         }
     }

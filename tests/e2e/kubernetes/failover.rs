@@ -7,7 +7,11 @@ use super::{
     platform::{Platform, Seen},
     proxies::Proxy,
 };
-use crate::{cluster::until, processes::kill, values::Value};
+use crate::{
+    cluster::until,
+    processes::{kill, ports},
+    values::Value,
+};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/infinicache/leases/infinicache";
 
@@ -39,16 +43,18 @@ async fn assert_filled(proxy: &Proxy) {
     assert_eq!(client.ask("DBSIZE").await, ":10");
 }
 
-/// Fills the cache, and restarts the follower: once it is ready, it has heard of all values.
+/// Fills the cache, and waits until the follower has heard of all values.
 async fn fill_for(proxies: &mut [Proxy; 2]) {
-    let [leader, follower] = &mut *proxies;
-    fill(leader).await;
-    follower.kill().await;
-    follower.start().await;
-    // On a loaded machine the lead may have changed hands.
-    if follower.leads().await {
-        proxies.reverse();
-    }
+    fill(&proxies[0]).await;
+    until("the follower knows the number of keys", async || {
+        // On a loaded machine the lead may have changed hands.
+        if proxies[1].leads().await {
+            proxies.reverse();
+        }
+        let metrics = proxies[1].metrics().await;
+        (metrics.total("infinicache_replica_leader_keys") == 10.0).then_some(())
+    })
+    .await;
 }
 
 /// Returns the epoch in the `Lease`.
@@ -225,4 +231,25 @@ async fn writes_do_not_wait_again_for_nodes_that_were_lost() {
         .await;
         fill(&leader).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_cannot_reach_its_store_is_not_ready_so_a_rollout_stops() {
+    let platform = Platform::without_proxy(3).await;
+    let [leader, mut follower] = Proxy::pair(&platform, &[]).await;
+    let [closed] = ports();
+    let endpoint = format!("http://127.0.0.1:{closed}");
+    let store = [
+        ("INFINICACHE_STORE", "s3://bucket/cache"),
+        ("AWS_ENDPOINT", &endpoint),
+        ("AWS_ACCESS_KEY_ID", "wrong"),
+        ("AWS_SECRET_ACCESS_KEY", "wrong"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ];
+    assert_eq!(leader.connect().await.ask("SET key 1").await, "+OK");
+    follower.restart_with(&store).await;
+    follower.until_readiness(503).await;
+    // It follows the leader, and is still not ready.
+    assert_eq!(follower.connect().await.ask("EXISTS key").await, ":1");
+    follower.until_readiness(503).await;
 }

@@ -78,6 +78,13 @@ impl Proxy {
         self.until_readiness(200).await;
     }
 
+    /// Restarts the process with further variables, and does not wait for it.
+    pub(super) async fn restart_with(&mut self, variables: &[(&str, &str)]) {
+        self.kill().await;
+        self.command.envs(variables.iter().copied());
+        self.process = Some(self.command.spawn().unwrap());
+    }
+
     pub(super) async fn kill(&mut self) {
         self.process.take().expect("it runs").kill().await.unwrap();
     }

@@ -99,6 +99,12 @@ fn program(programs: &Seen<Vec<DynamicObject>>, name: &str, missed: Option<&str>
             let advice = "install it: kubectl apply -k deploy/operator";
             Finding::bad(name, format!("is not installed: {missed}"), advice)
         }
+        // Kubernetes calls a Deployment without replicas available.
+        [one] if one.data["spec"]["replicas"] == 0 => {
+            let (place, deployment) = (one.namespace().unwrap_or_default(), one.name_any());
+            let advice = format!("kubectl -n {place} scale deployment {deployment} --replicas=2");
+            Finding::bad(name, "is scaled to 0 replicas", &advice)
+        }
         [one] => match condition(one, "Available") {
             Condition::True => Finding::good(name, "is available"),
             Condition::False(why) | Condition::Unknown(why) => {
@@ -184,7 +190,10 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     }
     for (aspect, advice) in [
         ("Degraded", "it repairs itself, if nodes can be had"),
-        ("Full", "raise spec.nodes.max to keep more"),
+        (
+            "Full",
+            "check spec.nodes.max, and that the cluster and the quota have room for more nodes",
+        ),
         (
             "UpdateAvailable",
             "set spec.version to what the operator makes",

@@ -38,7 +38,8 @@ pub(super) fn delete(names: &Names, observed: &Observed) -> Vec<PlanStep> {
         .collect()
 }
 
-/// A pod that was never scheduled does not keep its revision: it would take the next free room.
+/// A pod that cannot start does not keep its revision: it would take the next free room, and keep the
+/// cache `Stalled` after its spec was corrected.
 fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
     let name = revision.name_any();
     let is_idle = revision
@@ -47,7 +48,10 @@ fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
         .is_some_and(|it| it == ROUTING.1);
     let is_current = [node.latest_name(), node.ready_name()].contains(&Some(&name));
     let mut pods = node.pods.iter().filter(|pod| pod.revision == name);
-    is_observed(node.live) && is_idle && !is_current && pods.all(|pod| pod.is_unschedulable())
+    is_observed(node.live)
+        && is_idle
+        && !is_current
+        && pods.all(|pod| pod.trouble.is_some() && !pod.ready)
 }
 
 /// While the revision has a pod, Kubernetes keeps trying by itself.

@@ -132,9 +132,14 @@ fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
     if !is_evicting {
         return Verdict::not(FULL, "Fits", "no values are being evicted for lack of room");
     }
+    let max = view.desired.pool(NodeClass::Memory).nodes;
+    let has_spare_nodes = report.wanted_nodes.is_some_and(|wanted| wanted < max);
     let advice = match class {
         _ if view.observed.lacks_room() => {
             "more nodes cannot start, see the condition Stalled".into()
+        }
+        NodeClass::Memory if has_spare_nodes => {
+            "more nodes were not ready in time; raise spec.nodes.min if that happens again".into()
         }
         NodeClass::Memory => "raise spec.nodes.max to keep more".into(),
         class => format!("raise max of the class {class} to keep more"),

@@ -198,3 +198,26 @@ async fn the_status_is_written_although_a_step_hangs() {
     outcome.expect("it has a deadline").unwrap();
     assert_eq!(world.status("media")["objects"], 7);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_cannot_pull_its_image_goes_with_its_corrected_revision() {
+    let world = cramped(18 * GIB, nodes(6, "4Gi"), false).await;
+    let mut pods = world.names(Kind::POD);
+    pods.retain(|it| world.object(Kind::POD, it).unwrap()["status"]["phase"] == "Pending");
+    assert!(!pods.is_empty());
+    for pod in &pods {
+        world.edit(Kind::POD, pod, |pod| {
+            let state =
+                json!({ "waiting": { "reason": "ImagePullBackOff", "message": "no image" } });
+            pod["status"] = json!({
+                "phase": "Pending",
+                "podIP": "10.0.0.1",
+                "containerStatuses": [{ "state": state }],
+            });
+        });
+    }
+    world.api.state().store.memory = None;
+    world.write("media", nodes(6, "1Gi"));
+    world.run("media", 20, 1).await;
+    assert_eq!(world.condition("media", "Stalled"), None);
+}

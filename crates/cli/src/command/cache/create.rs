@@ -58,6 +58,14 @@ impl Create {
 
     pub(super) async fn run(self, client: &Client) -> Result<()> {
         let (cache, spec) = (&self.cache, self.spec());
+        // The API would refuse this too, but only after the namespace has been created.
+        let width = self.data.saturating_add(self.parity);
+        anyhow::ensure!(
+            self.nodes >= width,
+            "--nodes {}: the maximum must be at least --data + --parity, which is {width}. A new cache \
+             starts with fewer nodes by itself; for a smaller maximum, lower --data",
+            self.nodes
+        );
         let quota = match self.quota {
             Some(ByteSize(memory)) => Some(Quota {
                 memory,

@@ -35,7 +35,9 @@ pub(super) async fn fit(
         };
         match obstacle {
             None => {
-                text += &format!("quota {name} is raised from {allowed} to {needed} of memory\n");
+                let verb = if dry_run { "would be" } else { "is" };
+                text +=
+                    &format!("quota {name} {verb} raised from {allowed} to {needed} of memory\n");
             }
             Some(obstacle) => exit::say(format_args!(
                 "warning: quota {name} allows {allowed} of memory, but the caches of {namespace} \
