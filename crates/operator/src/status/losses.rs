@@ -83,7 +83,7 @@ pub(super) fn verdict(losses: &Losses, now: Timestamp) -> Option<Verdict> {
     if let Some(time) = losses.last_empty_restart_at.as_ref().filter(is_recent) {
         let message = format!(
             "the cache restarted empty at {time}: the leader reached too few nodes to recover their \
-             values, whose number is unknown"
+             values; counted as lost so far: {total}"
         );
         return Some(Verdict::so(DATA_LOST, RESTARTED_EMPTY, message));
     }
