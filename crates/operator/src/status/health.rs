@@ -88,7 +88,8 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
         let message = "the next node that is lost takes values with it: they are being repaired";
         return Verdict::so(DEGRADED, "Endangered", message);
     }
-    if !lost.is_empty() {
+    // A proxy without members does not retry failed wakes, so their state may be long outdated.
+    if !lost.is_empty() && report.nodes.iter().any(|node| node.member.is_some()) {
         let message = format!("lost: {}", lost.join(", "));
         return Verdict::so(DEGRADED, "NodesLost", message);
     }

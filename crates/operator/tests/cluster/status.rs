@@ -174,3 +174,25 @@ async fn a_cache_is_not_ready_while_its_service_has_no_ready_proxy() {
     let ready = condition_after(&world, json!({}), "Ready").await;
     assert_eq!(ready, ["False", "ProxiesDown"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_wake_degrades_only_a_pool_that_has_members_and_so_retries_it() {
+    let world = serving(json!({}), 3).await;
+    let node = |name: &str, state: &str, member: Value| {
+        json!({
+            "name": name, "state": state, "member": member,
+            "capacity": GIB, "used": 0, "chunks": 0, "slow": false,
+        })
+    };
+    for (state, member, expected) in [
+        ("asleep", json!(null), "AllWhole"),
+        ("active", json!(1), "NodesLost"),
+    ] {
+        let lost = node("media-node-0", "lost", json!(null));
+        let report = json!({ "nodes": [lost, node("media-node-1", state, member)] });
+        assert_eq!(
+            condition_after(&world, report, "Degraded").await[1],
+            expected
+        );
+    }
+}
