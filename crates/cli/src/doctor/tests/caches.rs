@@ -133,8 +133,9 @@ async fn operator_and_doorman_are_missed_where_they_are_needed() {
 async fn an_operator_without_replicas_is_bad_although_kubernetes_calls_it_available() {
     let mut programs = ["operator", "doorman"].map(|name| program(name, true));
     programs[0]["spec"] = json!({ "replicas": 0 });
+    let serving = cache(&[["Ready", "True", "Serving"]]);
     assert_eq!(
-        complaints(&programs, &[]).await,
+        complaints(&programs, &[serving]).await,
         ["bad operator: is scaled to 0 replicas"]
     );
 }
