@@ -101,7 +101,11 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
     let value = Value::new(1, 300_001);
     let () = redis.set("key", value.bytes()).await.unwrap();
     let total = async |name: &str| proxy.metrics().await.total(name);
-    assert_eq!(total("infinicache_proxy_objects_degraded").await, 1.0);
+    // A background task queues the value for repair, so the gauge can lag behind the reply.
+    until("the value is counted as degraded", async || {
+        (total("infinicache_proxy_objects_degraded").await == 1.0).then_some(())
+    })
+    .await;
 
     let detour = tokio::spawn(detour(TcpListener::bind(way).await.unwrap(), activator));
     until("it has all its parity", async || {
