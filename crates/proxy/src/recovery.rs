@@ -108,6 +108,7 @@ pub(crate) async fn run(
         lost,
     } = recovered;
     info!(
+        event = "cache_open",
         members = cache.nodes().membership().view().members,
         objects,
         degraded,
@@ -245,7 +246,10 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
             PrepareStatus::Incompatible => return step_down(cache, StepDown::Incompatible).await,
             PrepareStatus::NoQuorum => {
                 cache.metrics().membership().without_quorum();
-                error!("too few nodes were heard: what the others may hold is lost");
+                error!(
+                    event = "recovery_without_quorum",
+                    "too few nodes were heard: what the others may hold is lost"
+                );
                 return None;
             }
             PrepareStatus::Wait(until) => {

@@ -79,11 +79,11 @@ impl Log {
         self.0.memberless.lock().expect("plain data")
     }
 
-    /// What it means for clients.
+    /// Records what an event means for clients. Events are identified by their `event` field.
     fn interpret(&self, line: &Line) {
         let mut history = self.history();
-        match &*line.message {
-            "value removed" => {
+        match line.field("event") {
+            "value_removed" => {
                 let reason = line.field("reason");
                 // A client learns from its own answer of a removal that it asked for.
                 if !matches!(reason, "deleted" | "replaced" | "parked" | "migrated")
@@ -92,7 +92,7 @@ impl Log {
                     history.may_vanish(key, None, now());
                 }
             }
-            "value stored" => {
+            "value_stored" => {
                 let members = line.field("members").trim_matches(['[', ']']);
                 let members: Vec<&str> = members.split(", ").collect();
                 let distinct: BTreeSet<&str> = members.iter().copied().collect();
@@ -108,13 +108,13 @@ impl Log {
                     history.may_vanish(key, None, now());
                 }
             }
-            "object lost" if line.field("members").split(',').count() > self.0.parity => {
+            "object_lost" if line.field("members").split(',').count() > self.0.parity => {
                 history.losses += 1;
             }
             // Within the tolerance nothing explains a miss: what is counted here is what was left
             // of writes that never were committed. Beyond it, what only members held that were
             // not heard is not found, so the proxy cannot tell how much that was.
-            "the cache is open" => {
+            "cache_open" => {
                 let epoch = line.field("epoch").parse().unwrap_or(0);
                 let has_members = line.field("members") != "0";
                 history.opened(run_of_process(), epoch, has_members, now());
@@ -123,14 +123,11 @@ impl Log {
                     history.all_may_vanish(now());
                 }
             }
-            "too few nodes were heard: what the others may hold is lost"
-                if self.0.faults != Faults::Within =>
-            {
+            "recovery_without_quorum" if self.0.faults != Faults::Within => {
                 history.undecided += 1;
                 history.all_may_vanish(now());
             }
-            "too many members are lost for a quorum to store the view: the pool goes on with the rest" =>
-            {
+            "unsafe_view_change" => {
                 history.all_may_vanish(now());
                 // Without members it must not answer.
                 if line.field("members") == "0" {
@@ -139,17 +136,15 @@ impl Log {
                     history.unsafe_view_changes += 1;
                 }
             }
-            "the backing store is open" => _ = self.log_readers().insert(run_of_process()),
+            "store_open" => _ = self.log_readers().insert(run_of_process()),
             // The store loses nothing. After an unsafe view change, two runs may think that they lead.
-            "parked object lost" | "the log of the backing store cannot be opened"
-                if history.unsafe_view_changes == 0 =>
-            {
+            "parked_object_lost" | "store_log_unusable" if history.unsafe_view_changes == 0 => {
                 history.violations.push(line.message.clone());
             }
-            "node joined" if self.memberless().remove(&run_of_process()) => {
+            "node_joined" if self.memberless().remove(&run_of_process()) => {
                 history.unsafe_view_changes += 1;
             }
-            "a node follows a later run of the proxy" => {
+            "leader_fenced" => {
                 let proxy = Process::current().map(|it| it.whole().name().to_owned());
                 let mut fenced = self.0.fenced.lock().expect("plain data");
                 fenced.extend(proxy);
@@ -159,25 +154,15 @@ impl Log {
     }
 }
 
-/// Where it is logged what becomes of values.
-const VALUES: [&str; 2] = [
-    "infinicache_proxy::cache::commit",
-    "infinicache_proxy::cache::delete",
-];
-
-/// Messages that matter to clients.
-const MATTERS: &str = "infinicache_proxy";
-
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let target = metadata.target();
-        let is_ours = target.starts_with("infinicache");
-        match *metadata.level() {
-            Level::ERROR | Level::WARN => is_ours,
-            Level::INFO => is_ours && (self.0.is_kept || target.starts_with(MATTERS)),
-            Level::DEBUG => is_ours && self.0.is_kept,
-            Level::TRACE => VALUES.contains(&target),
-        }
+        let is_wanted = match *metadata.level() {
+            Level::ERROR | Level::WARN => true,
+            Level::INFO | Level::DEBUG => self.0.is_kept,
+            Level::TRACE => false,
+        };
+        let has_event = metadata.fields().field("event").is_some();
+        metadata.target().starts_with("infinicache") && (is_wanted || has_event)
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -191,9 +176,7 @@ impl Subscriber for Log {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line::default();
         event.record(&mut line);
-        if event.metadata().target().starts_with(MATTERS) {
-            self.interpret(&line);
-        }
+        self.interpret(&line);
         if self.0.is_kept {
             let process = Process::current();
             let name = process.as_ref().map_or("world", Process::name);

@@ -147,7 +147,7 @@ impl ChunkHolders {
             self.deletes.park(object);
         } else if self.metadata.catalog.remove(object, Change::Evicted) {
             let members = object.members();
-            warn!(?object, ?members, "object lost");
+            warn!(event = "object_lost", ?object, ?members, "object lost");
             self.deletes.delete_in_background(object, "lost");
         }
     }

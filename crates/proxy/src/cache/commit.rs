@@ -287,7 +287,7 @@ impl Commits {
             Some(_) => return Err(Error::NoWrite),
         };
         let (key, code) = (object.key().escape_ascii(), object.code());
-        trace!(%key, write = %object.write(), %code, members = ?object.members(), "value stored");
+        trace!(event = "value_stored", %key, write = %object.write(), %code, members = ?object.members(), "value stored");
         if self.holders.lacks_parity(&object) {
             self.reclaimer.repair(object.clone());
         }

@@ -262,7 +262,7 @@ impl Deletes {
 
     /// From now on an object is deleted.
     fn mark_deleted(&self, object: &Object, reason: &'static str) {
-        trace!(key = %object.key().escape_ascii(), write = %object.write(), reason, "value removed");
+        trace!(event = "value_removed", key = %object.key().escape_ascii(), write = %object.write(), reason, "value removed");
         object.retire();
         self.hot_cache.drop_value(object.write());
         self.metrics.removed(reason);

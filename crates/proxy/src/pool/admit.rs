@@ -177,7 +177,7 @@ impl Admission {
         member.set_link(mux.link(member.id));
         self.members.insert(member);
         let node = self.nodes.at(member.node);
-        info!(node = %node.name, member = %member.id, instance = %member.instance, ?kind, "node joined");
+        info!(event = "node_joined", node = %node.name, member = %member.id, instance = %member.instance, ?kind, "node joined");
         self.metrics.node_joined();
         let action = match kind {
             AdmissionKind::Replaced => Some(LifecycleAction::Evacuate(member.id)),

@@ -101,7 +101,10 @@ impl AnswerLease {
     /// count does not change here any more. While a majority still answers, so does this run.
     pub(super) fn fence(&self) {
         if !self.fenced.swap(true, Relaxed) {
-            warn!("a node follows a later run of the proxy");
+            warn!(
+                event = "leader_fenced",
+                "a node follows a later run of the proxy"
+            );
         }
     }
 

@@ -352,6 +352,7 @@ impl Membership {
             if state.was_unsafe() {
                 let members = state.view.members().len();
                 tracing::error!(
+                    event = "unsafe_view_change",
                     members,
                     "too many members are lost for a quorum to store the view: the pool goes on with the rest"
                 );

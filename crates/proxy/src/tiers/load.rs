@@ -22,7 +22,7 @@ pub(crate) async fn run(
     let (writer, index) = match LogWriter::open(log).await {
         Ok(opened) => opened,
         Err(error) => {
-            error!(%error, "the log of the backing store cannot be opened");
+            error!(event = "store_log_unusable", %error, "the log of the backing store cannot be opened");
             return StepDown::StoreUnusable;
         }
     };
@@ -38,7 +38,7 @@ pub(crate) async fn run(
         return StepDown::StoreUnusable;
     }
     let appending = writer.run(checkpoint_every, || cache.metadata().now_ms());
-    info!(objects, elapsed = ?clock::now() - started, "the backing store is open");
+    info!(event = "store_open", objects, elapsed = ?clock::now() - started, "the backing store is open");
     nodes.membership().announce();
     opened.cancel();
     appending.await;

@@ -108,7 +108,7 @@ impl ExternalReader {
             return;
         }
         if let Some(backup) = object.residence.backup() {
-            warn!(?object, backup = ?*backup, %error, "parked object lost");
+            warn!(event = "parked_object_lost", ?object, backup = ?*backup, %error, "parked object lost");
             cache.deletes().delete_in_background(object, "lost");
         } else {
             cache.deletes().delete_in_background(object, "replaced");
