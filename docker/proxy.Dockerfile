@@ -14,7 +14,7 @@ WORKDIR /src
 COPY . .
 RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=infinicache-target,target=/src/target,sharing=locked \
-    sh docker/build infinicache-proxy --package infinicache-replica
+    sh docker/build infinicache-proxy --package infinicache-proxy
 
 FROM ${RUNTIME_IMAGE}
 ARG VERSION=0.2.0

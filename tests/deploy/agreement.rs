@@ -300,7 +300,7 @@ fn variables<Config: Args>() -> Vec<String> {
 fn both_know_every_variable_that_they_are_given() {
     for name in OVERLAYS {
         let all = overlay(name);
-        let known = variables::<infinicache_replica::ReplicaOptions>();
+        let known = variables::<infinicache_proxy::replica::ReplicaOptions>();
         let given = one(&all, "ConfigMap", "infinicache")["data"]
             .as_object()
             .unwrap();
@@ -368,7 +368,7 @@ fn the_proxy_takes_the_arguments_that_it_is_given() {
             .as_array()
             .unwrap();
         let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
-        let command = infinicache_replica::ReplicaOptions::augment_args(
+        let command = infinicache_proxy::replica::ReplicaOptions::augment_args(
             Command::new("program").no_binary_name(true),
         );
         let taken = command

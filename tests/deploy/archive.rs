@@ -167,7 +167,7 @@ fn the_documented_build_has_all_four_programs_with_kubernetes() {
             .unwrap()
             .to_owned()
     };
-    for name in ["infinicache", "infinicache-replica"] {
+    for name in ["infinicache", "infinicache-proxy"] {
         assert!(features(name).contains("kubernetes"), "{packages}");
     }
     features("infinicache-node");

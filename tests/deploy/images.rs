@@ -65,13 +65,10 @@ fn no_code_of_the_proxy_is_in_the_image_of_a_node() {
         .filter(|name| name.starts_with("infinicache"))
         .collect();
     let expected = [
-        "infinicache-backoff",
         "infinicache-daemon",
         "infinicache-host",
         "infinicache-node",
-        "infinicache-outbox",
         "infinicache-socket",
-        "infinicache-text",
         "infinicache-wire",
     ];
     assert_eq!(ours.into_iter().collect::<Vec<_>>(), expected);

@@ -97,7 +97,7 @@ fn knative_takes_every_node_that_the_operator_makes() {
 
 #[test]
 fn the_proxy_knows_what_the_operator_tells_it() {
-    let command = infinicache_replica::ReplicaOptions::augment_args(Command::new("program"));
+    let command = infinicache_proxy::replica::ReplicaOptions::augment_args(Command::new("program"));
     let arguments = command.get_arguments();
     let known: Vec<String> = arguments
         .filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned()))
@@ -120,7 +120,7 @@ fn the_proxy_knows_what_the_operator_tells_it() {
         }
         let command = Command::new("program").no_binary_name(true);
         let arguments = container["args"].as_array().unwrap().iter();
-        infinicache_replica::ReplicaOptions::augment_args(command)
+        infinicache_proxy::replica::ReplicaOptions::augment_args(command)
             .try_get_matches_from(arguments.map(|it| it.as_str().unwrap()))
             .unwrap_or_else(|error| panic!("{error}"));
     }

@@ -79,7 +79,6 @@ fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
         "node",
         "proxy",
         "remote",
-        "replica",
         "tiers",
     ] {
         look(&crates.join(name).join("src"), &mut found);

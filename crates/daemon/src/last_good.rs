@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use infinicache_text::ensure_complete;
+use infinicache_host::text::ensure_complete;
 use tracing::warn;
 
 /// The last valid content of a file, and its parsed value. Clones share it.

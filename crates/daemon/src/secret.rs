@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use infinicache_text::{
+use infinicache_host::text::{
     ensure_complete,
     secret::{decode, password, read_raw},
 };

@@ -6,8 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_backoff::Backoff;
-use infinicache_host::{clock, random, watch};
+use infinicache_host::{backoff::Backoff, clock, random, watch};
 use infinicache_resp::{Outbox, reply};
 use infinicache_socket::{Keepalive, Stream, connect_to};
 use tokio::{

@@ -11,8 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_backoff::Backoff;
-use infinicache_host::hash::IdMap;
+use infinicache_host::{backoff::Backoff, hash::IdMap};
 use infinicache_wire::{MemberId, NodeClass};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};

@@ -7,8 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use infinicache_backoff::Backoff;
-use infinicache_host::clock;
+use infinicache_host::{backoff::Backoff, clock};
 use tokio::time;
 
 use crate::error::Error;

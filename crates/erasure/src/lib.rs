@@ -41,7 +41,7 @@
 //! let reconstruction = coder.reconstruction(&[1, 2], &[0])?;
 //! reconstruction.run(&[b"last", &parity], &mut [&mut lost]);
 //! assert_eq!(&lost, b"ever");
-//! # Ok::<(), infinicache_erasure::CodeError>(())
+//! # Ok::<(), crate::CodeError>(())
 //! ```
 
 #![deny(unsafe_code)]

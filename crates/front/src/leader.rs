@@ -6,9 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
-use infinicache_host::{random, watch};
+use infinicache_host::{backoff::Backoff, random, watch};
 use infinicache_remote::{Address, Proxy, Spoken, redirection};
 use tokio::time;
 use tracing::debug;

@@ -1,7 +1,7 @@
 //! Text files: decoding leaves no CR, and gives the same result for UTF-8 and UTF-16.
 #![no_main]
 
-use infinicache_text::{decode, ensure_complete, secret};
+use infinicache_host::text::{decode, ensure_complete, secret};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

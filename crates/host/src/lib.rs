@@ -7,6 +7,7 @@
 //! that it stands for.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
 pub mod clock;
 pub mod failpoint;
 pub mod hash;
@@ -17,6 +18,7 @@ pub mod shared_task;
 pub mod simulation;
 mod sync;
 pub mod task;
+pub mod text;
 pub mod watch;
 
 pub use failpoint::{fail_point, stall_point, sync_point};

@@ -25,8 +25,7 @@
 
 use std::time::{Duration, Instant};
 
-use infinicache_backoff::Backoff;
-use infinicache_host::fail_point;
+use infinicache_host::{backoff::Backoff, fail_point};
 use infinicache_wire::{RunId, wake::Wake};
 
 use crate::acceptor::Acceptor;

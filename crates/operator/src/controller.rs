@@ -8,8 +8,8 @@ use std::{
 };
 
 use futures_util::{FutureExt, StreamExt, future::join_all, stream};
-use infinicache_backoff::Backoff;
 use infinicache_daemon::chain;
+use infinicache_host::backoff::Backoff;
 use kube::{
     Api, Client, Error, ResourceExt,
     api::DynamicObject,

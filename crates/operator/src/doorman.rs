@@ -15,10 +15,9 @@ use std::{
 use anyhow::{Context as _, ensure};
 use axum::{Router, http::StatusCode, routing::get};
 use futures_util::future::{BoxFuture, select_ok};
-use infinicache_backoff::Backoff;
 use infinicache_daemon::{chain, process_metrics};
 use infinicache_doorman::{Door, Lobby, Login, Sleeper};
-use infinicache_host::task;
+use infinicache_host::{backoff::Backoff, task};
 use infinicache_manifests::proxy::REDIS_PORT;
 use infinicache_socket::{Keepalive, Listener, listen};
 use kube::{
@@ -102,10 +101,14 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
         .route("/readyz", get(ready))
         .route(
             "/metrics",
-            get(async move || infinicache_pages::metrics(process_metrics() + &metrics.render())),
+            get(async move || {
+                infinicache_daemon::pages::metrics(process_metrics() + &metrics.render())
+            }),
         );
     let _pages = AbortOnDropHandle::new(task::spawn(async move {
-        if let Err(error) = infinicache_pages::serve(Arc::new(admin), pages, pending()).await {
+        if let Err(error) =
+            infinicache_daemon::pages::serve(Arc::new(admin), pages, pending()).await
+        {
             warn!(%error, "the pages for operators are not served any more");
         }
     }));

@@ -64,7 +64,11 @@ async fn main() -> anyhow::Result<()> {
     info!(version = settings.version, ?scope, "operator started");
     let context = Context::new(client, ClusterProxies::default(), settings);
     let pages = metrics::routes(context.metrics.clone());
-    tokio::spawn(infinicache_pages::serve(Arc::new(admin), pages, pending()));
+    tokio::spawn(infinicache_daemon::pages::serve(
+        Arc::new(admin),
+        pages,
+        pending(),
+    ));
     if lease == "none" {
         controller::run(context, scope, stopped).await;
     } else {

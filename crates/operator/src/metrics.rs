@@ -108,6 +108,8 @@ impl OperatorMetrics {
 pub fn routes(metrics: Arc<OperatorMetrics>) -> Router {
     Router::new().route("/healthz", get(async || "ok\n")).route(
         "/metrics",
-        get(async move || infinicache_pages::metrics(process_metrics() + &metrics.render())),
+        get(async move || {
+            infinicache_daemon::pages::metrics(process_metrics() + &metrics.render())
+        }),
     )
 }

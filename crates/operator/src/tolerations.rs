@@ -8,7 +8,7 @@
 use std::{pin::pin, time::Duration};
 
 use futures_util::TryStreamExt;
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use infinicache_manifests::hosts::{DEAD_HOST_SECONDS, DEAD_HOST_TAINTS};
 use kube::{
     Api, Client, ResourceExt,

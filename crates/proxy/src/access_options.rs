@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Args;
 use infinicache_daemon::{LastGood, follow};
-use infinicache_text::secret;
+use infinicache_host::text::secret;
 
 use crate::command::access::{accounts::Accounts, acl_file::AclFile, acl_text::AclText};
 

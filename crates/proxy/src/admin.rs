@@ -12,10 +12,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use infinicache_daemon::process_metrics;
+use infinicache_daemon::{pages::status, process_metrics};
 use infinicache_engine::Pool;
 use infinicache_host::watch;
-use infinicache_pages::status;
 use infinicache_wire::{
     Secret,
     cache_report::{CacheReport, ThroughputSample},
@@ -79,7 +78,7 @@ async fn metrics(State(admin): State<Admin>) -> Response {
         text.extend(admin.certificate.as_ref().map(Certificate::metrics));
         *text += &process_metrics();
     });
-    infinicache_pages::metrics(text)
+    infinicache_daemon::pages::metrics(text)
 }
 
 impl Admin {

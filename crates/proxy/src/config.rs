@@ -8,9 +8,11 @@ use futures_util::{
     future::{self, BoxFuture},
 };
 use hyper::Uri;
-use infinicache_backoff::Backoff;
 use infinicache_daemon::{ByteSize, SecretSource, follow, parse_duration};
 use infinicache_erasure::Code;
+use infinicache_host::backoff::Backoff;
+use infinicache_platform::Discovery;
+use infinicache_tiers::TierMetrics;
 use tokio::time;
 use tracing::warn;
 
@@ -18,10 +20,6 @@ pub use crate::{
     access_options::AccessOptions, deprecated::DeprecatedOptions, last_good::LastGoodDir,
     session_options::SessionOptions, tier_options::TierOptions, tls_options::TlsOptions,
 };
-use infinicache_discovery::Discovery;
-
-use infinicache_tiers::TierMetrics;
-
 use crate::{optional_password, policies::Policies, pool::NodeAddress};
 
 /// A backup holds a whole part of a value, and clients need memory beside it.

@@ -60,6 +60,7 @@ mod rate_limiter;
 mod recovery;
 mod redis_adapter;
 mod relay;
+pub mod replica;
 mod server;
 mod session_options;
 mod tenant;

@@ -76,7 +76,11 @@ impl Policies {
             let parse = |text: &[u8], last: Option<&Vec<_>>| {
                 self.parse(file, text, last.is_some_and(|it| !it.is_empty()))
             };
-            self.apply(&self.last.update(infinicache_text::read(file)?, parse)?)
+            self.apply(
+                &self
+                    .last
+                    .update(infinicache_host::text::read(file)?, parse)?,
+            )
         };
         read().with_context(|| format!("cannot use the policy file {}", file.display()))
     }

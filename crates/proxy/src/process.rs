@@ -15,10 +15,10 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
-use infinicache_discovery::Watched;
 use infinicache_engine::{Budget, LatencyTracker};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
+use infinicache_platform::Watched;
 use infinicache_socket::{Listener, entrance::Entrance};
 use infinicache_wire::{Secret, control::ProxyStatus};
 use tokio::time;
@@ -428,7 +428,7 @@ impl Admin {
                 .send_modify(|status| status.admin = Some(routes));
         } else {
             let stopped = stop.clone().cancelled_owned();
-            let serving = infinicache_pages::serve(ports.admin.clone(), routes, stopped);
+            let serving = infinicache_daemon::pages::serve(ports.admin.clone(), routes, stopped);
             task::spawn(tracker.track_future(serving));
         }
         Self { tracker, stop }

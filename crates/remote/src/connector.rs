@@ -12,9 +12,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
-use infinicache_host::{clock, random};
+use infinicache_host::{backoff::Backoff, clock, random};
 use infinicache_socket::{Keepalive, maybe_tls::plain, tls::TlsClient};
 use infinicache_wire::{
     Secret,

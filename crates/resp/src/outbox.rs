@@ -16,7 +16,7 @@ const COPY_UP_TO: usize = 4 * 1024;
 /// Larger payload is referred to, not copied, behind all that was copied before it.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    parts: infinicache_outbox::Outbox<Bytes>,
+    parts: infinicache_wire::write_queue::Outbox<Bytes>,
     /// Follows the last of `parts`.
     tail: BytesMut,
     /// Replies are of this version from now on.

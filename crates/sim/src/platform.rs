@@ -8,7 +8,7 @@ use infinicache_host::{
     task,
 };
 use infinicache_node::{Node, config::memory_for_disk};
-use infinicache_replica::{ReplicaOptions, beside_peers};
+use infinicache_proxy::replica::{ReplicaOptions, beside_peers};
 use infinicache_socket::simulation::{Listener, SimulatedStream, connect, name, part, switch_off};
 use infinicache_tiers::policy::parse_delay;
 use tokio::{io::copy_bidirectional, time::sleep};
@@ -247,7 +247,7 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         let ended = if world.has_replicas() {
             beside_peers(options, world.witness.clone(), term).await
         } else {
-            infinicache_replica::run(options, term).await
+            infinicache_proxy::replica::run(options, term).await
         };
         // Without the backtrace, which tells where the simulation was called from.
         let error = ended.err().map(|error| format!("{error:#}"));

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use infinicache_host::simulation::{Process, range};
-use infinicache_witness::{Electorate, Record, Revision, Witness};
+use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
 use tokio::time::sleep;
 
 use crate::draw::chance;

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
 };
 
-use infinicache_text::ensure_complete;
+use infinicache_host::text::ensure_complete;
 use tokio_rustls::{
     TlsAcceptor, TlsStream,
     rustls::{
@@ -243,7 +243,7 @@ fn server_builder(
 
 /// Reads a PEM file. Lines are trimmed, because the parser skips an indented certificate.
 fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let text = infinicache_text::read(file).map_err(|error| {
+    let text = infinicache_host::text::read(file).map_err(|error| {
         let text = format!("cannot read {}: {error}", file.display());
         io::Error::new(error.kind(), text)
     })?;

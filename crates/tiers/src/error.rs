@@ -2,8 +2,7 @@
 
 use std::{error::Error, io, iter, time::Duration};
 
-use infinicache_backoff::Backoff;
-use infinicache_host::random;
+use infinicache_host::{backoff::Backoff, random};
 use tokio::time;
 use tracing::warn;
 

@@ -14,8 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_backoff::Backoff;
-use infinicache_host::clock;
+use infinicache_host::{backoff::Backoff, clock};
 use twox_hash::XxHash3_64;
 
 use crate::{bucket::Bucket, error::TierError, replay::numbers};

@@ -50,6 +50,7 @@ pub mod token;
 pub mod view;
 pub mod wake;
 pub mod wake_answer;
+pub mod write_queue;
 pub mod write_reference;
 
 pub use bye::ByeReason;

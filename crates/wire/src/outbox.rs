@@ -12,7 +12,7 @@ use crate::frame::{Frame, HEADER_LEN};
 /// payloads from where they are. A payload is let go as soon as its last byte
 /// has been written.
 #[derive(Debug, Default)]
-pub struct Outbox(infinicache_outbox::Outbox<[u8; HEADER_LEN]>);
+pub struct Outbox(crate::write_queue::Outbox<[u8; HEADER_LEN]>);
 
 impl Outbox {
     /// An empty queue.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use hyper::StatusCode;
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use rustix::process::Signal;
 use tokio::{process::Child, sync::mpsc, time};
 

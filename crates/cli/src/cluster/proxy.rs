@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use axum::{Json, Router, routing};
 use hyper::StatusCode;
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::{
     process::Child,

@@ -9,8 +9,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use infinicache_platform::witness::{Electorate, FileWitness, Record, Witness};
 use infinicache_wire::RunId;
-use infinicache_witness::{Electorate, FileWitness, Record, Witness};
 
 /// How far the ports of one proxy are from those of the next, if they are free.
 const STEP: u16 = 10;

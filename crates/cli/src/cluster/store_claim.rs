@@ -7,7 +7,7 @@
 use std::{cell::OnceCell, convert::Infallible, future::pending, time::Duration};
 
 use anyhow::{Context, Result};
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use infinicache_tiers::{Bucket, Provider, TierError};
 use tokio::time;
 use tracing::warn;

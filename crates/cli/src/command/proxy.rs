@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tokio::runtime::Builder;
-
 use infinicache_daemon::signals;
-use infinicache_replica::ReplicaOptions;
+use infinicache_proxy::replica::ReplicaOptions;
+use tokio::runtime::Builder;
 
 use crate::{launcher, leash};
 
@@ -25,7 +24,7 @@ impl Proxy {
         let interrupted = self.options.proxy.tiers.interrupted.clone();
         let ended = runtime.block_on(async {
             let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
-            infinicache_replica::run(self.options, Box::pin(stop)).await
+            infinicache_proxy::replica::run(self.options, Box::pin(stop)).await
         });
         // A thread may be stuck in a store on a frozen volume.
         runtime.shutdown_timeout(Duration::from_secs(1));

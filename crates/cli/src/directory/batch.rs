@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use clap::{Args, builder::TypedValueParser};
 use futures_util::{StreamExt, stream};
-use infinicache_backoff::Backoff;
 use infinicache_client::{Error as ClientError, ErrorKind};
+use infinicache_host::backoff::Backoff;
 use tokio::time::{self, Instant};
 
 use crate::{

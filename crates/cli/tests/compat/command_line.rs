@@ -4,7 +4,7 @@ use std::iter;
 
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser};
 use infinicache::command::Cli;
-use infinicache_replica::ReplicaOptions;
+use infinicache_proxy::replica::ReplicaOptions;
 
 use crate::release::{self, Items};
 

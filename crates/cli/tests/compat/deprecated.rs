@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use clap::Parser;
 use infinicache_client::{Client, Condition, Download, Error, ErrorKind, Options, PutOptions};
-use infinicache_replica::ReplicaOptions;
+use infinicache_proxy::replica::ReplicaOptions;
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 use serde_json::Value;
 use tempfile::TempDir;

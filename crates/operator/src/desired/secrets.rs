@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use infinicache_host::text::secret::{decode, password};
 use infinicache_manifests::proxy::REDIS_PORT;
-use infinicache_text::secret::{decode, password};
 use k8s_openapi::ByteString;
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Tells from the Lease of a cache whether its nodes may hold values, when no leader can be asked.
 
-use infinicache_witness::{Electorate, Record};
+use infinicache_platform::witness::{Electorate, Record};
 use kube::ResourceExt;
 
 use crate::{desired::Desired, kinds::Kind, observed::Observed};

@@ -10,7 +10,6 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use infinicache_discovery::Site;
 use infinicache_engine::{
     Error, LatencyTracker,
     placement::{Candidate, place},
@@ -18,6 +17,7 @@ use infinicache_engine::{
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::clock;
 use infinicache_membership::label;
+use infinicache_platform::Site;
 use infinicache_wire::{
     MemberId, NodeClass,
     footprint::{LONGEST_KEY_ON_DISK, footprint},

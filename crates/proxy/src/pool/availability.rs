@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Instant};
 
-use infinicache_discovery::Site;
 use infinicache_engine::{LatencyTracker, MuxLink};
 use infinicache_host::clock;
+use infinicache_platform::Site;
 use infinicache_wire::{
     MemberId, NodeClass,
     control::{NodeState, NodeStatus},

@@ -1,7 +1,7 @@
 //! What the witness says of this run: that it leads, and who else can say so.
 //!
 //! Members decide who leads. Where there are none, or no majority of them is left, the
-//! [witness](infinicache_witness) does. So a run
+//! [witness](infinicache_platform::witness) does. So a run
 //!
 //! - without members answers only for as long as the witness names it;
 //! - writes that there are members before the first of them counts, and that there are none
@@ -16,11 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_backoff::Backoff;
-use infinicache_host::{clock, fail_point, random};
+use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_membership::Epoch;
+use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
 use infinicache_wire::RunId;
-use infinicache_witness::{Electorate, Record, Revision, Witness};
 use tokio::time;
 use tracing::{info, warn};
 

@@ -8,9 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_discovery::Site;
 use infinicache_engine::MuxLink;
 use infinicache_host::clock;
+use infinicache_platform::Site;
 use infinicache_wire::{
     InstanceId, MemberId, NodeClass, Request, Version, frame::UNANSWERED, handshake::Hello,
     message::NodeReport,

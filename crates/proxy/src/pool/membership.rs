@@ -13,8 +13,8 @@ use std::{
 use infinicache_engine::NodeLink;
 use infinicache_host::{fail_point, stall_point, sync_point, task, watch};
 use infinicache_membership::readmission::{ReadmissionOutcome, TooManyRemoved};
+use infinicache_platform::witness::Electorate;
 use infinicache_wire::{InstanceId, MemberId, MembershipView as Document, Reply, Request};
-use infinicache_witness::Electorate;
 use tokio::time;
 use tracing::{debug, info, warn};
 

@@ -14,9 +14,9 @@ use std::{
 };
 
 use hyper::Uri;
-use infinicache_discovery::Site;
 use infinicache_host::{random, watch};
 use infinicache_membership::Epoch;
+use infinicache_platform::Site;
 use infinicache_wire::{NodeClass, control::NodeState};
 
 use super::{

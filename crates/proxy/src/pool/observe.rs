@@ -9,8 +9,8 @@ use std::{
     sync::Arc,
 };
 
-use infinicache_discovery::{Observation, ServiceSeen};
 use infinicache_membership::prepare::Pods;
+use infinicache_platform::{Observation, ServiceSeen};
 use tracing::{info, warn};
 
 use super::{

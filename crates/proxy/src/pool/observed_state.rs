@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_discovery::{Observation, PodSeen};
 use infinicache_host::{clock, watch};
+use infinicache_platform::{Observation, PodSeen};
 
 use super::member::Member;
 

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::Uri;
 use infinicache_membership::Epoch;
+use infinicache_platform::witness::Witness;
 use infinicache_wire::{NodeClass, RunId, Secret, wake::Lifetimes};
-use infinicache_witness::Witness;
 
 use super::lifecycle::LifecycleTimings;
 use crate::pool_clock::PoolClock;

@@ -2,15 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use anyhow::Context;
 use infinicache_connection::Timeouts;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
+use infinicache_platform::witness::Witness;
 use infinicache_tiers::{Log, TierMetrics};
 use infinicache_wire::{RunId, Secret, control::ProxyStatus};
-use infinicache_witness::Witness;
-
-use anyhow::Context;
 
 use crate::{
     cache,

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use axum::Router;
 use infinicache_connection::Shedder;
 use infinicache_host::watch;
+use infinicache_platform::witness::Witness;
 use infinicache_wire::control::ProxyStatus;
-use infinicache_witness::Witness;
 use tokio::time;
 
 use crate::{

@@ -11,9 +11,8 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
-use infinicache_host::task;
+use infinicache_host::{backoff::Backoff, task};
 use infinicache_wire::NodeClass;
 use tokio::{task::JoinSet, time};
 use tracing::info;

@@ -6,9 +6,8 @@ use futures_util::{
     FutureExt,
     stream::{FuturesUnordered, StreamExt},
 };
-use infinicache_backoff::Backoff;
 use infinicache_engine::{NodeLink, Pool};
-use infinicache_host::{clock, fail_point, stall_point, task};
+use infinicache_host::{backoff::Backoff, clock, fail_point, stall_point, task};
 use infinicache_wire::{ChunkId, MemberId, Reply, Request};
 use tokio::time;
 use tracing::{info, warn};

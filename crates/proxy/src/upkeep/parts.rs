@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use infinicache_backoff::Backoff;
-use infinicache_host::task;
+use infinicache_host::{backoff::Backoff, task};
 use tokio::time;
 use tracing::debug;
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::debug;

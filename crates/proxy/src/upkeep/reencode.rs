@@ -5,9 +5,8 @@
 use std::{future::ready, sync::Weak, time::Duration};
 
 use futures_util::{StreamExt, stream};
-use infinicache_backoff::Backoff;
 use infinicache_erasure::{Code, Geometry};
-use infinicache_host::{clock, task};
+use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_membership::label;
 use infinicache_wire::{NodeClass, footprint};
 use tokio::time;

@@ -19,9 +19,8 @@ use std::{
     time::Duration,
 };
 
-use infinicache_backoff::Backoff;
 use infinicache_engine::{Error, Holders};
-use infinicache_host::{hash::HashMap, task};
+use infinicache_host::{backoff::Backoff, hash::HashMap, task};
 use tokio::{
     sync::Notify,
     time::{self, Instant},

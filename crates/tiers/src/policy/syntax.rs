@@ -1,4 +1,4 @@
-//! The parser of policy files. It takes text that [`infinicache_text::decode`] has converted.
+//! The parser of policy files. It takes text that [`infinicache_host::text::decode`] has converted.
 
 use std::{cmp::Reverse, num::NonZero, time::Duration};
 
@@ -8,7 +8,7 @@ use infinicache_daemon::{
     units::{AmbiguousSize, parse_date},
 };
 use infinicache_erasure::UNIT_MAX;
-use infinicache_text::excerpt;
+use infinicache_host::text::excerpt;
 
 use super::settings::{CodeChoice, KeyPolicy};
 

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Chain, Read, Take};
 
 use csv::{ByteRecord, ReaderBuilder};
-use infinicache_text::TextReader;
+use infinicache_host::text::TextReader;
 
 use super::error::{MAX_ROW_BYTES, TraceError, Wrong};
 

@@ -48,7 +48,7 @@ pub(super) fn replace<T>(
         is_locked(&file)
     });
 
-    let (text, outcome) = edit(&infinicache_text::read_utf8(&path)?)?;
+    let (text, outcome) = edit(&infinicache_host::text::read_utf8(&path)?)?;
     let mut next = NamedTempFile::new_in(directory)?;
     next.write_all(text.as_bytes())?;
     next.as_file().set_permissions(metadata.permissions())?;

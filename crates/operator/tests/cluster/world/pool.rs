@@ -13,12 +13,12 @@ use infinicache_operator::{
     kinds::Kind,
     proxies::Proxies,
 };
+use infinicache_platform::witness::{Electorate, Record};
 use infinicache_wire::{
     RunId, Secret,
     cache_report::{CacheReport, ClosedReason, StoreReport},
     control::{NodeState, NodeStatus},
 };
-use infinicache_witness::{Electorate, Record};
 use serde_json::{Map, Value, json};
 
 use super::{knative, kubernetes::of_kind};

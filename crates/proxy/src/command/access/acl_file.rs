@@ -97,7 +97,7 @@ impl AclFile {
 
     fn read(&self) -> anyhow::Result<Arc<AclText>> {
         let path = self.path.display();
-        let text = infinicache_text::read(&self.path);
+        let text = infinicache_host::text::read(&self.path);
         let text = text.with_context(|| format!("cannot read {path}"))?;
         let content = self
             .last_good

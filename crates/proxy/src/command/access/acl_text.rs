@@ -29,7 +29,7 @@ pub(crate) struct AclText {
 }
 
 impl AclText {
-    /// Parses text that [`infinicache_text::decode`] has converted.
+    /// Parses text that [`infinicache_host::text::decode`] has converted.
     ///
     /// # Errors
     ///

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use infinicache_backoff::Backoff;
+use infinicache_host::backoff::Backoff;
 use infinicache_wire::control::WakeFailure;
 
 /// The longest wait after failed wakes: a run that recovers tries a node several times before it

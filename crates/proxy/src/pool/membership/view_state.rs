@@ -12,11 +12,11 @@ use infinicache_membership::{
     leader_lease::{LeaderLease, LeaseStatus},
     readmission::{Readmission, ReadmissionOutcome, TooManyRemoved},
 };
+use infinicache_platform::witness::Electorate;
 use infinicache_wire::{
     InstanceId, MemberId, MembershipView, NodeClass, ViewId,
     view::{ViewMember, voters},
 };
-use infinicache_witness::Electorate;
 
 use crate::pool::member::Member;
 

@@ -1,7 +1,7 @@
 //! Nodes that the platform tells of.
 
-use infinicache_discovery::{Observation, PodSeen, ServiceSeen, Site};
 use infinicache_membership::prepare::{Prepare, PrepareTimeouts};
+use infinicache_platform::{Observation, PodSeen, ServiceSeen, Site};
 use infinicache_wire::NodeClass;
 use tracing::{
     Dispatch, Event as Record, Level, Metadata, Subscriber,

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_backoff::Backoff;
 use infinicache_engine::Error;
+use infinicache_host::backoff::Backoff;
 use tokio::time::{self, Instant};
 
 use super::{QueueKind, RepairQueue};

@@ -1,0 +1,88 @@
+//! Pages for operators, whatever the role: probes, and metrics with those of the term while there is
+//! one.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    body::{Body, to_bytes},
+    extract::{Request, State},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use infinicache_daemon::{pages::status, process_metrics};
+use infinicache_host::watch;
+use infinicache_remote::Proxy;
+use infinicache_wire::cache_report::{CacheReport, ClosedReason};
+use tower::ServiceExt;
+
+use super::{metrics::Metrics, readiness::Readiness, status::Status};
+use crate::Certificate;
+
+/// Largest metrics of a term: some hundred bytes for each node and figure.
+const MAX_METRICS: usize = 16 << 20;
+
+/// What the pages show.
+#[derive(Clone, Debug)]
+pub(crate) struct AdminPages {
+    pub(crate) own: watch::Receiver<Status>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) leader: watch::Receiver<Option<Proxy>>,
+    /// The pages of the term, while there is one.
+    pub(crate) term: watch::Receiver<Option<Router>>,
+    pub(crate) readiness: Readiness,
+    pub(crate) certificate: Option<Certificate>,
+}
+
+pub(crate) fn routes(admin: AdminPages) -> Router {
+    Router::new()
+        .route("/", get(show))
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(metrics))
+        .route("/report", get(report))
+        .with_state(admin)
+}
+
+async fn ready(State(admin): State<AdminPages>) -> Response {
+    match admin.readiness.obstacle() {
+        None => "ready\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+/// How the cache is, which the one that leads knows.
+async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
+    let Some(routes) = admin.term.borrow() else {
+        return Json(CacheReport {
+            closed: Some(ClosedReason::Following),
+            ..CacheReport::default()
+        })
+        .into_response();
+    };
+    routes.oneshot(request).await.into_response()
+}
+
+/// The same for people.
+async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
+    match admin.term.borrow() {
+        Some(routes) => routes.oneshot(request).await.into_response(),
+        None => status::of_follower(admin.leader.borrow().as_ref().map(Proxy::address)),
+    }
+}
+
+async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response {
+    let mut text = match admin.term.borrow() {
+        Some(routes) => text_of(routes.oneshot(request).await.into_response()).await,
+        None => process_metrics(),
+    };
+    text += &admin.metrics.render(admin.own.borrow().role.kind());
+    text.extend(admin.certificate.as_ref().map(Certificate::metrics));
+    infinicache_daemon::pages::metrics(text)
+}
+
+async fn text_of(response: Response<Body>) -> String {
+    let body = to_bytes(response.into_body(), MAX_METRICS).await;
+    String::from_utf8_lossy(&body.unwrap_or_default()).into_owned()
+}

@@ -1,0 +1,72 @@
+//! Tells peers what this replica is.
+
+use std::{io, sync::Arc, time::Duration};
+
+use infinicache_host::{task, watch};
+use infinicache_socket::{Listener, Stream};
+use infinicache_wire::Secret;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::Semaphore,
+    time,
+};
+use tracing::debug;
+
+use super::status::Status;
+
+/// How often each peer hears of it.
+pub(crate) const EVERY: Duration = Duration::from_millis(200);
+
+/// Longest nonce, with its line end.
+const MAX_NONCE: usize = 65;
+
+/// Peers that may listen at once. Any process in the network may connect.
+const MOST: usize = 64;
+
+/// How long a peer may take to ask, and to take each line.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Tells it to all who connect, for ever.
+pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secret: Secret) {
+    let slots = Arc::new(Semaphore::new(MOST));
+    loop {
+        let slot = slots.clone().acquire_owned().await.expect("never closed");
+        let (stream, peer) = infinicache_socket::accept(&listener).await;
+        let (own, secret) = (own.clone(), secret.clone());
+        task::spawn(async move {
+            if let Err(error) = tell(stream, own, &secret).await {
+                debug!(%peer, %error, "a peer is gone");
+            }
+            drop(slot);
+        });
+    }
+}
+
+async fn tell(
+    mut stream: Stream,
+    mut own: watch::Receiver<Status>,
+    secret: &Secret,
+) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let nonce = time::timeout(TIMEOUT, read_nonce(&mut stream)).await??;
+    for before in 0.. {
+        own.mark_unchanged();
+        let line = own.borrow().to_line(secret, &nonce, before);
+        time::timeout(TIMEOUT, stream.write_all(line.as_bytes())).await??;
+        if let Ok(Err(watch::Closed)) = time::timeout(EVERY, own.changed()).await {
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn read_nonce(stream: &mut Stream) -> io::Result<String> {
+    let mut nonce = Vec::new();
+    loop {
+        match stream.read_u8().await? {
+            b'\n' => return String::from_utf8(nonce).map_err(io::Error::other),
+            _ if nonce.len() == MAX_NONCE => return Err(io::ErrorKind::InvalidData.into()),
+            byte => nonce.push(byte),
+        }
+    }
+}

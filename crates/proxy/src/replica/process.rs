@@ -1,0 +1,271 @@
+//! The life of the process: it follows, and leads when it is its turn.
+
+use std::{
+    future,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use anyhow::Context;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, select},
+};
+use infinicache_connection::Timeouts;
+use infinicache_front::{FrontOptions, LeadingProxy};
+use infinicache_host::{clock, random, task};
+use infinicache_platform::witness::Witness;
+use infinicache_socket::{Keepalive, Listener};
+use tokio::time;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tracing::{info, warn};
+
+use super::{
+    admin,
+    admin::AdminPages,
+    candidacy::{Candidacy, LastLeader},
+    election::{Election, Next},
+    listener,
+    options::ReplicaOptions,
+    rebalance,
+    state::{KnownLeader, Replica},
+    status::Role,
+};
+use crate::{Certificate, Ports};
+
+/// How long clients of a replica that goes may take to finish.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// For how long members have to hear a leader that a replica does not, before that is not ready: longer
+/// than the leases of a leader that has failed, and than a pre-vote that too few members answer.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(6);
+
+/// How often peers hear new counts of a replica.
+const COUNTS_EVERY: Duration = Duration::from_secs(1);
+
+/// Runs a proxy, alone or beside its peers, until `shutdown` completes.
+///
+/// # Errors
+///
+/// If the configuration makes no sense or a port cannot be bound; nothing has been started then.
+pub fn run(
+    mut options: ReplicaOptions,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    let shutdown = match options.proxy.resolve() {
+        Ok(restart) => select(shutdown, restart).map(drop).boxed(),
+        Err(error) => return future::ready(Err(error)).boxed(),
+    };
+    if options.peers.is_empty() {
+        return crate::run(options.proxy, shutdown);
+    }
+    async {
+        let witness = options.witness().await?;
+        beside_peers(options, witness, shutdown).await
+    }
+    .boxed()
+}
+
+/// Runs a proxy beside its peers, with a `witness` of the caller's.
+///
+/// # Errors
+///
+/// As those of [`run`].
+pub async fn beside_peers(
+    options: ReplicaOptions,
+    witness: Arc<dyn Witness>,
+    shutdown: BoxFuture<'static, ()>,
+) -> anyhow::Result<()> {
+    options.check()?;
+    let secret = options.proxy.secret.load()?;
+    let ports = Ports::bind(&options.proxy, true).await?;
+    let peer_port = infinicache_socket::listen(options.peer_listen, Keepalive::PROMPT)
+        .await
+        .with_context(|| format!("cannot listen on {}", options.peer_listen))?;
+    let admin_port = ports.admin.clone();
+    let entrances = ports.redis.iter().filter(|it| !it.is_for_peers);
+    let entrances = entrances.cloned().collect();
+    let certificate = ports.certificate.clone();
+    let files = options.proxy.follow_files()?;
+    let store = options.proxy.reach_store()?;
+    let replica = Replica::new(options, ports, secret, witness)?;
+
+    let _telling = in_background(listener::serve(
+        peer_port,
+        replica.own.subscribe(),
+        replica.secret.clone(),
+    ));
+    let _hearing = in_background(replica.peers.clone().run());
+    let _pages = in_background(show(&replica, admin_port, certificate.clone()));
+    let _counts = in_background(publish_counts(&replica));
+    let idle = replica.options.rebalance_idle();
+    let _rebalancing = idle.map(|idle| in_background(rebalance::run(&replica, idle)));
+    let _secrets = in_background(follow_secret(&replica));
+    let _certificates = certificate.map(|it| in_background(it.follow()));
+    let _files = in_background(files);
+    let has_reached_store = replica.has_reached_store.clone();
+    let _store = in_background(store.map(move |()| has_reached_store.store(true, Relaxed)));
+    let front = task::spawn(infinicache_front::serve(
+        entrances,
+        LeadingProxy::from(replica.leader.subscribe()),
+        front_options(&replica),
+        replica.stop.clone().cancelled_owned().boxed(),
+    ));
+    let id = replica.own.borrow().id;
+    info!(%id, peers = ?replica.options.peers, "a replica begins");
+    let drained = CancellationToken::new();
+    let ending = async {
+        shutdown.await;
+        replica.drain();
+        let ended = front.await;
+        drained.cancel();
+        ended
+    };
+    tokio::join!(ending, take_turns(&replica, &drained)).0?;
+    info!("stopped");
+    Ok(())
+}
+
+/// Work that ends with what is returned.
+fn in_background(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(task::spawn(work))
+}
+
+/// Shows operators what there is, for ever.
+fn show(
+    replica: &Replica,
+    port: Arc<Listener>,
+    certificate: Option<Certificate>,
+) -> impl Future<Output = ()> + use<> {
+    let pages = admin::routes(AdminPages {
+        own: replica.own.subscribe(),
+        metrics: replica.metrics.clone(),
+        leader: replica.leader.subscribe(),
+        term: replica.term_pages.subscribe(),
+        readiness: replica.readiness(),
+        certificate,
+    });
+    async {
+        if let Err(error) = infinicache_daemon::pages::serve(port, pages, future::pending()).await {
+            warn!(%error, "the pages for operators are not served any more");
+        }
+    }
+}
+
+/// Keeps the counts in the status as they are, for ever.
+fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
+    let (own, metrics) = (replica.own.clone(), replica.metrics.clone());
+    let (readiness, shedder) = (replica.readiness(), replica.shedder.clone());
+    async move {
+        loop {
+            time::sleep(COUNTS_EVERY).await;
+            let counts = metrics.counts();
+            let clients = readiness.obstacle().is_none().then(|| shedder.clients());
+            own.send_if_modified(|own| {
+                let is_new = (own.counts, own.clients) != (counts, clients);
+                (own.counts, own.clients) = (counts, clients);
+                is_new
+            });
+        }
+    }
+}
+
+/// Keeps the secret as its files are, for ever.
+fn follow_secret(replica: &Replica) -> impl Future<Output = ()> + use<> {
+    let source = replica.options.proxy.secret.clone();
+    source.follow(replica.secret.clone())
+}
+
+fn front_options(replica: &Replica) -> FrontOptions {
+    let config = &replica.options.proxy;
+    FrontOptions {
+        max_connections: config.max_connections,
+        timeouts: Timeouts {
+            stall: config.stall_timeout,
+            idle: (!config.idle_timeout.is_zero()).then_some(config.idle_timeout),
+        },
+        drain_timeout: DRAIN_TIMEOUT,
+        failover_wait: replica.options.failover_wait,
+        accepts: replica.accepts.subscribe(),
+        leader_tls_port: replica.leader_tls_port.subscribe(),
+        counters: replica.sessions.clone(),
+        shedder: replica.shedder.clone(),
+        ..FrontOptions::default()
+    }
+}
+
+/// Follows the leader, and tries to lead when there is none. A replica that goes follows on until its
+/// front is `drained`: commands that are under way there need the next leader.
+async fn take_turns(replica: &Replica, drained: &CancellationToken) {
+    let mut election = Election::new(replica.options.failover_after, clock::now());
+    let mut changes = replica.peers.changes();
+    let mut last = LastLeader::default();
+    // Since when it knows no leader, and since when members say that they hear one.
+    let (mut vacant, mut denied) = (None, None);
+    while !drained.is_cancelled() {
+        changes.mark_unchanged();
+        let (own, peers) = (replica.own.borrow(), replica.peers.heard());
+        let random = random::u32().unwrap_or(u32::MAX);
+        let are_tried = replica.peers.are_tried();
+        let wait_until = match election.next(&own, &peers, are_tried, random, clock::now()) {
+            Next::Follow(id) => {
+                (vacant, denied) = (None, None);
+                let leading = peers.iter().find(|it| it.status.id == id);
+                if let Some(Role::Leader(leader)) = leading.map(|it| &it.status.role) {
+                    last = LastLeader {
+                        members: leader.members(),
+                        pool: leader.pool(),
+                    };
+                    replica.metrics.leader_keys.set(leader.keys.unwrap_or(0));
+                    let address = replica.peers.address(id);
+                    replica.know(address.map(|at| KnownLeader {
+                        epoch: leader.epoch,
+                        redis: (at.ip(), leader.redis_port).into(),
+                        tls_port: leader.tls_port,
+                    }));
+                }
+                clock::now() + listener::EVERY
+            }
+            Next::Wait(until) => {
+                replica.know(None);
+                until
+            }
+            Next::Stand => {
+                replica.know(None);
+                let vacant = *vacant.get_or_insert_with(clock::now);
+                let candidacy = Candidacy { replica };
+                if candidacy.may_stand(&last.members, vacant).await {
+                    denied = None;
+                    stand(candidacy, &mut last).await;
+                    election.failed(random, clock::now());
+                } else {
+                    let now = clock::now();
+                    election.denied(now);
+                    let is_cut_off = now >= *denied.get_or_insert(now) + CUT_OFF_AFTER;
+                    replica.is_cut_off.store(is_cut_off, Relaxed);
+                }
+                continue;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = drained.cancelled() => {}
+            _ = changes.changed() => {}
+            () = time::sleep_until(wait_until.into()) => {}
+        }
+    }
+}
+
+/// Tries to lead, and does for as long as it can.
+async fn stand(candidacy: Candidacy<'_>, last: &mut LastLeader) {
+    let replica = candidacy.replica;
+    replica.metrics.elections.inc();
+    match candidacy.run(last).await {
+        Ok(()) => info!("the term is over"),
+        Err(error) => warn!(%error, "the term is over"),
+    }
+    replica.own.send_modify(|own| own.role = Role::Follower);
+    replica.term_pages.send_replace(None);
+    replica.accepts.send_replace(true);
+    replica.know(None);
+}
