@@ -49,11 +49,11 @@ rolling-update COMMIT:
 # Run a fuzz target for SECONDS
 fuzz TARGET SECONDS="60":
     # A cargo-fuzz that was built for musl would choose that target, where the sanitizer cannot link.
-    cargo +nightly fuzz run --fuzz-dir crates/fuzz --target "$(rustc --print host-tuple)" {{TARGET}} -- -max_total_time={{SECONDS}}
+    cargo +nightly fuzz run --fuzz-dir crates/testing/fuzz --target "$(rustc --print host-tuple)" {{TARGET}} -- -max_total_time={{SECONDS}}
 
 # Check that each crate builds with only the features that it declares
 alone:
-    for crate in crates/*/Cargo.toml; do [ "$crate" = crates/fuzz/Cargo.toml ] || cargo check --manifest-path "$crate" --locked || exit 1; done
+    for crate in crates/*/Cargo.toml crates/*/*/Cargo.toml; do [ "$crate" = crates/testing/fuzz/Cargo.toml ] || cargo check --manifest-path "$crate" --locked || exit 1; done
 
 # Coverage of the first tier, and of the tests that need a real Redis or Kubernetes API server
 coverage: tools

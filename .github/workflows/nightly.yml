@@ -39,12 +39,12 @@ jobs:
         with:
           tool: just,cargo-fuzz
       - run: rustup toolchain install nightly --profile minimal
-      - run: for target in crates/fuzz/fuzz_targets/*.rs; do just fuzz "$(basename "$target" .rs)" 600; done
+      - run: for target in crates/testing/fuzz/fuzz_targets/*.rs; do just fuzz "$(basename "$target" .rs)" 600; done
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
           name: inputs
-          path: crates/fuzz/artifacts
+          path: crates/testing/fuzz/artifacts
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-# Written by a test: crates/operator/tests/install.rs says how.
+# Written by a test: crates/kubernetes/operator/tests/install.rs says how.
 affinity: {}
 image: dev.local/infinicache-operator:0.2.0
 imagePullSecrets: []

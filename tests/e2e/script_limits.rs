@@ -1,6 +1,6 @@
 //! Scripts that crashed the interpreter's C code leave the proxy running.
 //!
-//! `crates/script` tests these too, but some faults exist only in optimized code.
+//! `crates/protocols/script` tests these too, but some faults exist only in optimized code.
 
 use redis::{RedisResult, Value};
 

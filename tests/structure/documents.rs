@@ -174,7 +174,7 @@ fn each_variable_that_a_document_names_is_read_somewhere() {
 
 #[test]
 fn the_page_on_consistency_has_each_rule_of_the_protocol() {
-    let rules = fs::read_to_string(root().join("crates/sim/src/rules.rs")).unwrap();
+    let rules = fs::read_to_string(root().join("crates/testing/sim/src/rules.rs")).unwrap();
     let rules = rules.split("    rule(\n        \"").skip(1);
     let rules: BTreeSet<&str> = rules.filter_map(|it| it.split('"').next()).collect();
     let page = fs::read_to_string(root().join("docs/consistency.md")).unwrap();
@@ -185,9 +185,9 @@ fn the_page_on_consistency_has_each_rule_of_the_protocol() {
 
 #[test]
 fn each_example_in_rust_is_compiled() {
-    let library = fs::read_to_string(root().join("crates/local/src/lib.rs")).unwrap();
+    let library = fs::read_to_string(root().join("crates/testing/local/src/lib.rs")).unwrap();
     for (path, text) in documents() {
-        let is_compiled = library.contains(&format!("include_str!(\"../../../{path}\")"));
+        let is_compiled = library.contains(&format!("include_str!(\"../../../../{path}\")"));
         assert!(is_compiled || !text.contains("```rust"), "{path}");
     }
 }

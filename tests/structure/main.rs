@@ -45,7 +45,7 @@ fn no_modules_of_a_crate_import_each_other_in_a_circle() {
 
 #[test]
 fn the_crates_that_do_no_io_do_not_depend_on_a_runtime() {
-    for name in ["erasure", "membership", "resp", "wire"] {
+    for name in ["base/erasure", "base/resp", "base/wire", "core/membership"] {
         let manifest = std::fs::read_to_string(crates().join(name).join("Cargo.toml")).unwrap();
         let without_tests = manifest.split("[dev-dependencies]").next().unwrap();
         assert!(!without_tests.contains("tokio"), "{name}");

@@ -20,10 +20,17 @@ pub(crate) fn modules(crates: &Path) -> BTreeMap<String, PathBuf> {
 
 /// The crates below `crates`, with the file of their root.
 pub(crate) fn roots(crates: &Path) -> BTreeMap<String, PathBuf> {
-    let entries = fs::read_dir(crates).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let roots = paths.map(|path| (name(&path), path.join("src/lib.rs")));
-    roots.filter(|(_, root)| root.exists()).collect()
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(crates).unwrap() {
+        let path = entry.unwrap().path();
+        let root = path.join("src/lib.rs");
+        if root.exists() {
+            found.insert(name(&path), root);
+        } else if !path.join("Cargo.toml").exists() {
+            found.extend(roots(&path));
+        }
+    }
+    found
 }
 
 /// Adds what the file of `parent` declares, and what that declares.

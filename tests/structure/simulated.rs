@@ -69,7 +69,7 @@ fn look(folder: &Path, found: &mut Vec<String>) {
 
 #[test]
 fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let roots = crate::modules::roots(&crate::crates());
     let mut found = Vec::new();
     for name in [
         "client",
@@ -81,7 +81,7 @@ fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
         "remote",
         "tiers",
     ] {
-        look(&crates.join(name).join("src"), &mut found);
+        look(roots[name].parent().unwrap(), &mut found);
     }
     assert!(found.is_empty(), "{found:#?}");
 }

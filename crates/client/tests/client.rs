@@ -1,7 +1,7 @@
 //! The client library against a proxy on real sockets.
 
 mod proxy;
-#[path = "../../engine/tests/support/mod.rs"]
+#[path = "../../core/engine/tests/support/mod.rs"]
 mod support;
 
 use std::{error::Error as _, fmt::Debug, io, time::Duration};

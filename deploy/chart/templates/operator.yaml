@@ -1,4 +1,4 @@
-# Written by a test: crates/operator/tests/install.rs says how.
+# Written by a test: crates/kubernetes/operator/tests/install.rs says how.
 ---
 apiVersion: v1
 automountServiceAccountToken: false

@@ -116,9 +116,9 @@ async fn answers(address: SocketAddr) -> bool {
 /// Documents whose examples are compiled with those of this crate.
 #[cfg(doctest)]
 mod documents {
-    #[doc = include_str!("../../../README.md")]
+    #[doc = include_str!("../../../../README.md")]
     struct Readme;
 
-    #[doc = include_str!("../../../docs/clients.md")]
+    #[doc = include_str!("../../../../docs/clients.md")]
     struct Clients;
 }

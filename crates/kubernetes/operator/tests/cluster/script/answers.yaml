@@ -1,4 +1,4 @@
-# Written by a test: crates/operator/tests/cluster/truth.rs says how.
+# Written by a test: crates/kubernetes/operator/tests/cluster/truth.rs says how.
 - what: an object is made, and gets what its maker has left out
   status: 201
   tells:

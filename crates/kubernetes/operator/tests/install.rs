@@ -7,11 +7,11 @@ use std::{env, fs, path::Path};
 use infinicache_operator::install::{self, Installation, chart};
 use serde_json::Value;
 
-const HEAD: &str = "# Written by a test: crates/operator/tests/install.rs says how.\n";
+const HEAD: &str = "# Written by a test: crates/kubernetes/operator/tests/install.rs says how.\n";
 
 fn assert_written(file: &str, text: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../deploy")
+        .join("../../../deploy")
         .join(file);
     let text = format!("{HEAD}{text}");
     if env::var_os("INFINICACHE_WRITE_DOCS").is_some() {

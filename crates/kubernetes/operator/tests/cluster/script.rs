@@ -97,7 +97,7 @@ fn file() -> PathBuf {
 
 /// Records these answers.
 pub(crate) fn record(answers: &[Answer]) {
-    let head = "# Written by a test: crates/operator/tests/cluster/truth.rs says how.\n";
+    let head = "# Written by a test: crates/kubernetes/operator/tests/cluster/truth.rs says how.\n";
     let text = serde_saphyr::to_string(&answers).unwrap();
     fs::write(file(), format!("{head}{text}")).unwrap();
 }
