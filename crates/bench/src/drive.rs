@@ -5,12 +5,11 @@
 //! [`crate::schedule`]); those that come late are late from when they were due.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     link::Link,
@@ -60,9 +59,7 @@ impl Run {
 
     /// What happened, once all users have ended.
     pub fn tally(self) -> Tally {
-        self.tally
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.tally.into_inner()
     }
 
     /// User number `user` at work until the end. `ticks` come when requests are due, if they are sent at a rate.
@@ -219,7 +216,7 @@ impl<'a> Notes<'a> {
     }
 
     fn count(&mut self) {
-        let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = self.tally.lock();
         for (outcome, nanos) in self.answers.drain(..) {
             tally.answer(outcome, nanos);
         }

@@ -2,10 +2,11 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Runtime},
     task::JoinSet,
@@ -177,7 +178,7 @@ impl TargetSession {
                 link
             }
         })?;
-        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = tally.lock();
         Ok(std::mem::take(&mut *tally))
     }
 
@@ -235,7 +236,7 @@ async fn in_batches(
     // What was not even tried has failed too.
     let rest = requests.count() as u64;
     if rest > 0 {
-        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = tally.lock();
         tally.fail(&Failure::GivenUp, rest);
     }
 }

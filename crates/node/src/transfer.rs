@@ -8,12 +8,7 @@
 //! until the other node has acknowledged every unit, or their time is over: then
 //! the rest is not sent.
 
-use std::{
-    collections::VecDeque,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use bytes::Buf;
 use infinicache_host::{hash::HashMap, task};
@@ -23,6 +18,7 @@ use infinicache_wire::{
     copy::Target,
     direct::{DirectAnswer, DirectCall},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{mpsc, oneshot},
@@ -109,7 +105,7 @@ impl Transfers {
     fn transfer(self: &Arc<Self>, target: Target) -> Option<mpsc::Sender<TransferJob>> {
         let epoch = self.from.service.acceptor().epoch();
         let route = (target.instance, epoch);
-        let mut transfers = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut transfers = self.running.lock();
         transfers.retain(|_, transfer| !transfer.is_closed());
         if let Some(transfer) = transfers.get(&route) {
             return Some(transfer.clone());

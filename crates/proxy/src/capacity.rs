@@ -16,7 +16,9 @@ pub(crate) mod open_writes;
 pub(crate) mod pressure;
 pub(crate) mod sizing;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::{
     metadata::catalog::{
@@ -139,7 +141,7 @@ impl InsufficientCapacity {
 impl CapacityPlanner {
     /// Takes `bytes` on each member if they are free on all; whether they were.
     pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
-        let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.0.lock();
         let is_free = members.iter().all(|member| member.memory.free() >= bytes);
         if is_free {
             members.iter().for_each(|member| member.memory.take(bytes));
@@ -157,7 +159,7 @@ impl CapacityPlanner {
         shares: &'a [Share],
         headroom: impl Fn(&Share) -> u64,
     ) -> Result<(), &'a Share> {
-        let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.0.lock();
         let lacks_room = |it: &&Share| it.member.memory.free() < it.in_all + headroom(it);
         if let Some(share) = shares.iter().find(lacks_room) {
             return Err(share);
@@ -181,7 +183,7 @@ impl CapacityPlanner {
         eviction_class: impl Fn(&Arc<Object>) -> EvictionClass,
         evict: impl FnMut(Arc<Object>),
     ) -> Result<(), InsufficientCapacity> {
-        let _one_at_a_time = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.0.lock();
         if shares.iter().any(|it| it.member.memory.free() < it.in_all) {
             match catalog.victims(&wanted(shares), eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(evict),

@@ -8,15 +8,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use infinicache_wire::{ChunkId, MemberId, WriteId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::{
-    metadata::catalog::{ChunkReclaimer, Object},
-    metadata::tombstones::Tombstones,
+    metadata::{
+        catalog::{ChunkReclaimer, Object},
+        tombstones::Tombstones,
+    },
     pool::Members,
 };
 
@@ -96,7 +99,7 @@ impl GcQueue {
     }
 
     fn waiting(&self) -> MutexGuard<'_, WaitingTasks> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     num::NonZero,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -14,6 +14,7 @@ use infinicache_tiers::{
     policy::{self, KeyPolicy},
 };
 use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::warn;
 
 use crate::{
@@ -150,7 +151,7 @@ impl Policies {
             .iter()
             .map(|it| Ok((it.clone(), self.new_origin(it)?)))
             .collect::<anyhow::Result<_>>()?;
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
+        *self.table.write() = table;
         Ok(true)
     }
 
@@ -224,7 +225,7 @@ impl Policies {
     }
 
     fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{
     ops::Range,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -18,11 +18,11 @@ use infinicache_host::clock;
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{
     NodeClass, Version,
-    control::ClassUsage,
-    control::{ControlCommand, NodeState},
+    control::{ClassUsage, ControlCommand, NodeState},
     inventory::Expiry,
     write_reference::WriteReference,
 };
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -207,7 +207,7 @@ impl store::Store for Keyspace {
 
     fn refer(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let lent = self.lent.as_ref()?;
-        let mut lent = lent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lent = lent.lock();
         control::refer(&self.cache, &mut lent, found, range)
     }
 

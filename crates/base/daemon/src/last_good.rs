@@ -1,11 +1,9 @@
 //! The last valid content of a file that is reloaded.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use infinicache_host::text::ensure_complete;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 /// The last valid content of a file, and its parsed value. Clones share it.
@@ -77,7 +75,7 @@ impl<T> LastGood<T> {
 
     fn lock(&self) -> MutexGuard<'_, Option<Parsed<T>>> {
         // The content is replaced as a whole, so a panic cannot leave it inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Parity from data.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use reed_solomon_erasure::galois_8::ReedSolomon;
 
 use crate::{
@@ -36,7 +37,7 @@ impl Coder {
     pub fn new(code: Code) -> Self {
         static MADE: Mutex<Vec<Coder>> = Mutex::new(Vec::new());
 
-        let made = || MADE.lock().unwrap_or_else(PoisonError::into_inner);
+        let made = || MADE.lock();
         if let Some(coder) = made().iter().find(|coder| coder.code() == code) {
             return coder.clone();
         }

@@ -3,10 +3,11 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
+    sync::Arc,
 };
 
 use infinicache_host::text::ensure_complete;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio_rustls::{
     TlsAcceptor, TlsStream,
     rustls::{
@@ -90,7 +91,7 @@ impl TlsServer {
     }
 
     fn loaded(&self) -> RwLockReadGuard<'_, Loaded> {
-        self.loaded.read().unwrap_or_else(PoisonError::into_inner)
+        self.loaded.read()
     }
 
     /// Takes over what is in the files, for connections that come from now on; whether it has
@@ -100,7 +101,7 @@ impl TlsServer {
     ///
     /// As of [`Self::new`]; nothing has changed then.
     pub fn refresh(&self) -> io::Result<bool> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let files = self.identity.read()?;
         if *seen == files {
             return Ok(false);
@@ -111,7 +112,7 @@ impl TlsServer {
             ensure_complete(text, previous).map_err(|error| unusable(path, error))?;
         }
         *seen = files;
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+        *self.loaded.write() = loaded;
         Ok(true)
     }
 

@@ -6,12 +6,10 @@
 //! believes the second. A proof is thus one or two tags, separated by a full
 //! stop.
 
-use std::{
-    fmt,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{fmt, sync::Arc};
 
 use hmac::{Hmac, KeyInit, Mac};
+use parking_lot::RwLock;
 use sha2::Sha256;
 
 /// A secret: never printed, compared only in constant time.
@@ -54,7 +52,7 @@ impl Secret {
     /// If one of them has fewer than [`MIN_SECRET`] bytes; nothing has changed then.
     pub fn rotate(&self, current: &[u8], previous: Option<&[u8]>) -> Result<bool, WeakSecret> {
         let keys = Keys::new(current, previous)?;
-        let mut held = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.write();
         let is_other = *held != keys;
         *held = keys;
         Ok(is_other)
@@ -107,7 +105,7 @@ impl Secret {
 
     fn keys(&self) -> Keys {
         // Replaced as a whole, so that a panic leaves nothing half done.
-        let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.0.read();
         keys.clone()
     }
 }

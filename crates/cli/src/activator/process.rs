@@ -4,12 +4,12 @@ use std::{
     collections::BTreeSet,
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use hyper::StatusCode;
 use infinicache_host::backoff::Backoff;
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use tokio::{process::Child, sync::mpsc, time};
 
@@ -108,8 +108,8 @@ impl Drop for Port {
     }
 }
 
-fn taken() -> std::sync::MutexGuard<'static, BTreeSet<u16>> {
-    TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
+fn taken() -> parking_lot::MutexGuard<'static, BTreeSet<u16>> {
+    TAKEN.lock()
 }
 
 #[cfg(test)]

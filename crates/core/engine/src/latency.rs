@@ -6,13 +6,11 @@
 //! is avoided for a while; if it is late again when it is tried next, for twice
 //! as long. Each [level](NodeClass::level) has its own delay: a disk is not late for being one.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use infinicache_host::{backoff::Backoff, hash::IdMap};
 use infinicache_wire::{MemberId, NodeClass};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
 
@@ -80,7 +78,7 @@ impl Default for LatencyTracker {
 impl LatencyTracker {
     fn state(&self) -> MutexGuard<'_, LatencyState> {
         // The state is plain numbers: whatever a panic left there is usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// How long to wait for a unit before another is asked for in its place.

@@ -7,7 +7,6 @@
 use std::{
     io,
     net::SocketAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -19,6 +18,7 @@ use infinicache_wire::{
     Secret,
     front::{self, FrontCommand},
 };
+use parking_lot::{Mutex, MutexGuard};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::time;
 
@@ -216,7 +216,7 @@ impl Connector {
 
     fn pause(&self) -> MutexGuard<'_, Pause> {
         // Plain numbers: whatever a panic left there is usable.
-        self.pause.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pause.lock()
     }
 }
 

@@ -1,13 +1,10 @@
 //! Requests to a proxy, over a few connections that are kept open.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
+use parking_lot::{Mutex, MutexGuard};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{sync::Semaphore, time};
 use tracing::debug;
@@ -182,6 +179,6 @@ impl Control {
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
         // A list is whole between any two statements.
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }

@@ -10,7 +10,7 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -26,6 +26,7 @@ use infinicache_wire::{
     control::Route,
     token::{Permission, Token},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{runtime::Handle, time};
 use tracing::debug;
 
@@ -370,7 +371,7 @@ impl NodeLink for Routed {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // What is kept is whole between any two statements.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn random() -> u32 {

@@ -5,17 +5,17 @@
 //! old does no harm, since the proxy corrects a proposal that makes no sense.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use infinicache_engine::placement::{Candidate, place};
 use infinicache_erasure::{Code, UNIT_MIN};
 use infinicache_wire::{
     MemberId,
     control::{NodeState, NodeStatus, PoolStatus},
 };
-
-use infinicache_engine::placement::{Candidate, place};
+use parking_lot::{Mutex, MutexGuard};
 
 /// A view of this age is fetched again.
 const FRESH: Duration = Duration::from_secs(3);
@@ -42,7 +42,7 @@ struct CachedStatus {
 impl StatusCache {
     fn state(&self) -> MutexGuard<'_, CachedStatus> {
         // Whatever a panic left there is a view of some time.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The view, if it is of use.

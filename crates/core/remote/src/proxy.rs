@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -20,6 +20,7 @@ use infinicache_wire::{
     control::{CommitReply, ControlCommand, Located, Opened, Placed, PoolStatus},
     token::Permission,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot},
@@ -267,7 +268,7 @@ impl Proxy {
 
     fn owners(&self) -> MutexGuard<'_, HashMap<WriteId, Owner>> {
         // A map is whole between any two statements.
-        self.0.owners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.owners.lock()
     }
 
     async fn propose_and_open(

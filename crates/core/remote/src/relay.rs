@@ -7,7 +7,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use std::{
 use infinicache_engine::{Error, Mux, MuxLink, NodeLink};
 use infinicache_host::hash::HashMap;
 use infinicache_wire::{Decoder, Frame, MemberId, Reply, Request, control::ControlCommand};
+use parking_lot::Mutex;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 use tracing::debug;
@@ -85,14 +86,14 @@ impl Relay {
             links_by_member: Mutex::default(),
             silence: AtomicU32::new(0),
         });
-        *slot.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(linked.clone());
+        *slot.current.lock() = Some(linked.clone());
         Ok(linked)
     }
 }
 
 impl LinkSlot {
     fn up(&self) -> Option<Arc<Linked>> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         current
             .as_ref()
             .filter(|linked| !linked.mux.is_closed())
@@ -103,10 +104,7 @@ impl LinkSlot {
 impl Linked {
     /// The route to a member: always the same one, since its credit is counted there.
     fn link_to(&self, member: MemberId) -> MuxLink {
-        let mut links_by_member = self
-            .links_by_member
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut links_by_member = self.links_by_member.lock();
         if links_by_member.len() >= MOST_LINKS && !links_by_member.contains_key(&member) {
             links_by_member.clear();
         }

@@ -7,7 +7,7 @@
 use std::{
     collections::VecDeque,
     ops::Range,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use futures_util::{
 };
 use infinicache_engine::{Budget, Reservation, read::reserve};
 use infinicache_host::task;
+use parking_lot::Mutex;
 use tokio::time;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -97,7 +98,7 @@ impl BlockCache {
     }
 
     fn request(&self, copy: &Arc<ExternalCopy>, block: u64) -> BlockRequest {
-        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.0.lock();
         requests.retain(|(_, _, request)| !matches!(request.clone().now_or_never(), Some(Err(_))));
         let id = Arc::downgrade(copy);
         if let Some((_, _, request)) = requests.iter().find(|it| it.0.ptr_eq(&id) && it.1 == block)

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     mem,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::{Duration, Instant},
@@ -20,6 +20,7 @@ use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, watch};
 use infinicache_wire::Version;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 
 use crate::{
@@ -337,6 +338,6 @@ impl Log {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LogState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -9,12 +9,12 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use infinicache_host::{backoff::Backoff, clock};
+use parking_lot::{Mutex, MutexGuard};
 use twox_hash::XxHash3_64;
 
 use crate::{bucket::Bucket, error::TierError, replay::numbers};
@@ -193,7 +193,7 @@ impl Reserve {
     }
 
     fn state(&self) -> MutexGuard<'_, ReserveState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

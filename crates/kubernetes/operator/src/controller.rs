@@ -1,11 +1,6 @@
 //! Has each cache reconciled when something about it may have changed, and now and then anyway.
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::join_all, stream};
 use infinicache_daemon::chain;
@@ -20,6 +15,7 @@ use kube::{
         watcher,
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 use tracing::{debug, warn};
 
 use crate::{
@@ -162,6 +158,6 @@ impl<P: Proxies> Overseer<P> {
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<ObjectRefKey, u32>> {
         // Each entry is whole at any time.
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock()
     }
 }

@@ -2,13 +2,10 @@
 //!
 //! A reconcile takes more than a dozen requests to the API. A poll takes one to the leader.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 
 use crate::{observed::Observed, proxies::Proxies};
@@ -72,6 +69,6 @@ impl Leaders {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Leader>> {
         // Each entry is whole at any time.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

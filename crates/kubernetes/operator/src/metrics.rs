@@ -1,13 +1,11 @@
 //! What the operator counts, and how the caches are that it looks after.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Router, routing::get};
 use infinicache_daemon::{exposition, process_metrics};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -70,7 +68,7 @@ impl OperatorMetrics {
     pub fn tell(&self, namespace: &str, name: &str, conditions: Option<&[Condition]>) {
         let key = (namespace.to_owned(), name.to_owned());
         // Each entry is whole at any time.
-        let mut caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.caches.lock();
         match conditions {
             Some(conditions) => drop(caches.insert(key, conditions.to_vec())),
             None => drop(caches.remove(&key)),
@@ -79,14 +77,14 @@ impl OperatorMetrics {
 
     /// Forgets all caches: a replica that does not lead would report stale conditions.
     pub fn forget_caches(&self) {
-        let mut caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.caches.lock();
         caches.clear();
     }
 
     /// All of them, as Prometheus reads them.
     pub fn render(&self) -> String {
         // Held until the text is there: another reader would find none of them.
-        let caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let caches = self.caches.lock();
         self.shown.clear();
         for ((namespace, cache), conditions) in &*caches {
             for it in conditions {

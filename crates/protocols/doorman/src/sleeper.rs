@@ -1,10 +1,6 @@
 //! What can be woken, and is woken once for all who wait for it.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use futures_util::{
@@ -12,6 +8,7 @@ use futures_util::{
     future::{BoxFuture, Shared},
 };
 use infinicache_host::task;
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
@@ -55,7 +52,7 @@ impl Waking {
     /// Where a proxy answers, once one does.
     pub(crate) fn wake(&self) -> impl Future<Output = Result<SocketAddr, Asleep>> + Send + use<> {
         // Each entry is whole at any time.
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         match &*last {
             // One that is over says nothing of now.
             Some(attempt) if attempt.peek().is_none() => attempt.clone(),

@@ -6,13 +6,13 @@
 use std::{
     io,
     pin::pin,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use futures_util::future::{Either, select};
 use infinicache_host::clock;
 use infinicache_socket::Stream;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     sync::SemaphorePermit,
@@ -70,12 +70,12 @@ struct LastByte(Mutex<Instant>);
 impl LastByte {
     fn is_now(&self) {
         // It is replaced as a whole.
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = clock::now();
+        *self.0.lock() = clock::now();
     }
 
     /// When there is to be another at the latest.
     fn deadline(&self) -> Instant {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) + SILENCE
+        *self.0.lock() + SILENCE
     }
 }
 

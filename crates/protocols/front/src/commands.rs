@@ -10,7 +10,6 @@ use std::{
     future::{Future, pending},
     io, mem,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -24,6 +23,7 @@ use infinicache_wire::{
     control::Verb,
     front::{self, FrontCommand},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
     time,
@@ -388,7 +388,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
 
 /// The journal of a session, between any two changes.
 pub(crate) fn lock(journal: &Mutex<Journal>) -> MutexGuard<'_, Journal> {
-    journal.lock().unwrap_or_else(PoisonError::into_inner)
+    journal.lock()
 }
 
 /// A value as the client sends it.

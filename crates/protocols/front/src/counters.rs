@@ -1,8 +1,7 @@
 //! What has happened to sessions whose proxy was lost.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use infinicache_wire::Version;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
@@ -64,9 +63,7 @@ impl Counters {
 
     fn latest(&self) -> MutexGuard<'_, Version> {
         // It is replaced as a whole.
-        self.committed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.committed.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 //! never left with a part of a reply that another proxy would repeat. A reply that is long is passed
 //! on as it comes.
 
-use std::{io, mem, sync::Mutex, time::Duration};
+use std::{io, mem, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
@@ -13,6 +13,7 @@ use infinicache_host::watch;
 use infinicache_remote::{Proxy, refusal_text};
 use infinicache_resp::Outbox;
 use infinicache_wire::front::{Mark, ValueReference};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     time,

@@ -1,10 +1,11 @@
 //! One client, joined to the proxy that leads; and to the next one when that is lost.
 
-use std::{future::pending, pin::pin, sync::Mutex, time::Duration};
+use std::{future::pending, pin::pin, time::Duration};
 
 use infinicache_connection::{ClientSlot, Connection, Input, Output};
 use infinicache_host::{clock, watch};
 use infinicache_remote::{Proxy, Spoken, refusal_text};
+use parking_lot::Mutex;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 

@@ -1,10 +1,11 @@
 //! A session gives up a proxy that neither answers nor closes the connection.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_remote::Proxy;
+use parking_lot::Mutex;
 use tokio::time;
 
 use crate::{

@@ -5,11 +5,12 @@
 //! others take their turn. Over many values that is as even as if each had been placed alone.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_erasure::Code;
+use parking_lot::Mutex;
 
 use crate::pool::member::Member;
 
@@ -45,7 +46,7 @@ impl PlacementGroups {
         is_sound: impl Fn(&Member) -> bool,
         has_room: impl Fn(&Member) -> bool,
     ) -> Option<(Code, Vec<Arc<Member>>)> {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         let group = current.as_mut()?;
         group.left = group.left.checked_sub(1)?;
         // Where there was none, room is made all along.
@@ -69,7 +70,7 @@ impl PlacementGroups {
         let values = smallest
             .filter(|_| !roomy)
             .map_or(u64::MAX, |it| it / BYTES_PER_VALUE_WHEN_FULL);
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         *current = Some(PlacementGroup {
             code,
             roomy,

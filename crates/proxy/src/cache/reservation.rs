@@ -3,13 +3,14 @@
 use std::{
     cell::{Cell, LazyCell},
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point};
 use infinicache_wire::{MemberId, footprint::LONGEST_KEY_ON_DISK};
+use parking_lot::Mutex;
 use tokio::time;
 use tracing::{debug, info};
 
@@ -97,7 +98,7 @@ impl Reservations {
     /// Returns how long ago a value last had to leave its nodes for lack of room.
     pub(crate) fn since_last_eviction(&self) -> Option<Duration> {
         let last = self.last_eviction.lock();
-        let last = *last.unwrap_or_else(PoisonError::into_inner);
+        let last = *last;
         last.map(|at| clock::now() - at)
     }
 
@@ -138,8 +139,8 @@ impl Reservations {
         let catalog = &self.metadata.catalog;
         let taken = self.planner.reserve(catalog, shares, eviction_class, evict);
         if has_evicted {
-            let last = self.last_eviction.lock();
-            *last.unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+            let mut last = self.last_eviction.lock();
+            *last = Some(clock::now());
         }
         if is_backing_up {
             self.back_up_coldest(Scope::Level(shares[0].member.class.level()));

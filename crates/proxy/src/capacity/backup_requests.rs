@@ -4,11 +4,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tracing::warn;
 
@@ -151,7 +152,7 @@ impl BackupRequests {
     }
 
     fn state(&self) -> MutexGuard<'_, RequestState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

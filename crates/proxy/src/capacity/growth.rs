@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -15,6 +15,7 @@ use std::{
 use infinicache_erasure::Code;
 use infinicache_host::clock;
 use infinicache_wire::control::NodeState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tracing::info;
 
@@ -310,6 +311,6 @@ impl Growth {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -20,9 +20,13 @@ use infinicache_host::{
 };
 use infinicache_membership::{Epoch, label};
 use infinicache_wire::{MemberId, NodeClass, WriteId, footprint};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::growth::Admission;
-use crate::{metadata::parts::Parts, metadata::quotas::Incoming, pool::member::Member};
+use crate::{
+    metadata::{parts::Parts, quotas::Incoming},
+    pool::member::Member,
+};
 
 /// A write that no client goes on with for this long is aborted.
 pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
@@ -150,7 +154,7 @@ impl OpenWrite {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, OpenWriteState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// It has taken `share` bytes on each of its members by now.

@@ -4,12 +4,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
 use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tracing::warn;
 
@@ -44,7 +45,7 @@ struct PressureState {
 
 impl Pressures {
     pub(crate) fn of(&self, class: NodeClass) -> Arc<Pressure> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.entry(class).or_default().clone()
     }
 }
@@ -78,7 +79,7 @@ impl Pressure {
     }
 
     fn state(&self) -> MutexGuard<'_, PressureState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

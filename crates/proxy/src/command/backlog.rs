@@ -15,7 +15,7 @@ use std::{
     collections::VecDeque,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,7 @@ use bytes::Buf;
 use infinicache_connection::{Error, Output, Writer};
 use infinicache_host::{clock, task};
 use infinicache_resp::{MemoryClaim, Outbox};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::Instrument;
@@ -205,7 +206,7 @@ impl<S: Store> PendingValue<S> {
 
 impl<S: Store> Queue<S> {
     fn items(&self) -> MutexGuard<'_, Option<Items<S>>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+        self.items.lock()
     }
 
     /// Sends items until there is none.

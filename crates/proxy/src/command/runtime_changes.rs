@@ -4,14 +4,12 @@
 //! session that is restored applies them. A session that cannot have them is closed. So no client stays
 //! connected to a cache that has forgotten them, and nothing has to be stored while the cache sleeps.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_resp::request;
 use infinicache_wire::front::FrontCommand;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -170,7 +168,7 @@ impl RuntimeChanges {
     }
 
     fn lock(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock()
     }
 }
 

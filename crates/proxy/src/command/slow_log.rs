@@ -8,16 +8,14 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicI64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::Bytes;
 use infinicache_host::clock;
 use infinicache_wire::cache_report::SlowCommandReport;
+use parking_lot::{Mutex, MutexGuard};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
@@ -118,7 +116,7 @@ impl SlowLog {
     }
 
     fn commands(&self) -> MutexGuard<'_, SlowCommands> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock()
     }
 }
 

@@ -5,14 +5,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use infinicache_host::hash::IdMap;
+use parking_lot::Mutex;
 
 use super::{
     access,
@@ -81,7 +79,7 @@ impl CommandStatistics {
         let Some(word) = word.filter(|word| word.len() <= LONGEST_WORD) else {
             return;
         };
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(word) {
             *count += 1;
         } else if errors.len() < WORDS {
@@ -96,7 +94,7 @@ impl CommandStatistics {
             let counters = command.calls.iter().chain(others);
             counters.for_each(|counter| counter.store(0, Relaxed));
         }
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = self.errors.lock();
         errors.clear();
     }
 
@@ -123,7 +121,7 @@ impl CommandStatistics {
 
     /// The first words of errors, and how often there were such.
     pub(super) fn errors(&self) -> Vec<(Box<str>, u64)> {
-        let errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let errors = self.errors.lock();
         let errors = errors.iter();
         errors.map(|(word, count)| (word.clone(), *count)).collect()
     }

@@ -1,12 +1,10 @@
 //! What `INFO` tells that takes more than one look at the figures: what was counted since
 //! `CONFIG RESETSTAT`, the pace of it, and the most that was used.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use infinicache_host::clock;
+use parking_lot::Mutex;
 
 use super::figures::Figures;
 
@@ -59,7 +57,7 @@ impl Default for Meter {
 impl Meter {
     /// These are the figures now.
     pub(crate) fn read(&self, figures: Figures) -> Reading {
-        let mut looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut looks = self.0.lock();
         let now = clock::now();
         let elapsed = now - looks.last.0;
         if elapsed >= PERIOD {
@@ -82,7 +80,7 @@ impl Meter {
 
     /// Totals are counted from these on.
     pub(crate) fn reset(&self, figures: Figures) {
-        let mut looks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut looks = self.0.lock();
         looks.most_used = figures.used_bytes;
         looks.reset = figures;
     }

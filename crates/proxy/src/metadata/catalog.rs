@@ -25,11 +25,12 @@ pub(crate) mod victims;
 
 use std::{
     hash::BuildHasher,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use dashmap::Entry;
 use infinicache_host::{fail_point, hash::DashMap};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::{
     flushes::{Flush, Flushes},
@@ -387,7 +388,7 @@ impl Catalog {
     }
 
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 }
 

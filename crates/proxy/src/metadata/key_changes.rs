@@ -5,7 +5,7 @@
 //! change costs a look at one number.
 
 use std::sync::{
-    Arc, PoisonError, RwLock, Weak,
+    Arc, Weak,
     atomic::{
         AtomicU64, AtomicUsize,
         Ordering::{Relaxed, SeqCst},
@@ -14,6 +14,7 @@ use std::sync::{
 };
 
 use infinicache_host::hash::DashMap;
+use parking_lot::RwLock;
 
 use crate::tenant::Prefix;
 
@@ -101,8 +102,7 @@ pub(crate) async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Outpu
 impl KeyChanges {
     /// `listener` hears of all changes while there is any [`Interest`].
     pub(crate) fn tell(&self, listener: Weak<dyn KeyListener>) {
-        let listeners = self.0.listeners.write();
-        let mut listeners = listeners.unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = self.0.listeners.write();
         listeners.push(listener);
     }
 
@@ -171,7 +171,6 @@ impl KeyChanges {
 
     fn listeners(&self) -> Vec<Arc<dyn KeyListener>> {
         let listeners = self.0.listeners.read();
-        let listeners = listeners.unwrap_or_else(PoisonError::into_inner);
         listeners.iter().filter_map(Weak::upgrade).collect()
     }
 }
@@ -218,7 +217,7 @@ impl std::fmt::Debug for KeyChanges {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -230,11 +229,11 @@ mod tests {
         fn changed(&self, key: &[u8], _: Change, author: Option<Author>) {
             let client = author.map(|author| author.client);
             let line = format!("{} {client:?}", key.escape_ascii());
-            self.0.lock().unwrap().push(line);
+            self.0.lock().push(line);
         }
 
         fn flushed(&self, _: &Prefix) {
-            self.0.lock().unwrap().push("all".into());
+            self.0.lock().push("all".into());
         }
     }
 
@@ -293,6 +292,6 @@ mod tests {
         drop(interest);
         key_changes.changed(b"unheard", Change::Deleted);
         let expected = ["own Some(7)", "evicted None", "others None", "all"];
-        assert_eq!(*listener.0.lock().unwrap(), expected);
+        assert_eq!(*listener.0.lock(), expected);
     }
 }

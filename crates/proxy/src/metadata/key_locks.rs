@@ -12,7 +12,7 @@ use std::{
     collections::BTreeMap,
     pin::pin,
     sync::{
-        self, Arc, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
@@ -65,7 +65,7 @@ struct HeldGuards {
     /// By key. They go before the group ends.
     guards: Vec<KeyGuard>,
     /// Locks that [`KeyLocks::extend`] added.
-    added: sync::Mutex<BTreeMap<Arc<[u8]>, KeyGuard>>,
+    added: parking_lot::Mutex<BTreeMap<Arc<[u8]>, KeyGuard>>,
     group: Option<Group>,
     /// Those that were held before.
     earlier: HeldKeys,
@@ -223,7 +223,7 @@ impl HeldKeys {
     fn with(&self, guards: Vec<KeyGuard>, group: Option<Group>) -> Self {
         Self(Some(Arc::new(HeldGuards {
             guards,
-            added: sync::Mutex::default(),
+            added: parking_lot::Mutex::default(),
             group,
             earlier: self.clone(),
         })))
@@ -231,8 +231,8 @@ impl HeldKeys {
 }
 
 impl HeldGuards {
-    fn added(&self) -> sync::MutexGuard<'_, BTreeMap<Arc<[u8]>, KeyGuard>> {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner)
+    fn added(&self) -> parking_lot::MutexGuard<'_, BTreeMap<Arc<[u8]>, KeyGuard>> {
+        self.added.lock()
     }
 }
 

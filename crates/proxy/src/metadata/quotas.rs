@@ -7,13 +7,15 @@
 use std::{
     fmt,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{
             AtomicBool, AtomicU64,
             Ordering::{AcqRel, Acquire, Release},
         },
     },
 };
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::{
     database::Database,
@@ -148,11 +150,11 @@ impl Quotas {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, QuotaLimits> {
-        self.limits.read().unwrap_or_else(PoisonError::into_inner)
+        self.limits.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, QuotaLimits> {
-        self.limits.write().unwrap_or_else(PoisonError::into_inner)
+        self.limits.write()
     }
 }
 

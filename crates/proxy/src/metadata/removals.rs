@@ -5,12 +5,10 @@
 //! not. So the proxy tells members the latest removal of this run with each chunk that they let go of,
 //! and they tell the next run. What was evicted does not count: it may come back at any time.
 
-use std::sync::{
-    Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use infinicache_wire::Version;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The latest values that are gone.
 #[derive(Debug, Default)]
@@ -74,7 +72,7 @@ impl Removals {
     }
 
     fn earlier(&self) -> MutexGuard<'_, Earlier> {
-        self.earlier.lock().unwrap_or_else(PoisonError::into_inner)
+        self.earlier.lock()
     }
 }
 

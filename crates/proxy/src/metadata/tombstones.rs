@@ -7,7 +7,7 @@
 //! would have to go with it.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use infinicache_host::{
 };
 use infinicache_membership::delete_quorum::DeleteQuorum;
 use infinicache_wire::{ChunkId, MemberId, WriteId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The tombstones, by key and by write.
@@ -223,9 +224,7 @@ impl KeyTombstones {
     }
 
     fn tombstones(&self) -> MutexGuard<'_, Vec<Tombstone>> {
-        self.tombstones
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.tombstones.lock()
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use infinicache_wire::MemberId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::member::Member;
@@ -70,7 +71,7 @@ impl PoolEvents {
     }
 
     fn waiting(&self) -> MutexGuard<'_, WaitingEvents> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,7 @@ use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_membership::Epoch;
 use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
 use infinicache_wire::RunId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tracing::{info, warn};
 
@@ -81,7 +82,7 @@ impl LastRecord {
 
 impl LeaderRecord {
     fn last(&self) -> MutexGuard<'_, Option<LastRecord>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 
     /// What the witness says; whether that is something else than before.

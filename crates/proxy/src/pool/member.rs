@@ -1,10 +1,7 @@
 //! A member: one instance of one node, while its chunks count.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -15,6 +12,7 @@ use infinicache_wire::{
     InstanceId, MemberId, NodeClass, Request, Version, frame::UNANSWERED, handshake::Hello,
     message::NodeReport,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{member_link::MemberLink, member_memory::MemberMemory};
 
@@ -208,5 +206,5 @@ impl Member {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Each holds one value that is replaced as a whole.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -6,7 +6,7 @@
 mod view_state;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use infinicache_host::{fail_point, stall_point, sync_point, task, watch};
 use infinicache_membership::readmission::{ReadmissionOutcome, TooManyRemoved};
 use infinicache_platform::witness::Electorate;
 use infinicache_wire::{InstanceId, MemberId, MembershipView as Document, Reply, Request};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tracing::{debug, info, warn};
 
@@ -78,7 +79,7 @@ impl Membership {
     }
 
     fn state(&self) -> MutexGuard<'_, ViewState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether whose chunks count does not change here any more.

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Instant,
@@ -18,6 +18,7 @@ use infinicache_host::{random, watch};
 use infinicache_membership::Epoch;
 use infinicache_platform::Site;
 use infinicache_wire::{NodeClass, control::NodeState};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{
     lifecycle::{Lifecycle, LifecycleTimings},
@@ -78,7 +79,7 @@ impl NodeEntryState {
 
 impl NodeEntry {
     pub(super) fn state(&self) -> MutexGuard<'_, NodeEntryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn tell(&self) {
@@ -108,19 +109,19 @@ impl NodeList {
 
     /// All nodes as of now, unlisted ones too.
     pub(super) fn all(&self) -> Arc<Vec<Arc<NodeEntry>>> {
-        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.read();
         all.clone()
     }
 
     /// The node at an index that was given out before.
     pub(super) fn at(&self, index: usize) -> Arc<NodeEntry> {
-        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.read();
         all[index].clone()
     }
 
     /// The index of a name, whether it is listed or not.
     pub(super) fn find(&self, name: &str) -> Option<usize> {
-        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.read();
         all.iter().position(|node| &*node.name == name)
     }
 
@@ -200,7 +201,7 @@ impl NodeList {
     pub(super) fn add(&self, address: NodeAddress) -> bool {
         // It spreads the attempts of nodes.
         let seed = random::u64().unwrap_or(self.epoch.get());
-        let mut all = self.all.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.write();
         if all.len() >= MOST_NAMES {
             return false;
         }

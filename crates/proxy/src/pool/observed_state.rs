@@ -2,12 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use infinicache_host::{clock, watch};
 use infinicache_platform::{Observation, PodSeen};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::member::Member;
 
@@ -116,6 +116,6 @@ impl ObservedPlatform {
 
     fn state(&self) -> MutexGuard<'_, ObservedState> {
         // Replaced as a whole.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -1,8 +1,9 @@
 //! The parts of the pool, each made of those that it needs.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use infinicache_engine::LatencyTracker;
+use parking_lot::Mutex;
 
 use super::{
     actions::Actions,

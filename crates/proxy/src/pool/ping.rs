@@ -2,13 +2,14 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use infinicache_engine::{AdaptiveTimeout, MuxLink, NodeLink, adaptive_timeout::Bounds};
 use infinicache_host::{clock, task};
 use infinicache_wire::{LeaseOffer, MemberId, Reply, Request};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tracing::{debug, warn};
 
@@ -149,6 +150,6 @@ impl Pings {
 
     fn timeout(&self) -> MutexGuard<'_, AdaptiveTimeout> {
         // Plain numbers: whatever a panic left there is usable.
-        self.timeout.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timeout.lock()
     }
 }

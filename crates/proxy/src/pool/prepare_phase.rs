@@ -1,7 +1,7 @@
 //! The prepare phase of this run, while it goes on, and the epoch that it goes by.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -11,6 +11,7 @@ use infinicache_membership::{
     prepare::{Pods, Prepare},
 };
 use infinicache_wire::view::PromiseInfo;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use super::{lease::AnswerLease, member::Member, members::Members, membership::Membership};
@@ -63,7 +64,7 @@ impl PreparePhase {
     /// The prepare phase that was begun, until its [`end`](Self::end).
     pub(crate) fn current(&self) -> MutexGuard<'_, Option<Prepare>> {
         let current = self.current.lock();
-        current.unwrap_or_else(PoisonError::into_inner)
+        current
     }
 
     /// Whether it is not known yet what there is.

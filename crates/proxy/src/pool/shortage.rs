@@ -5,12 +5,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
 use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Whether a class has too few nodes, and for how long.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Shortage {
     }
 
     fn state(&self) -> MutexGuard<'_, BTreeMap<NodeClass, NodeShortage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a replica counts: who leads, how often that changed, and how long it took.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::{Duration, Instant},
 };
 
@@ -9,6 +9,7 @@ use infinicache_daemon::exposition;
 use infinicache_front::Counters;
 use infinicache_host::clock;
 use infinicache_wire::control::{FailoverCounts, ProxyRole};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{
@@ -140,7 +141,7 @@ impl Metrics {
 
     fn leader(&self) -> MutexGuard<'_, LastLeader> {
         // Each setting is one step.
-        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leader.lock()
     }
 }
 

@@ -4,13 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use infinicache_host::{backoff::Backoff, clock, random, task, watch};
 use infinicache_socket::Keepalive;
 use infinicache_wire::{RunId, Secret};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     time,
@@ -111,7 +112,7 @@ impl Peers {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Known>> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.known.lock()
     }
 
     /// Those that are heard, but for this replica itself.

@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use infinicache_host::{clock, random, watch};
 use infinicache_platform::witness::Witness;
 use infinicache_remote::{Proxy, ProxyOptions};
 use infinicache_wire::{RunId, Secret, control::FailoverCounts};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -132,14 +133,14 @@ impl Replica {
     /// The ports, unless the process is about to go.
     pub(crate) fn ports(&self) -> Option<Ports> {
         // It is set once.
-        let ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
+        let ports = self.ports.lock();
         ports.clone()
     }
 
     /// The process is about to go: clients find another replica.
     pub(crate) fn drain(&self) {
         self.own.send_modify(|own| own.is_draining = true);
-        let mut ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ports = self.ports.lock();
         *ports = None;
         self.stop.cancel();
     }

@@ -1,7 +1,7 @@
 //! Backups: values are copied from the nodes to the backing store, some at a time.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -10,6 +10,7 @@ use futures_util::{StreamExt, stream};
 use infinicache_engine::Pool;
 use infinicache_host::{clock, stall_point, task};
 use infinicache_tiers::{Backup, ExternalCopy, Log, PART, TierError};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
@@ -136,7 +137,7 @@ impl Backups {
             }
             drop(claim);
         };
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task::scoped(
             work.instrument(debug_span!("backup", %write, size)),
@@ -228,7 +229,7 @@ struct Pace {
 impl Pace {
     async fn spend(&self, bytes: usize) {
         let turn = {
-            let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next = self.next.lock();
             let turn = clock::now().max(*next);
             *next =
                 turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);

@@ -11,7 +11,7 @@ use std::{
     collections::BTreeMap,
     io, slice,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use futures_util::TryStreamExt;
 use infinicache_engine::{Error, Stream, Terms, Upload, upload};
 use infinicache_host::{clock, task};
 use infinicache_tiers::{ExternalCopy, Fetched, OriginObject, TierError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Semaphore, time};
 use tokio_util::{io::StreamReader, sync::CancellationToken};
 use tracing::{Instrument, debug_span, warn};
@@ -220,7 +221,7 @@ impl Fills {
     }
 
     fn tokens(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<FillToken>>> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tokens.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Jobs: what a policy asks for of all its keys together. They get a quota, nodes ahead, and an end.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, task};
 use infinicache_tiers::policy::KeyPolicy;
+use parking_lot::Mutex;
 use tokio::{task::JoinSet, time};
 use tracing::{info, warn};
 
@@ -52,7 +53,7 @@ impl Reloader {
     ///
     /// If the file is unusable. The previous policies stay in effect.
     pub(crate) fn reload(&self) -> anyhow::Result<bool> {
-        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.0.lock();
         let refreshed = cache.metadata().policies.refresh();
         let quotas = counted(&cache)
             .into_iter()

@@ -1,16 +1,13 @@
 //! Restores: a parked value that is read comes back to the nodes, as the same version.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, upload};
 use infinicache_host::{task, watch};
 use infinicache_tiers::BlockCache;
 use infinicache_wire::WriteId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Semaphore, time};
 use tracing::{Instrument, debug_span, info};
 
@@ -133,8 +130,6 @@ impl Restores {
     }
 
     fn under_way(&self) -> MutexGuard<'_, BTreeMap<WriteId, watch::Sender<RestoreEnd>>> {
-        self.under_way
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.under_way.lock()
     }
 }

@@ -15,12 +15,13 @@ pub(crate) mod worker;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{backoff::Backoff, hash::HashMap, task};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     time::{self, Instant},
@@ -331,7 +332,7 @@ impl RepairQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,16 +1,11 @@
 //! The witness of replicas: late now and then, and out of reach for a while.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
 
 use futures_util::future::BoxFuture;
 use infinicache_host::simulation::{Process, range};
 use infinicache_platform::witness::{Electorate, Record, Revision, Witness};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::draw::chance;
@@ -57,7 +52,7 @@ impl SimulatedWitness {
     }
 
     fn unreached(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
-        self.cut_off.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cut_off.lock()
     }
 
     /// A request, or an answer, is under way.
@@ -74,7 +69,7 @@ impl SimulatedWitness {
     }
 
     fn record(&self) -> MutexGuard<'_, (Record, u64)> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 }
 

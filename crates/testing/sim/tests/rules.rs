@@ -44,18 +44,10 @@ fn a_rule_that_is_left_out_is_missed() {
 
 #[test]
 fn each_fail_point_of_the_programs_is_a_rule() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = BTreeSet::new();
-    for name in [
-        "client",
-        "engine",
-        "membership",
-        "node",
-        "proxy",
-        "replica",
-        "tiers",
-    ] {
-        collect(&crates.join(name).join("src"), &mut found);
+    for folder in ["client", "core", "node", "protocols", "proxy"] {
+        collect(&crates.join(folder), &mut found);
     }
     let rules: BTreeSet<String> = RULES.iter().map(|it| it.name.to_owned()).collect();
     assert_eq!(found, rules);

@@ -4,10 +4,11 @@
 use std::{
     convert::Infallible,
     future::poll_fn,
-    io::{self, IoSlice},
+    io,
+    io::IoSlice,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
@@ -18,6 +19,7 @@ use bytes::Buf;
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_host::{clock, shared_task::SharedTask, task};
 use infinicache_wire::{Decoder, Frame, FrameError, Kind, Outbox, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     task::yield_now,
@@ -52,7 +54,7 @@ impl Shared {
     }
 
     pub(super) fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     pub(super) fn heard(&self) -> Instant {

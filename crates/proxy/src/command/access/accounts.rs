@@ -5,13 +5,14 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
 use infinicache_host::watch;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::{
     demand::Demand,
@@ -220,17 +221,17 @@ impl Accounts {
     /// What was refused lately.
     pub(crate) fn denials(&self) -> MutexGuard<'_, Denials> {
         let denials = self.0.denials.lock();
-        denials.unwrap_or_else(PoisonError::into_inner)
+        denials
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByName> {
         let by_name = self.0.by_name.read();
-        by_name.unwrap_or_else(PoisonError::into_inner)
+        by_name
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, ByName> {
         let by_name = self.0.by_name.write();
-        by_name.unwrap_or_else(PoisonError::into_inner)
+        by_name
     }
 }
 
@@ -266,9 +267,7 @@ impl AllAccounts {
     }
 
     fn configured(&self) -> MutexGuard<'_, Users> {
-        self.configured
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.configured.lock()
     }
 
     fn announce(&self) {

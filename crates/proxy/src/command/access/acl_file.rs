@@ -4,15 +4,18 @@
 //! turning a symbolic link above them. A file in which anything is wrong changes nothing.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write},
+    fs,
+    fs::OpenOptions,
+    io,
+    io::Write,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use anyhow::{Context, ensure};
 use infinicache_daemon::LastGood;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use super::{accounts::Accounts, acl_text::AclText};
@@ -129,7 +132,7 @@ impl AclFile {
     }
 
     fn applied(&self) -> MutexGuard<'_, Option<Arc<AclText>>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.applied.lock()
     }
 }
 

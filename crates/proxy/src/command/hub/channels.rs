@@ -7,11 +7,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
+use parking_lot::{RwLock, RwLockReadGuard};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
@@ -49,7 +50,7 @@ impl Channels {
         client: &Arc<ClientEntry>,
     ) {
         let names = &self.names[topic as usize];
-        let mut names = names.write().unwrap_or_else(PoisonError::into_inner);
+        let mut names = names.write();
         let subscribers = names.entry(name).or_default();
         let subscriber = Subscriber {
             client: client.clone(),
@@ -62,7 +63,7 @@ impl Channels {
     /// The client gets nothing more by that subscription once this returns.
     pub(in crate::command) fn unsubscribe(&self, topic: Topic, name: &Bytes, client: &ClientEntry) {
         let names = &self.names[topic as usize];
-        let mut names = names.write().unwrap_or_else(PoisonError::into_inner);
+        let mut names = names.write();
         if let Some(subscribers) = names.get_mut(name) {
             subscribers.remove(&client.id);
             if subscribers.is_empty() {
@@ -118,7 +119,7 @@ impl Channels {
 
     fn subscribed(&self, topic: Topic) -> RwLockReadGuard<'_, HashMap<Bytes, Subscribers>> {
         let names = &self.names[topic as usize];
-        names.read().unwrap_or_else(PoisonError::into_inner)
+        names.read()
     }
 }
 

@@ -6,15 +6,13 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
 use infinicache_resp::Outbox;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::message::{Message, MessageMemory, TakenBytes};
@@ -150,7 +148,7 @@ impl Inbox {
     }
 
     fn queue(&self) -> MutexGuard<'_, MessageQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -4,11 +4,12 @@
 //! key on `__keyevent@0__:event`. Clients that keep copies or sessions wait for `expired`.
 
 use std::sync::{
-    Arc, Mutex, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
 use super::{channels::Channels, clients::ClientRegistry};
 use crate::{
@@ -75,7 +76,7 @@ impl KeyEvents {
 
     /// There are these tenants from now on.
     pub(in crate::command) fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
-        *self.tenants.write().unwrap_or_else(PoisonError::into_inner) = tenants;
+        *self.tenants.write() = tenants;
     }
 
     /// Whether any event may be published.
@@ -112,7 +113,7 @@ impl KeyEvents {
             };
         }
         if !is_asked {
-            let mut interest = self.interest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut interest = self.interest.lock();
             *interest = (classes != 0).then(|| self.key_changes.interest());
             self.classes.store(classes, Relaxed);
         }
@@ -132,7 +133,7 @@ impl KeyEvents {
             let channel = prefix.kept(&channel);
             self.channels.publish(&self.clients, &channel, told);
         };
-        let tenants = self.tenants.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.tenants.read();
         let tenant = tenants.whose(key).map(|(prefix, _)| prefix.clone());
         drop(tenants);
         for prefix in std::iter::once(Prefix::default()).chain(tenant) {

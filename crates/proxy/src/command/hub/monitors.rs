@@ -14,13 +14,14 @@ use std::{
     collections::BTreeMap,
     fmt::Write,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
 use infinicache_host::clock;
+use parking_lot::RwLock;
 
 use super::{
     super::arguments::word,
@@ -58,7 +59,7 @@ impl Monitors {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<ClientEntry>>)) {
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.write();
         change(&mut clients);
         self.count.store(clients.len(), Relaxed);
     }
@@ -73,7 +74,7 @@ impl Monitors {
             return;
         }
         let line = all.share(command.line(clock::unix_ms()).into());
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.read();
         for monitor in clients.values() {
             monitor.send(Message::Line(line.clone()));
         }

@@ -1,14 +1,12 @@
 //! `CLIENT PAUSE`: commands, or those that write, wait for a while.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 
 /// The longest pause, which is for ever.
@@ -90,7 +88,7 @@ impl Pause {
     }
 
     fn now(&self) -> MutexGuard<'_, Option<(Paused, Instant)>> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.now.lock()
     }
 }
 

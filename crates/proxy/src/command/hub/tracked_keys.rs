@@ -8,14 +8,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::Ordering::Relaxed,
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
@@ -162,17 +160,15 @@ impl TrackedKeys {
     }
 
     fn keys(&self) -> MutexGuard<'_, ReadKeys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     fn trackers(&self) -> RwLockReadGuard<'_, Trackers> {
-        self.trackers.read().unwrap_or_else(PoisonError::into_inner)
+        self.trackers.read()
     }
 
     fn trackers_mut(&self) -> RwLockWriteGuard<'_, Trackers> {
-        self.trackers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.trackers.write()
     }
 }
 

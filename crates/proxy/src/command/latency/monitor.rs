@@ -2,14 +2,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicI64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
     time::Duration,
 };
 
 use infinicache_host::clock;
+use parking_lot::Mutex;
 
 use super::super::spec::Spec;
 
@@ -49,7 +47,7 @@ impl LatencyMonitor {
     }
 
     pub(super) fn with<T>(&self, see: impl FnOnce(&mut [LatencyEvent; 2]) -> T) -> T {
-        see(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+        see(&mut self.events.lock())
     }
 
     /// Shows the event of a name, if it has happened.

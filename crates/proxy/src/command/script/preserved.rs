@@ -3,12 +3,11 @@
 //! They are kept by user because a front can read the description of its session, and must not learn the
 //! scripts of other users.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::{Bytes, BytesMut};
 use infinicache_host::hash::HashMap;
 use infinicache_resp::request;
 use infinicache_script::{Digest, Script};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Bytes of scripts that a session can carry: half of its description.
 const MOST: usize = 32 << 10;
@@ -60,6 +59,6 @@ impl PreservedScripts {
     }
 
     fn users(&self) -> MutexGuard<'_, HashMap<Bytes, Option<UserScripts>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

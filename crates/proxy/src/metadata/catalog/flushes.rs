@@ -1,11 +1,12 @@
 //! Flushes that have taken effect, but whose values are still being deleted.
 
 use std::sync::{
-    Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
 use infinicache_wire::Version;
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::object::Object;
 use crate::internal_key::FlushScope;
@@ -45,11 +46,11 @@ impl Flushes {
     }
 
     pub(super) fn all(&self) -> RwLockReadGuard<'_, Vec<Arc<Flush>>> {
-        self.all.read().unwrap_or_else(PoisonError::into_inner)
+        self.all.read()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Vec<Arc<Flush>>)) {
-        let mut all = self.all.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.write();
         change(&mut all);
         self.are_some.store(!all.is_empty(), SeqCst);
     }

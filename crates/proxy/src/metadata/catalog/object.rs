@@ -9,7 +9,7 @@ use std::{
     fmt,
     hash::{Hash, Hasher},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
 };
@@ -19,6 +19,7 @@ use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::{label, recovered_state::RecoveredObject};
 use infinicache_tiers::ExternalCopy;
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
@@ -330,7 +331,7 @@ impl Object {
     }
 
     fn holders(&self) -> MutexGuard<'_, Box<[MemberId]>> {
-        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holders.lock()
     }
 }
 

@@ -3,13 +3,14 @@
 use std::{
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
 };
 
 use infinicache_tiers::{Backup, ExternalCopy};
 use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, MutexGuard};
 
 /// By default, on the nodes alone.
 ///
@@ -120,6 +121,6 @@ impl Residence {
     }
 
     fn lock_copy(&self) -> MutexGuard<'_, Option<Arc<ExternalCopy>>> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+        self.copy.lock()
     }
 }
