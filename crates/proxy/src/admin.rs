@@ -1,6 +1,5 @@
 //! What operators see: probes, metrics, a report and the status page over HTTP.
 
-mod report;
 pub(crate) mod throughput;
 
 use std::{fmt::Write, sync::Arc};
@@ -12,18 +11,22 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use infinicache_daemon::{pages::status, process_metrics};
-use infinicache_engine::Pool;
+use infinicache_daemon::{exposition, pages::status, process_metrics};
 use infinicache_host::watch;
 use infinicache_wire::{
     Secret,
     cache_report::{CacheReport, ThroughputSample},
     control::NodeState,
 };
+use prometheus_client::registry::Registry;
 
 use crate::{
-    cache::Cache, certificate::Certificate, command::SlowLog, metadata::TenantUsage,
-    tenant::Prefix, upkeep::repair_queue::RepairQueue,
+    cache::Cache,
+    certificate::Certificate,
+    command::{SlowLog, metrics::Metrics as RedisMetrics},
+    deprecated,
+    metadata::TenantUsage,
+    pool::Nodes,
 };
 
 /// How many slow commands a report has.
@@ -33,7 +36,8 @@ const SLOW_COMMANDS: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Admin {
     pub(crate) cache: Cache,
-    pub(crate) repair_queue: Arc<RepairQueue>,
+    pub(crate) nodes: Nodes,
+    pub(crate) redis_metrics: Arc<RedisMetrics>,
     /// The fastest pace of repair.
     pub(crate) repair_bytes_per_second: u64,
     /// That of the pool.
@@ -56,7 +60,7 @@ pub(crate) fn routes(admin: Admin) -> Router {
 
 /// Whether clients are answered.
 async fn ready(State(admin): State<Admin>) -> Response {
-    match report::closed(&admin.cache) {
+    match admin.cache.closed_reason() {
         None => "ready\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
@@ -71,14 +75,18 @@ async fn show(State(admin): State<Admin>) -> Response {
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {
-    admin.refresh();
-    let text = admin.cache.metrics().render(|text| {
-        admin.nodes(text);
-        admin.tenants(text);
-        text.extend(admin.certificate.as_ref().map(Certificate::metrics));
-        *text += &process_metrics();
-    });
-    infinicache_daemon::pages::metrics(text)
+    let mut registry = Registry::with_prefix("infinicache_proxy");
+    admin.redis_metrics.register(&mut registry);
+    admin.cache.register_metrics(&mut registry);
+    admin.cache.refresh_metrics(admin.repair_bytes_per_second);
+    admin.nodes.register_metrics(&mut registry);
+    admin.nodes.refresh_metrics();
+    let mut text = exposition::text(&registry);
+    admin.nodes(&mut text);
+    admin.tenants(&mut text);
+    text.extend(admin.certificate.as_ref().map(Certificate::metrics));
+    text += &process_metrics();
+    infinicache_daemon::pages::metrics(deprecated::METRICS.add_to(&text))
 }
 
 impl Admin {
@@ -87,41 +95,15 @@ impl Admin {
             key: self.secret.fingerprint(),
             throughput: self.throughput.borrow(),
             slow_commands: self.slow_log.report(SLOW_COMMANDS),
-            ..report::report(&self.cache, &self.repair_queue)
+            idle_seconds: self.redis_metrics.idle_time().as_secs(),
+            ..self.cache.report()
         }
-    }
-
-    /// Reads the gauges off what they measure.
-    fn refresh(&self) {
-        let (cache, budget) = (&self.cache, self.cache.budget());
-        let figures = cache.metrics().figures();
-        let all = cache.metadata().catalog.tally(&Prefix::default());
-        figures.objects.set(all.keys() as i64);
-        figures.object_bytes.set(all.bytes);
-        let tiers = &cache.metrics().tiers;
-        tiers.parked.set(all.parked);
-        tiers
-            .store_failing
-            .set(tiers.requests.store_failure().is_some().into());
-        let is_full = cache.metadata().log.as_ref().is_some_and(|it| it.is_full());
-        tiers.store_full.set(is_full.into());
-        figures.degraded.set(self.repair_queue.len() as i64);
-        figures.open_writes.set(cache.writes().open().len() as i64);
-        figures.small_values.set(cache.hot_cache().bytes());
-        figures.buffer_used.set(budget.used() as i64);
-        figures.buffer_capacity.set(budget.capacity() as i64);
-        let upkeep = cache.metrics().upkeep();
-        upkeep.to_repair(self.repair_queue.bytes(), self.repair_bytes_per_second);
-        let view = cache.nodes().membership().view();
-        let (is_leader, tombstone) = (cache.is_open().is_ok(), cache.metadata().tombstones.len());
-        let counters = cache.metrics().membership();
-        counters.refresh(view, is_leader, tombstone);
     }
 
     /// What each tenant has, and may have: there are no more than users may be
     /// [divided](crate::tenant) into.
     fn tenants(&self, text: &mut String) {
-        let tenants = self.cache.metadata().tenants();
+        let tenants = self.cache.tenants();
         let mut family =
             |name: &str, kind: &str, help: &str, value: &dyn Fn(&TenantUsage) -> Option<u64>| {
                 describe(text, name, kind, help);
@@ -166,7 +148,7 @@ impl Admin {
             NodeState::Draining,
             NodeState::Lost,
         ];
-        let states = self.cache.nodes().list().states();
+        let states = self.nodes.list().states();
         let name = "infinicache_proxy_nodes";
         describe(text, name, "gauge", "Nodes of the pool by state");
         for state in STATES {
@@ -177,7 +159,7 @@ impl Admin {
             );
         }
 
-        let nodes = self.cache.nodes();
+        let nodes = &self.nodes;
         let members: Vec<_> = nodes
             .members()
             .all()

@@ -61,7 +61,7 @@ use infinicache_engine::{
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
 use infinicache_membership::Epoch;
-use infinicache_tiers::Log;
+use infinicache_tiers::{Log, TierMetrics};
 use infinicache_wire::{
     MemberId, Request, Version, WriteId,
     control::{Opened, Placed, ProxyStatus},
@@ -98,6 +98,7 @@ use crate::{
     metrics::Metrics,
     policies::Policies,
     pool::Nodes,
+    upkeep::repair_queue::RepairQueue,
 };
 
 /// Objects that are removed in one go when there are many.
@@ -126,16 +127,24 @@ pub(crate) struct Settings {
     pub(crate) policies: Arc<Policies>,
     /// That of the backing store.
     pub(crate) log: Option<Arc<Log>>,
+    /// The metrics that `log` and the origins of `policies` count their requests in.
+    pub(crate) tier_metrics: TierMetrics,
+    /// The limit on memory for values in transit.
+    pub(crate) buffer_bytes: usize,
 }
 
-/// The cache. Clones are handles to the same.
-///
-/// One that [holds](Self::hold) keys may change them as if it were alone. One with a [`Migration`]
-/// opens its writes as that.
+/// A handle to the cache. Clones share the same cache.
 #[derive(Clone)]
-pub(crate) struct Cache(Arc<CacheParts>, HeldKeys, Option<Migration>);
+pub(crate) struct Cache {
+    shared: Arc<Shared>,
+    /// The key locks that this handle [holds](Self::hold).
+    held: HeldKeys,
+    /// Set if the writes of this handle rewrite an existing value.
+    migration: Option<Migration>,
+}
 
-struct CacheParts {
+struct Shared {
+    repair_queue: Arc<RepairQueue>,
     settings: Settings,
     nodes: Nodes,
     metadata: Arc<Metadata>,
@@ -153,15 +162,13 @@ struct CacheParts {
 }
 
 impl Cache {
-    pub(crate) fn new(
-        settings: Settings,
-        nodes: Nodes,
-        budget: Budget,
-        latencies: Arc<LatencyTracker>,
-        metrics: Arc<Metrics>,
-        reclaimer: Arc<GcQueue>,
-        tombstones: Arc<Tombstones>,
-    ) -> Self {
+    /// Creates an empty cache on `nodes`. Nothing runs until its tasks are spawned.
+    pub(crate) fn new(settings: Settings, nodes: Nodes) -> Self {
+        let latencies = nodes.latencies().clone();
+        let budget = Budget::new(settings.buffer_bytes);
+        let metrics = Arc::new(Metrics::new(settings.tier_metrics.clone()));
+        let tombstones = Arc::new(Tombstones::default());
+        let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
         let hot_cache = Arc::new(HotCache::new(
             settings.small_value,
             settings.hot_cache_bytes,
@@ -243,7 +250,8 @@ impl Cache {
             membership,
             deletes: deletes.clone(),
         };
-        let parts = CacheParts {
+        let shared = Shared {
+            repair_queue: Arc::default(),
             settings,
             nodes,
             metadata,
@@ -259,65 +267,96 @@ impl Cache {
             metrics,
             reclaimer,
         };
-        Self(Arc::new(parts), HeldKeys::default(), None)
+        Self {
+            shared: Arc::new(shared),
+            held: HeldKeys::default(),
+            migration: None,
+        }
     }
 
     /// The same cache, in which no other caller changes `keys` until the answer and its clones are
     /// dropped.
     pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
-        let held = self.0.metadata.key_locks.hold(keys, &self.1).await;
-        Self(self.0.clone(), held, None)
+        let held = self.shared.metadata.key_locks.hold(keys, &self.held).await;
+        self.with_locks(held)
     }
 
     /// Like [`Self::hold`], for a sequence of commands whose intermediate values no reader may see.
     pub(crate) async fn isolate(&self, keys: &[Bytes]) -> Self {
-        let held = self.0.metadata.key_locks.isolate(keys, &self.1).await;
-        Self(self.0.clone(), held, None)
+        let held = self
+            .shared
+            .metadata
+            .key_locks
+            .isolate(keys, &self.held)
+            .await;
+        self.with_locks(held)
+    }
+
+    /// Returns a handle that holds no locks, for work that outlives a command.
+    pub(crate) fn without_locks(&self) -> Self {
+        self.with_locks(HeldKeys::default())
+    }
+
+    fn with_locks(&self, held: HeldKeys) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            held,
+            migration: None,
+        }
+    }
+
+    /// Returns a version that no value has had.
+    pub(crate) fn next_version(&self) -> Version {
+        self.shared.commits.next_version()
+    }
+
+    pub(crate) fn repair_queue(&self) -> &Arc<RepairQueue> {
+        &self.shared.repair_queue
     }
 
     pub(crate) fn settings(&self) -> &Settings {
-        &self.0.settings
+        &self.shared.settings
     }
 
     pub(crate) fn nodes(&self) -> &Nodes {
-        &self.0.nodes
+        &self.shared.nodes
     }
 
     pub(crate) fn metadata(&self) -> &Metadata {
-        &self.0.metadata
+        &self.shared.metadata
     }
 
     pub(crate) fn writes(&self) -> &Writes {
-        &self.0.writes
+        &self.shared.writes
     }
 
     pub(crate) fn deletes(&self) -> &Deletes {
-        &self.0.deletes
+        &self.shared.deletes
     }
 
     pub(crate) fn holders(&self) -> &ChunkHolders {
-        &self.0.holders
+        &self.shared.holders
     }
 
     pub(crate) fn reconciler(&self) -> &Reconciler {
-        &self.0.reconciler
+        &self.shared.reconciler
     }
 
     pub(crate) fn reclaimer(&self) -> &Arc<GcQueue> {
-        &self.0.reclaimer
+        &self.shared.reclaimer
     }
 
     pub(crate) fn hot_cache(&self) -> &HotCache {
-        &self.0.hot_cache
+        &self.shared.hot_cache
     }
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
-        &self.0.metrics
+        &self.shared.metrics
     }
 
     /// The keys that this handle holds.
     pub(crate) fn held(&self) -> &HeldKeys {
-        &self.1
+        &self.held
     }
 
     /// Sends a value to the nodes; it becomes the one of its key at [`Upload::commit`]. The terms of
@@ -329,7 +368,7 @@ impl Cache {
         blind: bool,
         source: impl Source,
     ) -> Result<Upload<Self>, Error> {
-        let metrics = self.0.metrics.clone();
+        let metrics = self.shared.metrics.clone();
         let source = MeteredSource { source, metrics };
         if blind {
             overwrite(self, key, Some(size), source).await
@@ -345,15 +384,15 @@ impl Cache {
     /// [`Closed`] while it does not know what there is, or whether it is still leading.
     pub(crate) fn is_open(&self) -> Result<(), Closed> {
         let is_unread = self
-            .0
+            .shared
             .metadata
             .log
             .as_ref()
             .is_some_and(|log| !log.is_open());
-        if is_unread || self.0.nodes.prepare_phase().is_recovering() {
+        if is_unread || self.shared.nodes.prepare_phase().is_recovering() {
             return Err(Closed::Loading);
         }
-        if self.0.nodes.lease().may_answer() {
+        if self.shared.nodes.lease().may_answer() {
             Ok(())
         } else {
             Err(Closed::OutOfTouch)
@@ -366,33 +405,38 @@ impl Cache {
     ///
     /// [`Error::TimedOut`] if it is not known whether it is gone for good.
     pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
-        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
-        self.0.metadata.admit_change(key).await?;
+        let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.shared.metadata.admit_change(key).await?;
         // They would be found when this one is gone.
         if !fail_point("tombstones_stay_covered") {
-            self.0.deletes.until_done(key).await?;
+            self.shared.deletes.until_done(key).await?;
         }
-        let found = self.0.metadata.find(key);
+        let found = self.shared.metadata.find(key);
         let removed = match &found {
-            Some(ObjectRef(object)) if self.0.metadata.catalog.remove(object, Change::Deleted) => {
+            Some(ObjectRef(object))
+                if self.shared.metadata.catalog.remove(object, Change::Deleted) =>
+            {
                 let disposal = ChunkDisposal::of(object);
-                self.0.deletes.delete(object, "deleted", disposal).await?;
+                self.shared
+                    .deletes
+                    .delete(object, "deleted", disposal)
+                    .await?;
                 true
             }
             _ => {
                 // The store may outlive all that know the time: what has expired goes there too.
-                let (catalog, deletes) = (&self.0.metadata.catalog, &self.0.deletes);
+                let (catalog, deletes) = (&self.shared.metadata.catalog, &self.shared.deletes);
                 if let Some(expired) = catalog
                     .peek(key)
                     .filter(|it| catalog.remove(it, Change::Expired))
                 {
                     deletes.delete_in_background(&expired, "expired");
                 }
-                self.0.metadata.until_logged(key).await?;
+                self.shared.metadata.until_logged(key).await?;
                 false
             }
         };
-        self.0.quorum.confirm_lease().await?;
+        self.shared.quorum.confirm_lease().await?;
         Ok(removed)
     }
 
@@ -404,37 +448,37 @@ impl Cache {
     ///
     /// [`Error::TimedOut`] if it is not known whether members have it for good.
     pub(crate) async fn set_expiry(&self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Error> {
-        if at_ms.is_some_and(|at| at <= self.0.metadata.now_ms()) {
+        if at_ms.is_some_and(|at| at <= self.shared.metadata.now_ms()) {
             return self.delete(key).await;
         }
-        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
-        self.0.metadata.admit_change(key).await?;
-        let Some(ObjectRef(object)) = self.0.metadata.find(key) else {
+        let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.shared.metadata.admit_change(key).await?;
+        let Some(ObjectRef(object)) = self.shared.metadata.find(key) else {
             // A later run may know of one: it took a while until this command had the key's lock.
-            self.0.quorum.confirm_lease().await?;
+            self.shared.quorum.confirm_lease().await?;
             return Ok(false);
         };
         // They would be found when this one has expired.
         if !fail_point("tombstones_stay_covered") {
-            self.0.deletes.until_done(key).await?;
+            self.shared.deletes.until_done(key).await?;
         }
-        self.0.metadata.catalog.set_expiry(&object, at_ms);
+        self.shared.metadata.catalog.set_expiry(&object, at_ms);
         let expiry = object.expiration().entry();
         let request = |index| Request::Expire {
             chunk: object.chunk(usize::from(index)),
             expiry,
         };
         if !fail_point("expiry_acknowledged") {
-            self.0.deletes.change(&object, request).await?;
+            self.shared.deletes.change(&object, request).await?;
         }
-        self.0.metadata.until_logged(key).await?;
-        self.0.quorum.confirm_lease().await?;
+        self.shared.metadata.until_logged(key).await?;
+        self.shared.quorum.confirm_lease().await?;
         Ok(true)
     }
 
     /// Removes what has expired; whether there may be more.
     pub(crate) fn expire(&self) -> bool {
-        let metadata = &self.0.metadata;
+        let metadata = &self.shared.metadata;
         // Earlier values would be found in its place until they are gone.
         let may_go = |object: &Object| {
             !metadata.may_cover(object.key()) || fail_point("tombstones_stay_covered")
@@ -442,20 +486,10 @@ impl Cache {
         let now_ms = metadata.now_ms();
         let expired = metadata.catalog.expire(now_ms, BATCH, may_go);
         for object in &expired {
-            self.0.deletes.delete_in_background(object, "expired");
+            self.shared.deletes.delete_in_background(object, "expired");
         }
         expired.len() == BATCH
     }
-}
-
-/// The same cache without the keys that a command holds, for work that outlives the command.
-pub(crate) fn holding_nothing(cache: &Cache) -> Cache {
-    Cache(cache.0.clone(), HeldKeys::default(), None)
-}
-
-/// A version that no value has had.
-pub(crate) fn next_version(cache: &Cache) -> Version {
-    cache.0.commits.next_version()
 }
 
 /// Why the cache does not answer.
@@ -472,19 +506,19 @@ impl Pool for Cache {
     type Value = ObjectRef;
 
     fn link(&self, member: MemberId) -> Option<MuxLink> {
-        self.0.nodes.availability().link(member)
+        self.shared.nodes.availability().link(member)
     }
 
     fn budget(&self) -> &Budget {
-        &self.0.budget
+        &self.shared.budget
     }
 
     fn latencies(&self) -> &LatencyTracker {
-        &self.0.latencies
+        &self.shared.latencies
     }
 
     fn note(&self, incident: Incident) {
-        let nodes = &self.0.nodes;
+        let nodes = &self.shared.nodes;
         let node = |member| {
             Some(
                 nodes
@@ -502,7 +536,7 @@ impl Pool for Cache {
             }
             Incident::Degraded | Incident::Hedged => {}
         }
-        self.0.metrics.incident(incident);
+        self.shared.metrics.incident(incident);
     }
 
     fn commits_in_order(&self) -> bool {
@@ -510,30 +544,30 @@ impl Pool for Cache {
     }
 
     fn full_stripe(&self) -> usize {
-        self.0.settings.code.data() * infinicache_erasure::UNIT_MAX
+        self.shared.settings.code.data() * infinicache_erasure::UNIT_MAX
     }
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let key = Bytes::copy_from_slice(key);
-        if let Some(migration) = self.2 {
-            return Box::pin(self.0.writes.open_migration(key, size, migration)).await;
+        if let Some(migration) = self.migration {
+            return Box::pin(self.shared.writes.open_migration(key, size, migration)).await;
         }
-        self.0
+        self.shared
             .writes
             .open_on(key, size, blind, RoomFor::Arrived, &[])
             .await
     }
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        self.0.writes.ensure_capacity(write, bytes).await
+        self.shared.writes.ensure_capacity(write, bytes).await
     }
 
     async fn reserve_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        self.0.writes.take_unused(write, bytes)
+        self.shared.writes.take_unused(write, bytes)
     }
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        self.0.writes.substitute(write, index).await
+        self.shared.writes.substitute(write, index).await
     }
 
     async fn commit(
@@ -542,10 +576,13 @@ impl Pool for Cache {
         size: u64,
         terms: &Terms,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
-        self.0.commits.commit(write, size, terms, &self.1).await
+        self.shared
+            .commits
+            .commit(write, size, terms, &self.held)
+            .await
     }
 
     fn abort(&self, write: WriteId) {
-        self.0.writes.give_up(write);
+        self.shared.writes.give_up(write);
     }
 }

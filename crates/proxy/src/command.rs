@@ -25,8 +25,10 @@ mod hub;
 mod invoke;
 mod key_flags;
 mod large_keys;
+pub(crate) mod metrics;
 mod named_keys;
 mod observe;
+pub(crate) mod observer;
 mod outcome;
 mod pattern;
 mod permit;
@@ -113,7 +115,7 @@ pub(crate) use front::{
     expect_peer, give_up_refused, is_of_peer, limit_unknown,
     turn::{leave, run},
 };
-pub(crate) use observe::{CommandRecord, CommandResult, Observe};
+pub(crate) use observe::Observe;
 pub(crate) use reply::Flow;
 pub(crate) use session::{Next, RedisSession, ServerContext};
 pub(crate) use slow_log::SlowLog;

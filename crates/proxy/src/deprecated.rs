@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use infinicache_daemon::{deprecated::MetricAliases, parse_duration};
-use infinicache_wire::control::Located;
-use serde::Serialize;
 
 /// The former names of the proxy's metrics and labels.
 #[rustfmt::skip]
@@ -42,16 +40,6 @@ pub(crate) const METRICS: MetricAliases = MetricAliases {
         ("infinicache_proxy_wakes_total", "result", "reason"),
     ],
 };
-
-/// The reply to `IC.LOCATE`, with the field that `ttl_ms` replaced.
-#[derive(Serialize)]
-pub(crate) struct LocatedWithExpiry {
-    #[serde(flatten)]
-    pub(crate) located: Located,
-    /// When the value expires, in milliseconds since 1970.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expires_at: Option<u64>,
-}
 
 /// Flags that were renamed. They are separate arguments, because a clap alias has no variable.
 #[derive(Clone, Debug)]

@@ -27,6 +27,8 @@ mod admit;
 mod availability;
 mod departures;
 mod events;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod inherit;
 mod leader_record;
 mod lease;
@@ -37,6 +39,7 @@ mod member_link;
 pub(crate) mod member_memory;
 mod members;
 mod membership;
+mod metrics;
 mod node_list;
 mod observe;
 mod observed_state;
@@ -52,7 +55,7 @@ mod shortage;
 mod step_down;
 mod suspicion;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod ticks;
 mod wake;
 mod wake_attempt;
@@ -61,6 +64,7 @@ pub(crate) mod wake_sessions;
 use std::sync::Arc;
 
 use infinicache_engine::LatencyTracker;
+use prometheus_client::registry::Registry;
 
 use self::{
     actions::Actions, admit::Admission, availability::Availability, departures::Departures,
@@ -75,6 +79,7 @@ pub(crate) use self::{
     members::Members,
     membership::{Membership, voters},
     observed_state::Observed,
+    routes::ROUTE_LIFETIME,
     settings::Settings,
     step_down::StepDown,
     ticks::HELD_UP,
@@ -83,7 +88,7 @@ pub use self::{
     pre_vote::{PreVote, pre_vote},
     settings::NodeAddress,
 };
-use crate::{metrics::Metrics, pool_clock::PoolClock};
+use crate::pool_clock::PoolClock;
 
 /// The nodes of the pool, by their parts. Clones are handles to the same.
 #[derive(Clone, Debug)]
@@ -104,13 +109,8 @@ struct PoolParts {
 
 impl Nodes {
     /// The nodes at `addresses`, all asleep as far as is known.
-    pub(crate) fn new(
-        settings: Settings,
-        addresses: Vec<NodeAddress>,
-        latencies: Arc<LatencyTracker>,
-        metrics: Arc<Metrics>,
-    ) -> Self {
-        let records = Records::new(settings, addresses, latencies, metrics);
+    pub(crate) fn new(settings: Settings, addresses: Vec<NodeAddress>) -> Self {
+        let records = Records::new(settings, addresses, Arc::default(), Arc::default());
         let actions = records.actions();
         let observer = records.observer(&actions);
         let termination = Arc::<Termination>::default();
@@ -131,6 +131,26 @@ impl Nodes {
     /// Tells the time to all of it, until this run has to end.
     pub(crate) async fn live(self) {
         self.0.ticker.run().await;
+    }
+
+    /// Adds the pool's metrics to `registry`.
+    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
+        self.0.records.metrics.register(registry);
+    }
+
+    /// Updates the pool's gauges. Call it before encoding the registry.
+    pub(crate) fn refresh_metrics(&self) {
+        self.0.records.metrics.set_view(self.membership().view());
+    }
+
+    /// Counts a Kubernetes watch that failed.
+    pub(crate) fn record_watch_failure(&self, reason: &'static str) {
+        self.0.records.metrics.watch_failed(reason);
+    }
+
+    /// Returns the recent response times of members.
+    pub(crate) fn latencies(&self) -> &Arc<LatencyTracker> {
+        &self.0.records.latencies
     }
 
     /// The pool's clock.

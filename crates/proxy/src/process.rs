@@ -1,10 +1,8 @@
 //! The process: what is started, in order, and how it ends.
 
-mod background_tasks;
 mod ports;
 mod settings;
 mod term;
-mod tier_tasks;
 
 use std::{
     future::Future,
@@ -15,17 +13,16 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
-use infinicache_engine::{Budget, LatencyTracker};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
 use infinicache_platform::Watched;
 use infinicache_socket::{Listener, entrance::Entrance};
-use infinicache_wire::{Secret, control::ProxyStatus};
+use infinicache_wire::Secret;
 use tokio::time;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
-use self::{background_tasks::BackgroundTasks, ports::NodePort};
+use self::ports::NodePort;
 pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
@@ -34,25 +31,18 @@ use crate::{
     access_options::Access,
     admin,
     cache::Cache,
-    command::{ServerContext, SlowLog},
+    command::{ServerContext, SlowLog, metrics::Metrics as RedisMetrics, observer::RedisObserver},
     config::Config,
     connection_limit,
-    gc_queue::GcQueue,
-    metadata::tombstones::Tombstones,
-    metrics::Metrics,
+    keyspace::Keyspace,
     pool::{self, Nodes},
-    rate_limiter::RateLimiter,
-    recovery,
-    redis_adapter::{Keyspace, RedisObserver, ToRelay},
-    server, tiers,
-    upkeep::{self, repair_queue::RepairQueue},
+    relay::ToRelay,
+    server,
+    tasks::BackgroundTasks,
 };
 
 /// How often a replica hears of its term at least.
 const REPORT: Duration = Duration::from_millis(100);
-
-/// Repairs that run at once.
-const PARALLEL_REPAIRS: u64 = 2;
 
 /// Runs a proxy until `shutdown` completes. Both are boxed, so that the proxy is compiled with this
 /// crate, and not again with each program that runs it.
@@ -104,35 +94,39 @@ async fn serve(
     let access = config.access.load()?;
     let max_connections = connection_limit::affordable(&config, files::limit());
 
-    let (cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
-    let queue = Arc::new(RepairQueue::default());
+    let (nodes, cache, node_listener) = bind_pool(&config, code, &secret, term.as_ref()).await?;
     if let Some(timeouts) = settings::prepare_timeouts(&config, term.is_some()) {
-        recovery::prepare(&cache, config.nodes.len(), timeouts);
+        cache.prepare_recovery(config.nodes.len(), timeouts);
     }
     let mut tasks = BackgroundTasks::default();
-    follow_cache(&mut tasks, &cache, &queue);
+    cache.spawn_housekeeping(&mut tasks);
     tasks.spawn(config.secret.clone().follow(secret.clone()));
-    run_pool(&mut tasks, cache.nodes(), node_listener);
+    run_pool(&mut tasks, &nodes, node_listener);
     let inherited = term.as_ref().map(|it| it.inherited.clone());
     let inherited = inherited.unwrap_or_default();
-    discover(&mut tasks, &cache, watched, &inherited);
-    let open = recover(&mut tasks, &config, &cache, inherited.keys);
-    run_upkeep(&mut tasks, &config, &cache, &queue);
-    let tiers = tier_tasks::start(&mut tasks, &config, &cache);
-    let shown = shown(&mut tasks, &config, &cache, queue, &secret);
-    let slow_log = shown.slow_log.clone();
+    discover(&mut tasks, &nodes, watched, &inherited);
+    let (first_look, checkpoint_every) =
+        (settings::first_look(&config), config.tiers.checkpoint_every);
+    let open = cache.spawn_recovery(&mut tasks, first_look, checkpoint_every, inherited.keys);
+    cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
+    let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
+    let shown = shown(&mut tasks, &config, &nodes, &cache, &secret);
+    let (slow_log, metrics) = (shown.slow_log.clone(), shown.redis_metrics.clone());
     let admin = Admin::start(shown, &ports, term.as_ref());
 
     let (shutdown, term) = (shutdown.shared(), term.map(Arc::new));
     if let Some(term) = &term
-        && let Some(ended) = begin_term(&mut tasks, term, &cache, open, shutdown.clone()).await
+        && let Some(ended) =
+            begin_term(&mut tasks, term, &nodes, &cache, open, shutdown.clone()).await
     {
         return ended;
     }
     log_serving(&config, &ports, code)?;
-    follow_access(&mut tasks, &cache, &access, &ports, term.is_some());
+    follow_access(&mut tasks, metrics.clone(), &access, &ports, term.is_some());
     let clients = Clients {
+        nodes: &nodes,
         cache: &cache,
+        metrics,
         config: &config,
         max_connections,
         secret,
@@ -144,7 +138,7 @@ async fn serve(
     };
     let resigning = async {
         tiers.finish().await;
-        resign(&cache, tasks, term.as_deref()).await;
+        resign(&nodes, &cache, tasks, term.as_deref()).await;
     };
     tokio::select! {
         biased;
@@ -171,12 +165,16 @@ async fn bind_pool(
     code: Code,
     secret: &Secret,
     term: Option<&Term>,
-) -> anyhow::Result<(Cache, Listener)> {
+) -> anyhow::Result<(Nodes, Cache, Listener)> {
     let witness = term.map(|it| it.witness.clone());
     let proxies = term.map(|it| it.proxies.clone());
     let node_port = NodePort::bind(config).await?;
     let pool = settings::pool(config, code, secret, node_port.advertise, witness)?;
-    Ok((cache(config, code, pool, proxies)?, node_port.listener))
+    let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
+    let settings = settings::cache(config, code, pool.epoch.clone(), proxies)?;
+    let nodes = Nodes::new(pool, config.nodes.clone());
+    let cache = Cache::new(settings, nodes.clone());
+    Ok((nodes, cache, node_port.listener))
 }
 
 /// Follows the term of a replica, and waits until the cache is `open`; how the run ended, if it did
@@ -184,16 +182,17 @@ async fn bind_pool(
 async fn begin_term(
     tasks: &mut BackgroundTasks,
     term: &Arc<Term>,
+    nodes: &Nodes,
     cache: &Cache,
     open: CancellationToken,
     shutdown: impl Future<Output = ()>,
 ) -> Option<anyhow::Result<()>> {
-    tasks.spawn(follow_term(term.clone(), cache.clone()));
-    tasks.spawn(term::end_when_fenced(cache.nodes().clone()));
+    tasks.spawn(follow_term(term.clone(), nodes.clone(), cache.clone()));
+    tasks.spawn(term::end_when_fenced(nodes.clone()));
     tokio::select! {
         biased;
         () = shutdown => Some(Ok(())),
-        why = cache.nodes().termination().over() => Some(Err(why.into())),
+        why = nodes.termination().over() => Some(Err(why.into())),
         () = open.cancelled() => None,
     }
 }
@@ -209,12 +208,11 @@ fn log_serving(config: &Config, ports: &Ports, code: Code) -> anyhow::Result<()>
 /// Users and the certificate are kept as their files are.
 fn follow_access(
     tasks: &mut BackgroundTasks,
-    cache: &Cache,
+    metrics: Arc<RedisMetrics>,
     access: &Access,
     ports: &Ports,
     beside_others: bool,
 ) {
-    let metrics = cache.metrics().clone();
     let told = move |is_followed| metrics.users_followed(is_followed);
     tasks.spawn(access.clone().follow(told));
     // A replica does so itself, whether it leads or not.
@@ -223,106 +221,23 @@ fn follow_access(
     }
 }
 
-/// Finds out what there is, if that has to be done, and goes on telling the witness who leads, and the
-/// backing store what changes. Cancelled once the cache is open.
-fn recover(
-    tasks: &mut BackgroundTasks,
-    config: &Config,
-    cache: &Cache,
-    keys_before: Option<u64>,
-) -> CancellationToken {
-    let open = CancellationToken::new();
-    let (cache, opened) = (cache.clone(), open.clone());
-    let (first_look, checkpoint_every) =
-        (settings::first_look(config), config.tiers.checkpoint_every);
-    tasks.spawn(async move {
-        let mut uncounted = None;
-        if cache.nodes().prepare_phase().is_recovering() {
-            uncounted = recovery::run(cache.clone(), first_look, keys_before).await;
-        }
-        let log_read = opened.clone();
-        let losses = async {
-            if let Some(losses) = uncounted {
-                log_read.cancelled().await;
-                losses.count(&cache);
-            }
-        };
-        let log = async {
-            let Some(log) = &cache.metadata().log else {
-                return opened.cancel();
-            };
-            let why = tiers::load::run(&cache, log, checkpoint_every, opened).await;
-            cache.nodes().termination().end(why);
-        };
-        let record = async {
-            if let Some(record) = cache.nodes().leader_record() {
-                record.keep().await;
-            }
-        };
-        tokio::join!(log, losses, record);
-    });
-    open
-}
-
 /// Tells a replica what becomes of its term, until it resigns.
-async fn follow_term(term: Arc<Term>, cache: Cache) {
-    let mut changes = cache.nodes().membership().changes();
-    while !cache.nodes().lease().has_resigned() {
+async fn follow_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
+    let mut changes = nodes.membership().changes();
+    while !nodes.lease().has_resigned() {
         changes.mark_unchanged();
-        term.report(&cache);
+        term.report(&nodes, &cache);
         let _ = time::timeout(REPORT, changes.changed()).await;
     }
 }
 
 /// Gives up the lead, and all work. Peers hear of it after the members, which would refuse them before.
-async fn resign(cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
-    cache.nodes().resign().await;
+async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
+    nodes.resign().await;
     drop(tasks);
     if let Some(term) = term {
-        term.report(cache);
+        term.report(nodes, cache);
     }
-}
-
-/// The cache over its pool, with nothing at work yet. Beside others it knows of all `proxies`.
-fn cache(
-    config: &Config,
-    code: Code,
-    pool: pool::Settings,
-    proxies: Option<watch::Receiver<Vec<ProxyStatus>>>,
-) -> anyhow::Result<Cache> {
-    let metrics = Arc::new(Metrics::new());
-    let latencies = Arc::new(LatencyTracker::default());
-    let proxies = proxies.unwrap_or_else(|| watch::channel(Vec::new()).1);
-    let settings = settings::cache(
-        config,
-        code,
-        pool.epoch.clone(),
-        proxies,
-        &metrics.tiers.requests,
-    )?;
-    let addresses = config.nodes.clone();
-    let nodes = Nodes::new(pool, addresses, latencies.clone(), metrics.clone());
-    let members = nodes.members().clone();
-    let tombstones = Arc::new(Tombstones::default());
-    Ok(Cache::new(
-        settings,
-        nodes,
-        Budget::new(usize::try_from(config.buffer_bytes.0)?),
-        latencies,
-        metrics,
-        Arc::new(GcQueue::new(members, tombstones.clone())),
-        tombstones,
-    ))
-}
-
-/// What objects leave behind is done, what happens to members is followed, what is idle ends.
-fn follow_cache(tasks: &mut BackgroundTasks, cache: &Cache, queue: &Arc<RepairQueue>) {
-    use upkeep::background;
-    tasks.spawn(background::run_gc_tasks(cache.clone(), queue.clone()));
-    tasks.spawn(background::follow_nodes(cache.clone()));
-    tasks.spawn(background::expire_idle(cache.clone()));
-    tasks.spawn(background::finish_flushes(cache.clone()));
-    tasks.spawn(upkeep::parts::run(cache.clone()));
 }
 
 /// Time passes for nodes, and they may dial.
@@ -334,74 +249,38 @@ fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
 /// What the platform tells of nodes is taken in.
 fn discover(
     tasks: &mut BackgroundTasks,
-    cache: &Cache,
+    nodes: &Nodes,
     watched: Option<Watched>,
     inherited: &PoolSummary,
 ) {
-    let (nodes, metrics) = (cache.nodes().clone(), cache.metrics().clone());
+    let (nodes, failing) = (nodes.clone(), nodes.clone());
     if let Some(watched) = watched {
         nodes.observer().inherit(&inherited.nodes);
         tasks.spawn(watched.run(
-            move |reason| metrics.watch_failed(reason),
+            move |reason| failing.record_watch_failure(reason),
             move |seen| nodes.observer().observe(seen),
         ));
     }
-}
-
-/// Objects are kept whole, and the pool no larger than it has to be.
-fn run_upkeep(
-    tasks: &mut BackgroundTasks,
-    config: &Config,
-    cache: &Cache,
-    queue: &Arc<RepairQueue>,
-) {
-    let (cache, queue) = (|| cache.clone(), || queue.clone());
-    let limiter = RateLimiter::new(
-        cache().metrics().clone(),
-        config.repair_bytes_per_second.0,
-        PARALLEL_REPAIRS,
-    );
-    for _ in 0..PARALLEL_REPAIRS {
-        let (limiter, reencode_after) = (limiter.clone(), config.reencode_after);
-        tasks.spawn(upkeep::repair::run(
-            cache(),
-            queue(),
-            limiter,
-            reencode_after,
-        ));
-    }
-    let rate = config.evacuation_bytes_per_second.0 / config.evacuations;
-    for _ in 0..config.evacuations {
-        tasks.spawn(upkeep::evacuation::run(cache(), queue(), rate));
-    }
-    let (scale_down, rate) = (
-        settings::scale_down(config),
-        config.rebalance_bytes_per_second.0,
-    );
-    let limiter = (rate > 0).then(|| RateLimiter::new(cache().metrics().clone(), rate, 1));
-    if cache().writes().growth.widths().are_elastic() {
-        tasks.spawn(upkeep::reencode::run(cache(), scale_down, limiter.clone()));
-    }
-    tasks.spawn(upkeep::rebalance::run(cache(), queue(), limiter));
-    tasks.spawn(upkeep::scale_up::run(cache()));
-    tasks.spawn(upkeep::scale_down::run(cache(), scale_down));
-    tasks.spawn(upkeep::pool_deletion::run(cache()));
-    tasks.spawn(upkeep::scrub::run(cache(), config.scrub_bytes_per_second.0));
 }
 
 /// What operators see of the cache.
 fn shown(
     tasks: &mut BackgroundTasks,
     config: &Config,
+    nodes: &Nodes,
     cache: &Cache,
-    repair_queue: Arc<RepairQueue>,
     secret: &Secret,
 ) -> admin::Admin {
     let (samples, throughput) = watch::channel(Vec::new());
-    tasks.spawn(admin::throughput::sample(cache.clone(), samples));
+    tasks.spawn(admin::throughput::sample(
+        cache.clone(),
+        nodes.clone(),
+        samples,
+    ));
     admin::Admin {
         cache: cache.clone(),
-        repair_queue,
+        nodes: nodes.clone(),
+        redis_metrics: Arc::default(),
         repair_bytes_per_second: config.repair_bytes_per_second.0,
         secret: secret.clone(),
         slow_log: Arc::default(),
@@ -444,7 +323,9 @@ impl Admin {
 
 /// The clients of the Redis port.
 struct Clients<'a> {
+    nodes: &'a Nodes,
     cache: &'a Cache,
+    metrics: Arc<RedisMetrics>,
     config: &'a Config,
     max_connections: usize,
     secret: Secret,
@@ -469,13 +350,14 @@ impl Clients<'_> {
         let (cache, config) = (self.cache.clone(), self.config);
         let limits = settings::client_limits(config, self.max_connections);
         let port = entrances[0].listener.local_addr()?.port();
-        let observer = RedisObserver::new(cache.clone(), port, limits);
+        let observer = RedisObserver::new(cache.clone(), self.metrics.clone(), port, limits);
         let context = ServerContext::new(Keyspace::new(cache.clone()), Arc::new(observer));
         let acl_file = access.acl_file();
         let context = context.guarded_by(access.accounts, acl_file);
         let context = context.trusting(self.secret).logging_to(self.slow_log);
         let to_relay = ToRelay {
             cache: cache.clone(),
+            metrics: self.metrics,
             timeouts: settings::timeouts(config),
         };
         let over = OnceLock::new();
@@ -483,9 +365,9 @@ impl Clients<'_> {
             tokio::select! {
                 biased;
                 () = shutdown => {}
-                why = cache.nodes().termination().over() => { over.get_or_init(|| why); }
+                why = self.nodes.termination().over() => { over.get_or_init(|| why); }
             }
-            cache.writes().open().hand_over();
+            cache.begin_handover();
         };
         let limits = settings::server(config, self.max_connections, self.beside_others);
         let answered = async {

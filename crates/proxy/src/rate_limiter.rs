@@ -111,7 +111,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_gets_done_at_any_rate() {
-        let metrics = Arc::new(Metrics::new());
+        let metrics = Arc::new(Metrics::new(Default::default()));
         RateLimiter::new(metrics.clone(), 0, 4)
             .begin()
             .throttle(10)
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_makes_way_while_clients_are_served_and_goes_on_when_they_are_not() {
-        let metrics = Arc::new(Metrics::new());
+        let metrics = Arc::new(Metrics::new(Default::default()));
         let limiter = RateLimiter::new(metrics.clone(), 16_000, 1);
         let began = Instant::now();
         limiter.begin().throttle(16_000).await;

@@ -101,7 +101,7 @@ pub(crate) async fn run(
     };
     open(&cache);
     let elapsed = clock::now() - started;
-    cache.metrics().membership().recovered(recovered, elapsed);
+    cache.metrics().recovery().recovered(recovered, elapsed);
     let Recovered {
         objects,
         degraded,
@@ -150,7 +150,7 @@ async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
 /// Returns what is lost by starting empty.
 async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
     let nodes = cache.nodes();
-    let had_members = cache.metrics().membership().is_without_quorum()
+    let had_members = cache.metrics().recovery().is_without_quorum()
         || nodes.leader_record().is_some_and(|it| it.names_members())
         || keys_before.is_some();
     if !had_members {
@@ -245,7 +245,7 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
             }
             PrepareStatus::Incompatible => return step_down(cache, StepDown::Incompatible).await,
             PrepareStatus::NoQuorum => {
-                cache.metrics().membership().without_quorum();
+                cache.metrics().recovery().without_quorum();
                 error!(
                     event = "recovery_without_quorum",
                     "too few nodes were heard: what the others may hold is lost"

@@ -14,15 +14,17 @@ use std::{io, sync::Arc, time::Duration};
 use infinicache_connection::{ConnectionParts, Error, Timeouts};
 use infinicache_engine::{Budget, NodeLink, Pool, budget::Reservation};
 use infinicache_host::task;
+use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{Decoder, Frame, FrameError, MAX_PAYLOAD, Outbox, Reply, Request};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::{Semaphore, mpsc},
     time,
 };
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::cache::Cache;
+use crate::{cache::Cache, command::metrics::Metrics, server::TakeOver};
 
 /// Payload that one client may have under way, both ways together: what the windows of a few
 /// streams take at once.
@@ -33,6 +35,34 @@ const LEAST_BYTES: usize = 4 * 1024;
 
 /// Answers that may wait to be written.
 const ANSWERS: usize = 64;
+
+/// Gives connections that sent `IC.LINK` to the relay.
+#[derive(Clone)]
+pub(crate) struct ToRelay {
+    pub(crate) cache: Cache,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) timeouts: Timeouts,
+}
+
+impl TakeOver for ToRelay {
+    async fn take_over(
+        self,
+        parts: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
+        draining: CancellationToken,
+    ) {
+        let metrics = self.metrics;
+        metrics.links.inc();
+        let relaying = serve(parts, self.cache, self.timeouts);
+        let ended = draining.run_until_cancelled(relaying).await;
+        if let Some(Err(error)) = ended {
+            debug!(%error, "relayed link ended");
+            if let Some(reason) = error.reason() {
+                metrics.closed(reason);
+            }
+        }
+        metrics.links.dec();
+    }
+}
 
 /// Relays until the client leaves, breaks the rules or is silent for too long.
 ///
@@ -117,13 +147,7 @@ async fn relay(
             if let Some(memory) = memory {
                 *bytes = memory.hold(std::mem::take(bytes));
             }
-            match cache.writes().open().get(chunk.write) {
-                Some(write) if write.is_on(chunk.index, member) => {
-                    write.touch();
-                    None
-                }
-                _ => Some(Reply::Conflict),
-            }
+            (!cache.admit_unit(*chunk, member)).then_some(Reply::Conflict)
         }
         Request::Get { .. } => None,
         other => {
@@ -133,8 +157,7 @@ async fn relay(
     };
 
     let want = request.want();
-    let metrics = cache.metrics().clone();
-    metrics.served().relayed(request.payload_len() as u64);
+    cache.record_relayed(request.payload_len() as u64);
     let weight = (request.payload_len() + want).max(LEAST_BYTES) as u32;
     let slot = slots
         .clone()
@@ -143,7 +166,7 @@ async fn relay(
         .expect("never closed");
     let answer_memory = reserve(cache.budget(), want).await?;
     let link = cache.link(member);
-    let answers = answers.clone();
+    let (answers, cache) = (answers.clone(), cache.clone());
     task::spawn(async move {
         let reply = match (refusal, link) {
             (Some(refusal), _) => refusal,
@@ -152,7 +175,7 @@ async fn relay(
         };
         let reply = match reply {
             Reply::Done { bytes, checksum } if !bytes.is_empty() => {
-                metrics.served().relayed(bytes.len() as u64);
+                cache.record_relayed(bytes.len() as u64);
                 let bytes = answer_memory.hold(bytes);
                 Reply::Done { bytes, checksum }
             }

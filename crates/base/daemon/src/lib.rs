@@ -19,6 +19,7 @@ pub mod files;
 mod follow;
 mod last_good;
 pub mod memory;
+pub mod metrics;
 pub mod pages;
 mod process_metrics;
 pub mod processor;

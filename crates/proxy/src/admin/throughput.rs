@@ -7,7 +7,7 @@ use infinicache_host::{clock, watch};
 use infinicache_wire::{MemberId, cache_report::ThroughputSample};
 use tokio::time;
 
-use crate::cache::Cache;
+use crate::{cache::Cache, pool::Nodes};
 
 /// How many samples are kept: five minutes.
 const KEPT: usize = 60;
@@ -21,11 +21,15 @@ struct CounterReading {
 }
 
 /// Adds to `samples`, for ever.
-pub(crate) async fn sample(cache: Cache, samples: watch::Sender<Vec<ThroughputSample>>) {
-    let mut before = CounterReading::of(&cache);
+pub(crate) async fn sample(
+    cache: Cache,
+    nodes: Nodes,
+    samples: watch::Sender<Vec<ThroughputSample>>,
+) {
+    let mut before = CounterReading::of(&cache, &nodes);
     loop {
         time::sleep(ThroughputSample::SPAN).await;
-        let now = CounterReading::of(&cache);
+        let now = CounterReading::of(&cache, &nodes);
         samples.send_modify(|samples| {
             samples.drain(..samples.len().saturating_sub(KEPT - 1));
             samples.push(now.since(&before));
@@ -35,14 +39,14 @@ pub(crate) async fn sample(cache: Cache, samples: watch::Sender<Vec<ThroughputSa
 }
 
 impl CounterReading {
-    fn of(cache: &Cache) -> Self {
-        let (hits, misses) = cache.metrics().served().reads();
-        let members = cache.nodes().members().all().into_iter();
+    fn of(cache: &Cache, nodes: &Nodes) -> Self {
+        let usage = cache.usage();
+        let members = nodes.members().all().into_iter();
         let reports = members.map(|member| (member.id, member.report()));
         let told = reports.filter(|(_, report)| report.capacity_bytes > 0);
         Self {
             at: clock::now(),
-            reads: hits + misses,
+            reads: usage.hits + usage.misses,
             members: told
                 .map(|(id, it)| (id, [it.bytes_in, it.bytes_out]))
                 .collect(),

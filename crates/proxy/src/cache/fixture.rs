@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_engine::Budget;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::watch;
 use infinicache_membership::Epoch;
@@ -10,11 +9,8 @@ use infinicache_wire::{MemberId, Version, WriteId};
 
 use super::{Cache, Settings};
 use crate::{
-    gc_queue::GcQueue,
     metadata::catalog::{Object, expiration::Expiration},
-    metadata::tombstones::Tombstones,
-    metrics::Metrics,
-    pool::tests::{Pool, TIMING},
+    pool::fixture::{Pool, TIMING},
 };
 
 pub(crate) struct OneNode {
@@ -27,8 +23,6 @@ impl OneNode {
     pub(crate) async fn new() -> Self {
         let pool = Pool::new(TIMING).await;
         let member = pool.awake().await.id;
-        let tombstones = Arc::new(Tombstones::default());
-        let reclaimer = GcQueue::new(pool.nodes.members().clone(), tombstones.clone());
         let settings = Settings {
             code: code(),
             max_object_bytes: 1 << 30,
@@ -42,16 +36,10 @@ impl OneNode {
             proxies: watch::channel(Vec::new()).1,
             policies: Arc::default(),
             log: None,
+            tier_metrics: Default::default(),
+            buffer_bytes: 1 << 20,
         };
-        let cache = Cache::new(
-            settings,
-            pool.nodes.clone(),
-            Budget::new(1 << 20),
-            Arc::default(),
-            Arc::new(Metrics::new()),
-            Arc::new(reclaimer),
-            tombstones,
-        );
+        let cache = Cache::new(settings, pool.nodes.clone());
         Self {
             pool,
             cache,

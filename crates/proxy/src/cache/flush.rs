@@ -11,7 +11,7 @@ use infinicache_engine::{Error, Terms};
 use infinicache_host::{clock, fail_point, task};
 use tracing::debug;
 
-use super::{BATCH, Cache, next_version};
+use super::{BATCH, Cache};
 use crate::{
     database::Database,
     internal_key::{FlushScope, InternalKey},
@@ -78,7 +78,7 @@ impl Cache {
                 prefix: prefix.clone(),
                 database,
             },
-            version: next_version(self),
+            version: self.next_version(),
             is_recovered: false,
             marker: Default::default(),
         };
@@ -145,7 +145,7 @@ impl Cache {
         if self.metadata().log.is_none() {
             return Ok(());
         }
-        let metadata = self.0.metadata.clone();
+        let metadata = self.shared.metadata.clone();
         let withdraw = move || {
             metadata.catalog.for_each(|object| {
                 if let Some(backup) = object.residence.backup()
@@ -186,7 +186,7 @@ impl Cache {
     ) -> Result<(), Error> {
         let (metadata, deletes) = (self.metadata(), self.deletes());
         for key in &keys {
-            let locking = clock::within(LOCK_TIMEOUT, self.1.lock(&metadata.key_locks, key));
+            let locking = clock::within(LOCK_TIMEOUT, self.held.lock(&metadata.key_locks, key));
             let _lock = locking.await.ok_or(Error::TimedOut(
                 "a key stays locked: the flush is incomplete".into(),
             ))?;
@@ -209,7 +209,7 @@ impl Cache {
         if let Some(log) = &self.metadata().log {
             log.until_all_settled().await?;
         }
-        self.0.quorum.confirm_lease().await
+        self.shared.quorum.confirm_lease().await
     }
 }
 

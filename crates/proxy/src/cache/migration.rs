@@ -12,7 +12,7 @@ use infinicache_wire::NodeClass;
 use tracing::{Instrument, debug_span};
 
 use super::{Cache, open::Migration, value_reader::ValueReader};
-use crate::metadata::{catalog::Object, key_locks::HeldKeys};
+use crate::metadata::catalog::Object;
 
 /// Writes an object to nodes of `class`, with the code that there are enough for; whether that took
 /// its place.
@@ -49,7 +49,10 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
     }
     let (from, size) = (cache.holders().class_of(object), object.size());
     let source = ValueReader::new(cache, object, 0..size)?.into_source();
-    let target = Cache(cache.0.clone(), HeldKeys::default(), Some(migration));
+    let target = Cache {
+        migration: Some(migration),
+        ..cache.without_locks()
+    };
     let span = debug_span!("migration", write = %object.write(), size, %class);
     let sending = Box::pin(upload(&target, object.key(), Some(size), source)).instrument(span);
     let pressure = cache.writes().reservations.pressures.of(from);

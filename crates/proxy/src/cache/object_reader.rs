@@ -57,7 +57,7 @@ impl Cache {
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
         let Ok(reader) = ValueReader::new(self, &found.0, range) else {
-            self.0.holders.give_up_incomplete(&found.0);
+            self.shared.holders.give_up_incomplete(&found.0);
             return Ok(None);
         };
         let mut reader = reader.eager();
@@ -72,7 +72,7 @@ impl Cache {
                     write: found.0.write(),
                     length,
                     first,
-                    metrics: self.0.metrics.clone(),
+                    metrics: self.shared.metrics.clone(),
                 }));
             }
             Err(Error::Lost { have, need }) => (have, need),
@@ -90,9 +90,9 @@ impl Cache {
         }
         if !found.0.residence.is_backed_up() {
             warn!(object = ?found.0, have, need, "read of a lost value");
-            self.0.metrics.served().read_lost();
+            self.shared.metrics.served().read_lost();
         }
-        self.0.holders.give_up_lost(&found.0);
+        self.shared.holders.give_up_lost(&found.0);
         Ok(None)
     }
 }

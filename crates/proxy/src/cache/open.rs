@@ -679,7 +679,7 @@ mod tests {
         };
         let refused = node
             .cache
-            .0
+            .shared
             .commits
             .commit(write, 600 * MIB, &terms, &HeldKeys::default())
             .await;

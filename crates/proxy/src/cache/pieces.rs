@@ -8,8 +8,7 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Expiry, Terms};
 
 use super::{
-    Cache, duplicate::duplicate_value, migration::commit_in_place, next_version,
-    value_reader::ValueReader,
+    Cache, duplicate::duplicate_value, migration::commit_in_place, value_reader::ValueReader,
 };
 use crate::{
     internal_key::PartId,
@@ -114,7 +113,7 @@ impl Cache {
     }
 
     fn next_part(&self, previous: u64, offset: u64, length: u64) -> Part {
-        let id = next_version(self).counter;
+        let id = self.next_version().counter;
         let id = PartId {
             id,
             previous,

@@ -23,7 +23,7 @@ use crate::{
 impl Cache {
     /// Whether a value of this length can be stored in one exchange.
     pub(crate) fn is_small(&self, size: u64) -> bool {
-        (1..=self.0.settings.small_value).contains(&size)
+        (1..=self.shared.settings.small_value).contains(&size)
     }
 
     /// Makes a value that is at hand the one of its key: in one exchange if it is small, else by an
@@ -39,7 +39,7 @@ impl Cache {
         terms: &Terms,
     ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
         let size = value.len() as u64;
-        self.0.writes.check_length(size)?;
+        self.shared.writes.check_length(size)?;
         if !terms.previous
             && self.is_small(size)
             && let Some(outcome) = self.store_small(key, &value, terms).await?
@@ -48,9 +48,9 @@ impl Cache {
         }
         // A condition that does not hold now spares the nodes the value.
         if terms.condition.is_some() {
-            let current = self.0.metadata.find(key);
+            let current = self.shared.metadata.find(key);
             if !terms.hold(current.is_some()) {
-                self.0.metadata.until_logged(key).await?;
+                self.shared.metadata.until_logged(key).await?;
                 return Ok(CommitOutcome::ConditionFailed { current });
             }
         }
@@ -76,24 +76,24 @@ impl Cache {
         terms: &Terms,
     ) -> Result<Option<CommitOutcome<ObjectRef, Infallible>>, Error> {
         let size = value.len() as u64;
-        let pool = self.0.settings.code;
-        let policies = &self.0.metadata.policies;
+        let pool = self.shared.settings.code;
+        let policies = &self.shared.metadata.policies;
         let copies = policies.code(key, Some(size), pool);
         if (copies.data(), copies.parity()) != (1, pool.parity())
             || policies.of(key, |it| it.class) > Some(NodeClass::Memory)
         {
             return Ok(None);
         }
-        let _memory = reserve(&self.0.budget, value.len()).await?;
-        let _lock = self.1.lock(&self.0.metadata.key_locks, key).await;
-        self.0.metadata.admit_change(key).await?;
-        let current = self.0.metadata.find(key);
+        let _memory = reserve(&self.shared.budget, value.len()).await?;
+        let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.shared.metadata.admit_change(key).await?;
+        let current = self.shared.metadata.find(key);
         if !terms.hold(current.is_some()) {
             // A later run may know another value.
-            self.0.quorum.confirm_lease().await?;
+            self.shared.quorum.confirm_lease().await?;
             return Ok(Some(CommitOutcome::ConditionFailed { current }));
         }
-        let placement = &self.0.writes.placement;
+        let placement = &self.shared.writes.placement;
         let placed = match current
             .as_ref()
             .and_then(|it| placement.in_place_of(&it.0, size))
@@ -101,36 +101,36 @@ impl Cache {
             Some(placed) => Ok(placed),
             None => {
                 placement
-                    .of_group(copies, self.0.settings.small_value)
+                    .of_group(copies, self.shared.settings.small_value)
                     .await
             }
         };
         let Ok((code, members)) = placed else {
             return Ok(None);
         };
-        let commit_record = self
-            .0
-            .commits
-            .commit_record(key, size, code, terms, current.as_ref());
+        let commit_record =
+            self.shared
+                .commits
+                .commit_record(key, size, code, terms, current.as_ref());
         drop(current);
         let Some(whole) = LabelledUnit::new(&commit_record.label(key), value) else {
             return Ok(None);
         };
         let key = Bytes::copy_from_slice(key);
-        let writes = &self.0.writes;
+        let writes = &self.shared.writes;
         let id = writes.open().next_id();
         let write = OpenWrite::new(id, key.clone(), code, Some(size), false, members.clone());
         let write = write.with_room_for(RoomFor::Whole);
         let opened = writes.open_write(write).await?;
         let attempt = AbortGuard(self, opened.write);
         let write = self
-            .0
+            .shared
             .writes
             .open()
             .get(opened.write)
             .ok_or(Error::NoWrite)?;
         write.state().finishing = true;
-        self.0.metrics.served().taken_in(size);
+        self.shared.metrics.served().taken_in(size);
         let unit = whole.unit();
         let store = |chunk: ChunkId| Request::Store {
             chunk,
@@ -138,18 +138,18 @@ impl Cache {
             whole: whole.clone(),
         };
         let span = commit::span(opened.write, size);
-        let completing = self.0.commits.complete(&write, &members, store);
+        let completing = self.shared.commits.complete(&write, &members, store);
         if !completing.instrument(span).await?.is_empty() {
             return Ok(None);
         }
 
         let replaced = self
-            .0
+            .shared
             .commits
             .install(opened.write, &commit_record, &members)?;
         drop(attempt);
-        self.0.hot_cache.keep(opened.write, unit);
-        self.0
+        self.shared.hot_cache.keep(opened.write, unit);
+        self.shared
             .commits
             .supersede_earlier(
                 &key,
@@ -167,8 +167,11 @@ impl Cache {
     /// A part of a small value from memory, if that is there.
     pub(crate) fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let ObjectRef(object) = found;
-        let mut value = self.0.hot_cache.get(object.write(), object.size())?;
-        self.0.metrics.served().given_out(range.end - range.start);
+        let mut value = self.shared.hot_cache.get(object.write(), object.size())?;
+        self.shared
+            .metrics
+            .served()
+            .given_out(range.end - range.start);
         assert!(range.end <= value.len() as u64, "{range:?} of {object:?}");
         // A slice would count one more reference to it, where all cores do.
         value.truncate(range.end as usize);
@@ -179,13 +182,13 @@ impl Cache {
     /// Keeps a small value that was read from its members.
     pub(super) fn keep_hot(&self, object: &Object, pieces: &[Bytes]) {
         let is_whole = pieces.len() == 1 && pieces[0].len() as u64 == object.size();
-        if is_whole && object.parts().is_none() && self.0.hot_cache.takes(object.size()) {
+        if is_whole && object.parts().is_none() && self.shared.hot_cache.takes(object.size()) {
             // What was read is a part of a larger buffer, and of the budget.
             let copy = Bytes::copy_from_slice(&pieces[0]);
-            self.0.hot_cache.keep(object.write(), copy);
+            self.shared.hot_cache.keep(object.write(), copy);
             // It may have been retired between the two.
             if object.is_dead() {
-                self.0.hot_cache.drop_value(object.write());
+                self.shared.hot_cache.drop_value(object.write());
             }
         }
     }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 use bytes::{Buf, Bytes};
 use infinicache_engine::{Error, Pieces, Reader, Source, zeros};
 
-use super::{Cache, holding_nothing};
+use super::Cache;
 use crate::metadata::{
     catalog::{Object, ObjectRef},
     parts::{Extent, Parts},
@@ -127,7 +127,7 @@ impl PartsReader {
             extents.push_back((extent, object));
         }
         Ok(Self {
-            cache: holding_nothing(cache),
+            cache: cache.without_locks(),
             extents,
             base: None,
             base_end,

@@ -15,6 +15,7 @@ use infinicache_wire::{Version, control::ControlCommand};
 use tokio::time;
 
 use super::error_reply::{Answer, ErrorReply};
+pub(crate) use crate::keyspace::{ClearScope, KeyHistory, ScriptTurn, ValueInfo};
 use crate::{
     database::Database, key_space::KeySpace, metadata::key_changes::KeyChanges, tenant::PerTenant,
 };
@@ -262,39 +263,6 @@ pub(super) async fn until_open<S: Store>(store: &S) -> Result<(), ErrorReply> {
     }
 }
 
-/// What has become of a key since a commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyHistory {
-    /// Nothing: it has the same value.
-    Untouched,
-    /// It has the same value, which may expire at another time.
-    Dated,
-    /// It has none; it may have lost the one of then, and has got no other meanwhile.
-    Absent,
-    /// It may have got another value.
-    Changed,
-    /// It has got another value, and a command has then changed when that value expires.
-    ChangedAndDated,
-}
-
-/// Whether a script runs concurrently with other scripts of its tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ScriptTurn {
-    /// It uses only the keys that it declares.
-    Concurrent,
-    /// It may lock more keys while it runs. Such scripts take turns, so they cannot deadlock.
-    Exclusive,
-}
-
-/// Whose keys are removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClearScope {
-    /// Those of the database that is selected.
-    Database,
-    /// Those of all databases.
-    All,
-}
-
 /// Tells whether a key has been changed since it is watched.
 pub(crate) trait Watch: Send + Sync {
     fn is_changed(&self) -> bool;
@@ -346,15 +314,6 @@ pub(crate) trait Upload: Send {
         self,
         terms: Terms,
     ) -> impl Future<Output = Result<SetOutcome<Self::Value>, Error>> + Send;
-}
-
-/// What is known of a value without reading it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ValueInfo {
-    /// Its length.
-    pub(crate) size: u64,
-    /// When it expires, in milliseconds since 1970.
-    pub(crate) expires_at: Option<u64>,
 }
 
 /// What became of a value that was to be stored: a store answers once that is decided.

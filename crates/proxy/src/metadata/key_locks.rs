@@ -368,7 +368,7 @@ mod tests {
     fn no_lock_is_left_of_commands_that_leave_at_the_same_time() {
         use futures_util::FutureExt;
 
-        let (key_locks, together) = (KeyLocks::default(), sync::Barrier::new(2));
+        let (key_locks, together) = (KeyLocks::default(), std::sync::Barrier::new(2));
         let come_and_go = || {
             together.wait();
             for round in 0..200_000_u32 {

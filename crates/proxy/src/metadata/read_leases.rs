@@ -16,7 +16,7 @@ use infinicache_wire::WriteId;
 use crate::metadata::catalog::ObjectRef;
 
 /// How long a remote read may take before its bytes may go.
-pub(crate) const READ_LEASE_TIME: Duration = Duration::from_secs(300);
+pub(crate) const READ_LEASE_TIME: Duration = crate::pool::ROUTE_LIFETIME;
 
 /// Leases that may be out at once; further reads go without.
 const MOST: usize = 100_000;

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::AtomicU64;
 
+use infinicache_daemon::register_metrics;
 use infinicache_tiers::TierMetrics;
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
-    registry::{Registry, Unit},
+    registry::Registry,
 };
 
 type Level = Gauge<u64, AtomicU64>;
@@ -29,6 +30,13 @@ pub(crate) struct TierFigures {
 }
 
 impl TierFigures {
+    pub(super) fn new(requests: TierMetrics) -> Self {
+        Self {
+            requests,
+            ..Self::default()
+        }
+    }
+
     /// A value has moved to a class that is farther away, or else to a nearer one.
     pub(crate) fn migrated(&self, is_farther: bool) {
         let moved = if is_farther {
@@ -41,59 +49,19 @@ impl TierFigures {
 
     pub(super) fn register(&self, registry: &mut Registry) {
         self.requests.register(registry);
-        registry.register(
-            "objects_backed_up",
-            "Objects that outlive the pool",
-            self.backed_up.clone(),
-        );
-        let help = "Bytes of their values";
-        registry.register_with_unit(
-            "objects_backed_up",
-            help,
-            Unit::Bytes,
-            self.backed_up_bytes.clone(),
-        );
-        let help = "For how long the oldest backup that is not done has been due";
-        registry.register_with_unit("backup_lag", help, Unit::Seconds, self.backup_lag.clone());
-        registry.register(
-            "objects_parked",
-            "Objects that are on no node",
-            self.parked.clone(),
-        );
-        registry.register(
-            "restored_objects",
-            "Parked objects brought to the nodes",
-            self.restored.clone(),
-        );
-        for (name, help, counter) in [
-            (
-                "demoted_objects",
-                "Objects moved to a farther class of nodes",
-                &self.demoted,
-            ),
-            (
-                "promoted_objects",
-                "Objects moved to a nearer class of nodes",
-                &self.promoted,
-            ),
-            (
-                "demotion_failures",
-                "Cold objects that no farther class took",
-                &self.demotion_failures,
-            ),
-            (
-                "evicted_before_backup",
-                "Objects evicted before the backup that their policy asks for",
-                &self.evicted_before_backup,
-            ),
-        ] {
-            registry.register(name, help, counter.clone());
+        register_metrics! { registry, self;
+            backed_up: "objects_backed_up", "Objects with a copy in the backing store";
+            backed_up_bytes: "objects_backed_up" in Bytes, "Size of the values in the backing store";
+            backup_lag: "backup_lag" in Seconds, "How long the oldest pending backup has been due";
+            parked: "objects_parked", "Objects that are in the backing store only";
+            restored: "restored_objects", "Parked objects restored to the nodes";
+            demoted: "demoted_objects", "Objects moved to a slower class of nodes";
+            promoted: "promoted_objects", "Objects moved to a faster class of nodes";
+            demotion_failures: "demotion_failures", "Cold objects that no slower class could take";
+            evicted_before_backup: "evicted_before_backup", "Objects evicted before the backup that their policy requires";
+            store_failing: "store_failing", "1 while requests to the backing store fail";
+            store_full: "store_full", "1 while the backing store is out of space";
+            policies_stale: "policies_stale", "1 while the policy file is invalid and the previous policies apply";
         }
-        let help = "1 while requests to the backing store fail";
-        registry.register("store_failing", help, self.store_failing.clone());
-        let help = "1 while the backing store is out of space";
-        registry.register("store_full", help, self.store_full.clone());
-        let help = "1 while the file of the policies cannot be used, and they are as before";
-        registry.register("policies_stale", help, self.policies_stale.clone());
     }
 }

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::AtomicU64;
 
+use infinicache_daemon::register_metrics;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
-    registry::{Registry, Unit},
+    registry::Registry,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -40,60 +41,28 @@ pub(crate) struct UpkeepMetrics {
 
 impl UpkeepMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("repaired_chunks", "Chunks rebuilt", self.repaired.clone());
-        let help = "Bytes of chunks rebuilt";
-        registry.register_with_unit("repaired", help, Unit::Bytes, self.repaired_bytes.clone());
-        let help = "Repairs to be tried again";
-        registry.register("repair_failures", help, self.repair_failures.clone());
-        let help = "Bytes of chunks that objects lack";
-        registry.register_with_unit("repair_backlog", help, Unit::Bytes, self.to_repair.clone());
-        let help = "How long repair takes for them at its fastest pace";
-        registry.register_with_unit("repair_eta", help, Unit::Seconds, self.repair_eta.clone());
-        let help = "Objects written anew with another code";
-        registry.register("reencoded_objects", help, self.reencoded.clone());
-        let help = "Chunks moved off members that were about to go";
-        registry.register("evacuated_chunks", help, self.evacuated.clone());
-        let help = "Bytes of chunks moved off members that were about to go";
-        registry.register_with_unit("evacuated", help, Unit::Bytes, self.evacuated_bytes.clone());
-        let help = "Evacuations to be tried again";
-        registry.register(
-            "evacuation_failures",
-            help,
-            self.evacuation_failures.clone(),
-        );
-        let help = "Chunks moved from full nodes to emptier ones";
-        registry.register("rebalanced_chunks", help, self.rebalanced.clone());
-        let help = "Bytes of chunks moved from full nodes to emptier ones";
-        registry.register_with_unit(
-            "rebalanced",
-            help,
-            Unit::Bytes,
-            self.rebalanced_bytes.clone(),
-        );
-        let help = "Writes that lacked room and waited for new nodes or rebalancing";
-        registry.register("scale_up_waits", help, self.write_waits.clone());
-        let help = "Nodes that a new large value is spread across";
-        registry.register("code_width", help, self.code_width.clone());
-        let help = "Memory nodes that the cache needs now or soon";
-        registry.register("wanted_nodes", help, self.wanted_nodes.clone());
-        let help = "Bytes of chunks read and verified in the background";
-        registry.register_with_unit("scrubbed", help, Unit::Bytes, self.scrubbed_bytes.clone());
-        let help = "Chunks found missing or corrupt by that";
-        registry.register("scrub_faults", help, self.scrub_faults.clone());
-        let help = "Members emptied because the pool needs fewer";
-        registry.register("members_scaled_down", help, self.scaled_down.clone());
-        let help = "Time that nodes were awake, all together";
-        registry.register_with_unit("node", help, Unit::Seconds, self.node_seconds.clone());
-        let help = "The same if every node always were";
-        let always_on = self.always_on_seconds.clone();
-        registry.register_with_unit("node_always_on", help, Unit::Seconds, always_on);
-        let help = "The memory of the nodes that were awake, times for how long";
-        registry.register_with_unit(
-            "node_memory_byte",
-            help,
-            Unit::Seconds,
-            self.memory_seconds.clone(),
-        );
+        register_metrics! { registry, self;
+            repaired: "repaired_chunks", "Chunks rebuilt";
+            repaired_bytes: "repaired" in Bytes, "Size of the rebuilt chunks";
+            repair_failures: "repair_failures", "Repairs that failed and will be retried";
+            to_repair: "repair_backlog" in Bytes, "Size of the chunks that are missing";
+            repair_eta: "repair_eta" in Seconds, "Time to repair the backlog at the maximum rate";
+            reencoded: "reencoded_objects", "Objects rewritten with a different code";
+            evacuated: "evacuated_chunks", "Chunks moved off draining members";
+            evacuated_bytes: "evacuated" in Bytes, "Size of the chunks moved off draining members";
+            evacuation_failures: "evacuation_failures", "Evacuations that failed and will be retried";
+            rebalanced: "rebalanced_chunks", "Chunks moved from full nodes to emptier ones";
+            rebalanced_bytes: "rebalanced" in Bytes, "Size of the chunks moved from full nodes to emptier ones";
+            write_waits: "scale_up_waits", "Writes that waited for new nodes or rebalancing to free space";
+            code_width: "code_width", "Nodes that a new large value is spread across";
+            wanted_nodes: "wanted_nodes", "Memory nodes that the cache needs now or soon";
+            scrubbed_bytes: "scrubbed" in Bytes, "Size of the chunks read and verified by the scrubber";
+            scrub_faults: "scrub_faults", "Chunks that the scrubber found missing or corrupt";
+            scaled_down: "members_scaled_down", "Members drained because the pool needs fewer";
+            node_seconds: "node" in Seconds, "Total time that nodes were awake";
+            always_on_seconds: "node_always_on" in Seconds, "Total time that nodes would have been awake without scaling to zero";
+            memory_seconds: "node_memory_byte" in Seconds, "Memory of awake nodes multiplied by the time that they were awake";
+        }
         for route in ["direct", "relayed"] {
             drop(self.evacuated.get_or_create(&ByRoute { route }));
         }

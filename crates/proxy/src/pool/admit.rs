@@ -14,10 +14,10 @@ use tracing::{debug, info, warn};
 
 use super::{
     actions::Actions, lease::AnswerLease, lifecycle::LifecycleAction, member::Member,
-    members::Members, membership::Membership, node_list::NodeList, observe::PlatformObserver,
-    prepare_phase::PreparePhase,
+    members::Members, membership::Membership, metrics::Metrics, node_list::NodeList,
+    observe::PlatformObserver, prepare_phase::PreparePhase,
 };
-use crate::{metrics::Metrics, pool_clock::PoolClock};
+use crate::pool_clock::PoolClock;
 
 /// Why an instance is not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +91,7 @@ impl Admission {
             return Err(AdmissionError::Unproven(hello.node.clone()));
         }
         if hello.protocols.common(Protocols::OURS).is_none() {
-            self.metrics.membership().incompatible();
+            self.metrics.node_incompatible();
             self.prepare.incompatible(&hello.node);
             return Err(AdmissionError::Protocol {
                 node: hello.node.clone(),
@@ -138,7 +138,7 @@ impl Admission {
         if is_highest || self.prepare.raise_epoch(hello.epoch) {
             return Ok(());
         }
-        self.metrics.membership().fenced();
+        self.metrics.node_fenced();
         Err(AdmissionError::Fenced {
             node: hello.node.clone(),
             epoch: hello.epoch,

@@ -12,9 +12,9 @@ use super::{
     member::Member,
     members::Members,
     membership::Membership,
+    metrics::Metrics,
     node_list::NodeList,
 };
-use crate::metrics::Metrics;
 
 /// What lets members go.
 #[derive(Debug)]

@@ -26,10 +26,10 @@ use super::{
     lease::AnswerLease,
     member::Member,
     members::Members,
+    metrics::{Metrics, ViewSummary},
     node_list::NodeList,
     settings::Settings,
 };
-use crate::metrics::{Metrics, ViewFigures};
 
 /// How much longer a removal may take to be committed than a silent member to be lost. In a
 /// pool of few members the silent ones may be needed for it, until they are.
@@ -111,10 +111,10 @@ impl Membership {
     }
 
     /// How many members count, and how that came to be.
-    pub(crate) fn view(&self) -> ViewFigures {
+    pub(crate) fn view(&self) -> ViewSummary {
         let state = self.state();
         let view = &state.view;
-        ViewFigures {
+        ViewSummary {
             members: view.members().len(),
             unsafe_changes: view.unsafe_changes(),
             is_stable: view.is_stable(),
@@ -227,7 +227,7 @@ impl Membership {
         };
         for (member, instance) in removed {
             warn!(%member, %instance, "member removed: it does not answer");
-            self.metrics.membership().removed();
+            self.metrics.member_removed();
         }
         self.advance();
         if fail_point("removal_committed") {

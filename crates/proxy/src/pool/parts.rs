@@ -15,6 +15,7 @@ use super::{
     lease::AnswerLease,
     members::Members,
     membership::{Membership, WitnessedMembership},
+    metrics::Metrics,
     node_list::NodeList,
     observe::PlatformObserver,
     observed_state::ObservedPlatform,
@@ -30,7 +31,6 @@ use super::{
     ticks::Ticker,
     wake_attempt::Wakes,
 };
-use crate::metrics::Metrics;
 
 /// What is known of nodes and members, and kept: most of the other parts need most of it.
 #[derive(Clone, Debug)]

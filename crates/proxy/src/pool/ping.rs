@@ -14,10 +14,10 @@ use tokio::time;
 use tracing::{debug, warn};
 
 use super::{
-    lease::AnswerLease, member::Member, members::Members, membership::Membership,
+    lease::AnswerLease, member::Member, members::Members, membership::Membership, metrics::Metrics,
     node_list::NodeList, prepare_phase::PreparePhase, wake_attempt::Wakes,
 };
-use crate::{metrics::Metrics, pool_clock::PoolClock};
+use crate::pool_clock::PoolClock;
 
 /// How long a preflight waits for its answer, by how long pings took lately.
 const PREFLIGHT_TIMEOUT: Bounds = Bounds {

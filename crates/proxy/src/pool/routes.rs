@@ -1,6 +1,6 @@
 //! How smart clients reach members directly.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use infinicache_wire::{
     MemberId, Secret, WriteId,
@@ -9,7 +9,10 @@ use infinicache_wire::{
 };
 
 use super::members::Members;
-use crate::{metadata::read_leases, pool_clock::PoolClock};
+use crate::pool_clock::PoolClock;
+
+/// How long a smart client may use a route, and so how long a read lease lasts.
+pub(crate) const ROUTE_LIFETIME: Duration = Duration::from_secs(300);
 
 /// What gives the routes.
 #[derive(Debug)]
@@ -28,7 +31,7 @@ impl Routes {
         write: WriteId,
         right: Permission,
     ) -> Vec<Route> {
-        let ttl_ms = read_leases::READ_LEASE_TIME.as_millis() as u64;
+        let ttl_ms = ROUTE_LIFETIME.as_millis() as u64;
         let until_ms = self.clock.unix_ms() + ttl_ms;
         let route = |id| {
             let member = self.members.get(id)?;

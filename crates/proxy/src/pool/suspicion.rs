@@ -22,10 +22,10 @@ use super::{
     lifecycle::LifecycleTimings,
     member::Member,
     members::Members,
+    metrics::Metrics,
     node_list::NodeList,
     observed_state::ObservedPlatform,
 };
-use crate::metrics::Metrics;
 
 /// What finds silent members, and loses those that can be done without.
 #[derive(Debug)]

@@ -24,12 +24,12 @@ use tracing::{Instrument, debug, info_span, warn};
 use super::{
     lease::AnswerLease,
     lifecycle::LifecycleAction,
+    metrics::Metrics,
     node_list::{NodeEntry, NodeList},
     prepare_phase::PreparePhase,
     settings::Settings,
     wake::{HeldWake, WakeClient, WakeError, Woken},
 };
-use crate::metrics::Metrics;
 
 /// Wakes that may be under way at once.
 const PARALLEL_WAKES: usize = 32;

@@ -19,6 +19,7 @@ use crate::{
     pool::{self, lifecycle::LifecycleTimings},
     pool_clock::PoolClock,
     server::ServerConfig,
+    tasks::MaintenanceSettings,
     upkeep::consolidation::Policy,
 };
 
@@ -107,14 +108,16 @@ pub(super) fn cache(
     code: Code,
     epoch: Epoch,
     proxies: watch::Receiver<Vec<ProxyStatus>>,
-    metrics: &TierMetrics,
 ) -> anyhow::Result<cache::Settings> {
+    let metrics = &TierMetrics::default();
     Ok(cache::Settings {
         policies: Policies::load(&config.tiers, code, metrics)?,
         log: config
             .tiers
             .bucket()?
             .map(|bucket| Log::new(bucket, metrics)),
+        tier_metrics: metrics.clone(),
+        buffer_bytes: usize::try_from(config.buffer_bytes.0)?,
         proxies,
         code,
         max_object_bytes: config.max_object_bytes.0,
@@ -160,12 +163,20 @@ pub(super) fn first_look(config: &Config) -> Option<Duration> {
     config.discovery.is_on().then_some(first_look)
 }
 
-/// When the pool has more nodes awake than it needs.
-pub(super) fn scale_down(config: &Config) -> Policy {
-    Policy {
-        low_percent: config.consolidate_below.into(),
-        calm: config.consolidate_after,
-        drain_timeout: EMPTYING,
+/// Returns the settings of background maintenance.
+pub(super) fn maintenance(config: &Config) -> MaintenanceSettings {
+    MaintenanceSettings {
+        repair_bytes_per_second: config.repair_bytes_per_second.0,
+        reencode_after: config.reencode_after,
+        evacuations: config.evacuations,
+        evacuation_bytes_per_second: config.evacuation_bytes_per_second.0,
+        rebalance_bytes_per_second: config.rebalance_bytes_per_second.0,
+        scrub_bytes_per_second: config.scrub_bytes_per_second.0,
+        scale_down: Policy {
+            low_percent: config.consolidate_below.into(),
+            calm: config.consolidate_after,
+            drain_timeout: EMPTYING,
+        },
     }
 }
 

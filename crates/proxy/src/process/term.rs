@@ -12,7 +12,6 @@ use tokio::time;
 use crate::{
     cache::Cache,
     pool::{NodeAddress, Nodes, StepDown, voters},
-    tenant::Prefix,
 };
 
 /// For how long a term goes on at least after a node has followed a later one: a replica that is cut
@@ -60,9 +59,8 @@ pub struct TermStatus {
 
 impl Term {
     /// Tells the replica what is so now.
-    pub(super) fn report(&self, cache: &Cache) {
-        let nodes = cache.nodes();
-        let status = (cache.settings().epoch.get(), cache.is_open().is_ok());
+    pub(super) fn report(&self, nodes: &Nodes, cache: &Cache) {
+        let status = (cache.epoch(), cache.is_open().is_ok());
         // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
         let members = voters(nodes.membership())
             .into_iter()
@@ -71,7 +69,7 @@ impl Term {
         let members: Vec<NodeAddress> = members.collect();
         let pool = PoolSummary {
             nodes: nodes.list().for_successor(),
-            keys: Some(cache.metadata().catalog.tally(&Prefix::default()).keys()),
+            keys: Some(cache.key_count()),
         };
         self.status.send_if_modified(|told| {
             let is_same =

@@ -28,7 +28,7 @@ use tokio_util::{io::StreamReader, sync::CancellationToken};
 use tracing::{Instrument, debug_span, warn};
 
 use crate::{
-    cache::{self, Cache},
+    cache::Cache,
     metadata::catalog::{Object, ObjectRef, expiration::Expiration},
 };
 
@@ -159,7 +159,7 @@ impl Fills {
         let cache = if is_held {
             cache.clone()
         } else {
-            cache::holding_nothing(cache)
+            cache.without_locks()
         };
         task::spawn(
             self.clone()
@@ -255,7 +255,7 @@ async fn commit(cache: Cache, key: &[u8], filling: Filling) -> Result<(), Error>
     };
     cache.writes().check_length(copy.size())?;
     cache.deletes().until_done(key).await?;
-    let (write, version) = (cache.writes().open().next_id(), cache::next_version(&cache));
+    let (write, version) = (cache.writes().open().next_id(), cache.next_version());
     let expiration = Expiration::new(cache.metadata().default_expiry(key), 0);
     let parked = Object::parked(
         key,

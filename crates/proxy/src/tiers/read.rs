@@ -8,7 +8,7 @@ use infinicache_tiers::{BlockCache, BlockReader, TierError};
 use tracing::warn;
 
 use crate::{
-    cache::{self, Cache, object_reader::ObjectReader},
+    cache::{Cache, object_reader::ObjectReader},
     metadata::{catalog::Object, key_changes::Change},
 };
 
@@ -66,7 +66,7 @@ impl ExternalReader {
     ) -> Option<Self> {
         let copy = object.residence.copy()?;
         Some(Self {
-            cache: cache::holding_nothing(cache),
+            cache: cache.without_locks(),
             object: object.clone(),
             length: range.end - range.start,
             blocks: blocks.read(copy, range, cache.budget().clone()),

@@ -13,7 +13,7 @@ use tracing::{Instrument, debug_span, info};
 
 use super::read::ExternalReader;
 use crate::{
-    cache::{self, Cache, migration::commit_in_place},
+    cache::{Cache, migration::commit_in_place},
     metadata::catalog::{Object, ObjectRef},
 };
 
@@ -89,9 +89,7 @@ impl Restores {
         let (mut under_way, write) = (self.under_way(), parked.write());
         if !under_way.contains_key(&write) && under_way.len() < MOST {
             under_way.insert(write, watch::Sender::default());
-            let run = self
-                .clone()
-                .run(cache::holding_nothing(cache), parked.clone());
+            let run = self.clone().run(cache.without_locks(), parked.clone());
             task::spawn(run.instrument(debug_span!("restore", %write, size = parked.size())));
         }
         under_way.get(&write).map(watch::Sender::subscribe)

@@ -162,7 +162,7 @@ mod tests {
         let to_repair = std::iter::from_fn(|| cache.reclaimer().take());
         let repairs = to_repair.filter(|task| matches!(task, GcTask::Repair(_)));
         assert_eq!(repairs.count(), 1);
-        (held, cache.metrics().render(|_| {}))
+        (held, cache.metrics().render())
     }
 
     #[tokio::test]
@@ -207,7 +207,7 @@ mod tests {
         assert!(futures_util::poll!(&mut scrubbing).is_pending());
         object.retire();
         scrubbing.await;
-        let text = node.cache.metrics().render(|_| {});
+        let text = node.cache.metrics().render();
         assert!(text.contains("infinicache_proxy_scrub_faults_total 0\n"));
     }
 

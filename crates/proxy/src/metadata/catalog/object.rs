@@ -348,6 +348,13 @@ pub(crate) fn label_kind(key: &[u8], parts: Option<&Parts>) -> label::Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct ObjectRef(pub(crate) Arc<Object>);
 
+impl ObjectRef {
+    /// Returns the length of the value in bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.0.size()
+    }
+}
+
 impl Holders for ObjectRef {
     fn write(&self) -> WriteId {
         self.0.write

@@ -6,10 +6,10 @@ use infinicache_daemon::follow;
 use infinicache_engine::Pool;
 use tokio_util::sync::CancellationToken;
 
-use super::background_tasks::BackgroundTasks;
+use super::set::BackgroundTasks;
 use crate::{
     cache::Cache,
-    config::Config,
+    tier_options::TierOptions,
     tiers::{
         backup::Backups,
         demotion::Demotion,
@@ -22,9 +22,12 @@ use crate::{
 };
 
 /// Starts them.
-pub(super) fn start(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache) -> TierShutdown {
-    let options = &config.tiers;
-    let stripes = config.buffer_bytes.0 as usize / cache.full_stripe();
+pub(super) fn start(
+    tasks: &mut BackgroundTasks,
+    options: &TierOptions,
+    cache: &Cache,
+) -> TierShutdown {
+    let stripes = cache.settings().buffer_bytes / cache.full_stripe();
     let demotion = Demotion {
         cache: cache.clone(),
         wait_limit: options.demotion_wait,
@@ -71,7 +74,7 @@ pub(super) fn start(tasks: &mut BackgroundTasks, config: &Config, cache: &Cache)
 
 /// Places the final backup between the last reply to a client and the resignation of the leader.
 #[derive(Default)]
-pub(super) struct TierShutdown {
+pub(crate) struct TierShutdown {
     final_backup: Option<FinalBackup>,
     interrupted: CancellationToken,
     requested: CancellationToken,
@@ -81,7 +84,7 @@ pub(super) struct TierShutdown {
 
 impl TierShutdown {
     /// Starts the final backup when `shutdown` completes. Returns when clients are to be drained.
-    pub(super) async fn begin(&self, shutdown: impl Future<Output = ()>) {
+    pub(crate) async fn begin(&self, shutdown: impl Future<Output = ()>) {
         shutdown.await;
         if let Some(final_backup) = &self.final_backup {
             final_backup.await_peers().await;
@@ -90,13 +93,13 @@ impl TierShutdown {
     }
 
     /// Waits for the final backup. No client may write any more.
-    pub(super) async fn finish(&self) {
+    pub(crate) async fn finish(&self) {
         self.drained.cancel();
         self.finished.cancelled().await;
     }
 
     /// Drives the final backup. Completes only if the process is to stop immediately.
-    pub(super) async fn until_interrupted(&self) {
+    pub(crate) async fn until_interrupted(&self) {
         self.requested.cancelled().await;
         if let Some(final_backup) = &self.final_backup {
             let running = final_backup.run(&self.drained);

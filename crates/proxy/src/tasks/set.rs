@@ -7,10 +7,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Tasks that end when this is dropped.
 #[derive(Default)]
-pub(super) struct BackgroundTasks(Vec<AbortOnDropHandle<()>>);
+pub(crate) struct BackgroundTasks(Vec<AbortOnDropHandle<()>>);
 
 impl BackgroundTasks {
-    pub(super) fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+    /// Runs `work` until it completes or this set is dropped.
+    pub(crate) fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         self.0.push(AbortOnDropHandle::new(task::spawn(work)));
     }
 }
