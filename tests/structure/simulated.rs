@@ -72,12 +72,15 @@ fn what_is_simulated_takes_its_machine_from_where_a_simulation_stands_in() {
     let roots = crate::modules::roots(&crate::crates());
     let mut found = Vec::new();
     for name in [
+        "cache",
         "client",
         "engine",
         "front",
         "membership",
         "node",
+        "pool",
         "proxy",
+        "redis",
         "remote",
         "tiers",
     ] {

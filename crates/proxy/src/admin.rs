@@ -11,8 +11,11 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use infinicache_cache::{Cache, TenantUsage};
 use infinicache_daemon::{exposition, pages::status, process_metrics};
 use infinicache_host::watch;
+use infinicache_pool::Nodes;
+use infinicache_redis::{Metrics as RedisMetrics, SlowLog};
 use infinicache_wire::{
     Secret,
     cache_report::{CacheReport, ThroughputSample},
@@ -20,14 +23,7 @@ use infinicache_wire::{
 };
 use prometheus_client::registry::Registry;
 
-use crate::{
-    cache::Cache,
-    certificate::Certificate,
-    command::{SlowLog, metrics::Metrics as RedisMetrics},
-    deprecated,
-    metadata::TenantUsage,
-    pool::Nodes,
-};
+use crate::{certificate::Certificate, deprecated};
 
 /// How many slow commands a report has.
 const SLOW_COMMANDS: usize = 10;
@@ -101,7 +97,7 @@ impl Admin {
     }
 
     /// What each tenant has, and may have: there are no more than users may be
-    /// [divided](crate::tenant) into.
+    /// [divided](infinicache_cache::tenant) into.
     fn tenants(&self, text: &mut String) {
         let tenants = self.cache.tenants();
         let mut family =

@@ -1,26 +1,28 @@
 //! How a proxy is configured: each flag is an environment variable too.
 
-use std::{net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum, builder::TypedValueParser};
 use futures_util::{
     FutureExt,
     future::{self, BoxFuture},
 };
-use hyper::Uri;
+use infinicache_cache::Policies;
+pub use infinicache_cache::TierOptions;
 use infinicache_daemon::{ByteSize, SecretSource, follow, parse_duration};
 use infinicache_erasure::Code;
 use infinicache_host::backoff::Backoff;
 use infinicache_platform::Discovery;
+use infinicache_pool::NodeAddress;
+pub use infinicache_redis::{AccessOptions, TlsOptions};
 use infinicache_tiers::TierMetrics;
 use tokio::time;
 use tracing::warn;
 
+use crate::optional_password;
 pub use crate::{
-    access_options::AccessOptions, deprecated::DeprecatedOptions, last_good::LastGoodDir,
-    session_options::SessionOptions, tier_options::TierOptions, tls_options::TlsOptions,
+    deprecated::DeprecatedOptions, last_good::LastGoodDir, session_options::SessionOptions,
 };
-use crate::{optional_password, policies::Policies, pool::NodeAddress};
 
 /// A backup holds a whole part of a value, and clients need memory beside it.
 const LEAST_BESIDE_STORE: ByteSize = ByteSize(64 << 20);
@@ -378,24 +380,6 @@ impl Config {
     }
 }
 
-impl FromStr for NodeAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (name, url) = text.split_once('=').ok_or("not of the form NAME=URL")?;
-        let (class, name) = name.split_once('/').unwrap_or(("memory", name));
-        let url: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
-        match (name.is_empty(), url.scheme_str(), url.host()) {
-            (false, Some("http"), Some(_)) => Ok(Self {
-                name: name.to_owned(),
-                class: class.parse().map_err(|error| format!("{class}: {error}"))?,
-                url,
-            }),
-            _ => Err(format!("{text}: a name and an http:// URL are needed")),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -426,15 +410,6 @@ mod tests {
             "--data 255 --parity 254",
         ] {
             assert!(code(line).is_err(), "{line}");
-        }
-    }
-
-    #[test]
-    fn a_node_is_a_name_and_a_url() {
-        let node: NodeAddress = "node-0=http://127.0.0.1:8080/node-0".parse().unwrap();
-        assert_eq!(node.name, "node-0");
-        for wrong in ["node-0", "=http://h", "n=ftp://h", "n=/path", "n=http://"] {
-            assert!(wrong.parse::<NodeAddress>().is_err(), "{wrong}");
         }
     }
 }

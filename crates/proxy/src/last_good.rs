@@ -13,15 +13,12 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use infinicache_cache::{Policies, TierOptions};
 use infinicache_erasure::Code;
+use infinicache_redis::{AccessOptions, TlsOptions};
 use infinicache_socket::tls::{ServerIdentity, TlsServer};
 use infinicache_tiers::TierMetrics;
 use tracing::{info, warn};
-
-use crate::{
-    access_options::AccessOptions, policies::Policies, tier_options::TierOptions,
-    tls_options::TlsOptions,
-};
 
 const USERS: &str = "users";
 const POLICIES: &str = "policies";

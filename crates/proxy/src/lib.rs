@@ -29,56 +29,23 @@
 //! `admin` shows what is going on. `process` is the list of all that is started.
 #![forbid(unsafe_code)]
 
-mod access_options;
 mod admin;
-mod cache;
-mod capacity;
 mod certificate;
-mod command;
 pub mod config;
 mod connection_limit;
-mod connection_resources;
-mod control;
-mod database;
 mod deprecated;
-mod gc_queue;
-mod hot_cache;
-mod info;
-mod internal_key;
-mod key_space;
-mod keyspace;
 mod last_good;
-mod last_use;
-mod metadata;
-mod metrics;
 mod optional_password;
-mod per_thread_counter;
-mod policies;
-mod pool;
-mod pool_clock;
 mod process;
-mod rate_limiter;
-mod recovery;
-mod redis_adapter;
-mod relay;
 pub mod replica;
-mod server;
 mod session_options;
-mod status;
-mod tasks;
-mod tenant;
-mod tier_options;
-mod tiers;
-mod tls_options;
-mod upkeep;
 
-#[cfg(fuzzing)]
-pub use crate::command::fuzzing;
+pub use infinicache_pool::{NodeAddress, PreVote, pre_vote};
+pub use infinicache_redis::AccessOptions;
+
 pub use crate::{
-    access_options::AccessOptions,
     certificate::Certificate,
     config::{Config, Predecessor},
     last_good::LastGoodWriter,
-    pool::{NodeAddress, PreVote, pre_vote},
     process::{PoolSummary, Ports, Term, TermStatus, lead, run},
 };

@@ -12,10 +12,9 @@ use std::{
 };
 
 use anyhow::Context;
+use infinicache_redis::AccessOptions;
 use tokio::time;
 use tracing::warn;
-
-use crate::access_options::AccessOptions;
 
 /// How often a missing file is looked for.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,11 +11,16 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
+use infinicache_cache::{BackgroundTasks, Cache, Keyspace};
 use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
 use infinicache_platform::Watched;
+use infinicache_pool::Nodes;
+use infinicache_redis::{
+    Access, Metrics as RedisMetrics, RedisObserver, ServerContext, SlowLog, ToRelay,
+};
 use infinicache_socket::{Listener, entrance::Entrance};
 use infinicache_wire::Secret;
 use tokio::time;
@@ -27,19 +32,7 @@ pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
 };
-use crate::{
-    access_options::Access,
-    admin,
-    cache::Cache,
-    command::{ServerContext, SlowLog, metrics::Metrics as RedisMetrics, observer::RedisObserver},
-    config::Config,
-    connection_limit,
-    keyspace::Keyspace,
-    pool::{self, Nodes},
-    relay::ToRelay,
-    server,
-    tasks::BackgroundTasks,
-};
+use crate::{admin, config::Config, connection_limit};
 
 /// How often a replica hears of its term at least.
 const REPORT: Duration = Duration::from_millis(100);
@@ -243,7 +236,10 @@ async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Opti
 /// Time passes for nodes, and they may dial.
 fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
     tasks.spawn(nodes.clone().live());
-    tasks.spawn(pool::listener::open(listener, nodes.admission().clone()));
+    tasks.spawn(infinicache_pool::accept_nodes(
+        listener,
+        nodes.admission().clone(),
+    ));
 }
 
 /// What the platform tells of nodes is taken in.
@@ -375,7 +371,7 @@ impl Clients<'_> {
                 resigning.await;
             }
         };
-        server::serve(
+        infinicache_redis::serve(
             entrances,
             Arc::new(context),
             to_relay,

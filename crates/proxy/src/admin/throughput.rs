@@ -3,11 +3,11 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
+use infinicache_cache::Cache;
 use infinicache_host::{clock, watch};
+use infinicache_pool::Nodes;
 use infinicache_wire::{MemberId, cache_report::ThroughputSample};
 use tokio::time;
-
-use crate::{cache::Cache, pool::Nodes};
 
 /// How many samples are kept: five minutes.
 const KEPT: usize = 60;

@@ -3,25 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
+use infinicache_cache::{MaintenanceSettings, Policies, Policy};
 use infinicache_connection::Timeouts;
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, random, watch};
 use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_platform::witness::Witness;
+use infinicache_pool::{LifecycleTimings, PoolClock};
+use infinicache_redis::{ClientLimits, ServerConfig};
 use infinicache_tiers::{Log, TierMetrics};
 use infinicache_wire::{RunId, Secret, control::ProxyStatus};
 
-use crate::{
-    cache,
-    config::{Config, Predecessor},
-    info::ClientLimits,
-    policies::Policies,
-    pool::{self, lifecycle::LifecycleTimings},
-    pool_clock::PoolClock,
-    server::ServerConfig,
-    tasks::MaintenanceSettings,
-    upkeep::consolidation::Policy,
-};
+use crate::config::{Config, Predecessor};
 
 /// How much longer than a wake placing a write may take.
 const PLACING: Duration = Duration::from_secs(3);
@@ -69,9 +62,9 @@ pub(super) fn pool(
     secret: &Secret,
     advertise: String,
     witness: Option<Arc<dyn Witness>>,
-) -> anyhow::Result<pool::Settings> {
+) -> anyhow::Result<infinicache_pool::Settings> {
     let clock = PoolClock::default();
-    Ok(pool::Settings {
+    Ok(infinicache_pool::Settings {
         timing: timing(config),
         secret: secret.clone(),
         advertise,
@@ -108,9 +101,9 @@ pub(super) fn cache(
     code: Code,
     epoch: Epoch,
     proxies: watch::Receiver<Vec<ProxyStatus>>,
-) -> anyhow::Result<cache::Settings> {
+) -> anyhow::Result<infinicache_cache::Settings> {
     let metrics = &TierMetrics::default();
-    Ok(cache::Settings {
+    Ok(infinicache_cache::Settings {
         policies: Policies::load(&config.tiers, code, metrics)?,
         log: config
             .tiers

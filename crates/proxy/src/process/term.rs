@@ -3,16 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
+use infinicache_cache::Cache;
 use infinicache_connection::Shedder;
 use infinicache_host::watch;
 use infinicache_platform::witness::Witness;
+use infinicache_pool::{NodeAddress, Nodes, StepDown, voters};
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
-
-use crate::{
-    cache::Cache,
-    pool::{NodeAddress, Nodes, StepDown, voters},
-};
 
 /// For how long a term goes on at least after a node has followed a later one: a replica that is cut
 /// off, and tries again and again, shall not have the leader change all the time.

@@ -2,7 +2,7 @@
 //! same. A payload that was changed is refused.
 #![no_main]
 
-use infinicache_proxy::fuzzing::{dump, restore, seal};
+use infinicache_redis::fuzzing::{dump, restore, seal};
 use libfuzzer_sys::fuzz_target;
 
 const LONGEST: usize = 10_000;

@@ -2,7 +2,7 @@
 //! behind a `*` too, whatever comes before.
 #![no_main]
 
-use infinicache_proxy::fuzzing::fits;
+use infinicache_redis::fuzzing::fits;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (&[u8], &[u8], &[u8])| {

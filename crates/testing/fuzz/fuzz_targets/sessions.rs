@@ -4,7 +4,7 @@
 //! may ask for replies of RESP3, which are not looked at.
 #![no_main]
 
-use infinicache_proxy::fuzzing::session;
+use infinicache_redis::fuzzing::session;
 use libfuzzer_sys::fuzz_target;
 use redis_protocol::resp2::decode::decode;
 

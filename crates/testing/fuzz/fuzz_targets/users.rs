@@ -1,7 +1,7 @@
 //! Files of users: what is read is written as a text that reads the same.
 #![no_main]
 
-use infinicache_proxy::fuzzing::users;
+use infinicache_redis::fuzzing::users;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &[u8]| {

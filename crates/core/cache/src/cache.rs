@@ -1,0 +1,588 @@
+//! The cache: what commands, relayed links and repair are built on.
+//!
+//! It owns the metadata, plans the nodes' memory and decides commits. The bytes
+//! of values it leaves to the algorithms of the crate `engine`, for which it is
+//! the [`Pool`].
+//!
+//! It is made of parts, each of which owns what it decides:
+//!
+//! - `open`: a write gets members, and room on them; `placement`: which members; `reservation`:
+//!   what goes for it; `room`: when it waits for the pool to grow instead;
+//! - `small`: a small value is stored in one exchange; `placement_group`: on the members of a
+//!   placement group;
+//! - `commit`: members complete their chunks, then the metadata changes;
+//! - `delete`: what was replaced or removed dies on the nodes; `metadata::tombstones`: until it
+//!   has;
+//! - `quorum_call`: how both ask members, and what becomes of those that do not answer;
+//! - `reconcile`: a member that may have missed something fits the metadata again;
+//! - `metered_source`, `object_reader`, `value_reader`: a value on its way in, and on its way out;
+//! - `pieces`: a value is changed without being rewritten;
+//! - `flush`: all values of a database or a tenant are removed;
+//! - `duplicate`: a value becomes that of another key too, by the members that hold it;
+//! - `handover`: a value that a front has sent to the nodes is committed here;
+//! - `migration`: a value is written anew, on nodes of another class or with another code;
+//! - `chunk_holders`: what becomes of objects when members come and go; `recovered`,
+//!   `recovered_internal`: when a new run finds them.
+
+mod chunk_holders;
+mod commit;
+mod delete;
+pub(crate) mod duplicate;
+#[cfg(any(test, feature = "testing"))]
+pub mod fixture;
+mod flush;
+pub(crate) mod handover;
+mod metered_source;
+pub(crate) mod migration;
+pub(crate) mod object_reader;
+mod open;
+mod pieces;
+mod placement;
+mod placement_group;
+mod quorum_call;
+mod reconcile;
+mod recovered;
+mod recovered_internal;
+mod reservation;
+mod room;
+mod small;
+pub(crate) mod value_reader;
+
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use infinicache_engine::{
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, Source, Terms, Upload,
+    overwrite, upload,
+};
+use infinicache_erasure::Code;
+use infinicache_host::{fail_point, watch};
+use infinicache_membership::Epoch;
+use infinicache_pool::Nodes;
+use infinicache_tiers::{Log, TierMetrics};
+use infinicache_wire::{
+    MemberId, Request, Version, WriteId,
+    control::{Opened, Placed, ProxyStatus},
+};
+use tracing::warn;
+
+pub(crate) use self::reconcile::page;
+use self::{
+    chunk_holders::ChunkHolders,
+    commit::Commits,
+    delete::{ChunkDisposal, Deletes},
+    metered_source::MeteredSource,
+    open::{Migration, Writes},
+    placement::{Placement, PlacementPolicy},
+    quorum_call::QuorumCaller,
+    reconcile::Reconciler,
+    reservation::Reservations,
+};
+use crate::{
+    capacity::{
+        growth::{Growth, GrowthPolicy},
+        open_writes::{OpenWrites, RoomFor},
+        sizing::Widths,
+    },
+    gc_queue::GcQueue,
+    hot_cache::HotCache,
+    metadata::{
+        Metadata,
+        catalog::{Object, ObjectRef},
+        key_changes::Change,
+        key_locks::HeldKeys,
+        tombstones::Tombstones,
+    },
+    metrics::Metrics,
+    policies::Policies,
+    repair_queue::RepairQueue,
+};
+
+/// Objects that are removed in one go when there are many.
+const BATCH: usize = 1_000;
+
+/// How the cache is set up.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub(crate) code: Code,
+    pub(crate) max_object_bytes: u64,
+    pub epoch: Epoch,
+    /// What a node is thought to hold before one has told.
+    pub(crate) presumed_capacity: u64,
+    /// The fewest nodes that values are kept on. `None` means the full width of the code.
+    pub(crate) min_nodes: Option<usize>,
+    /// How long a write may wait for the pool to grow before it evicts.
+    pub(crate) scale_up_wait: Duration,
+    /// How long placing a write may take, wakes and all.
+    pub(crate) place_deadline: Duration,
+    /// The longest value that is stored in one exchange, and kept in the hot cache.
+    pub(crate) small_value: u64,
+    /// Bytes of the hot cache.
+    pub(crate) hot_cache_bytes: u64,
+    /// The proxies of the pool, if there are several.
+    pub(crate) proxies: watch::Receiver<Vec<ProxyStatus>>,
+    pub(crate) policies: Arc<Policies>,
+    /// That of the backing store.
+    pub(crate) log: Option<Arc<Log>>,
+    /// The metrics that `log` and the origins of `policies` count their requests in.
+    pub(crate) tier_metrics: TierMetrics,
+    /// The limit on memory for values in transit.
+    pub(crate) buffer_bytes: usize,
+}
+
+/// A handle to the cache. Clones share the same cache.
+#[derive(Clone)]
+pub struct Cache {
+    shared: Arc<Shared>,
+    /// The key locks that this handle [holds](Self::hold).
+    held: HeldKeys,
+    /// Set if the writes of this handle rewrite an existing value.
+    migration: Option<Migration>,
+}
+
+struct Shared {
+    repair_queue: Arc<RepairQueue>,
+    settings: Settings,
+    nodes: Nodes,
+    metadata: Arc<Metadata>,
+    writes: Writes,
+    commits: Commits,
+    deletes: Deletes,
+    holders: ChunkHolders,
+    reconciler: Reconciler,
+    hot_cache: Arc<HotCache>,
+    quorum: QuorumCaller,
+    budget: Budget,
+    latencies: Arc<LatencyTracker>,
+    metrics: Arc<Metrics>,
+    reclaimer: Arc<GcQueue>,
+}
+
+impl Cache {
+    /// Creates an empty cache on `nodes`. Nothing runs until its tasks are spawned.
+    pub fn new(settings: Settings, nodes: Nodes) -> Self {
+        let latencies = nodes.latencies().clone();
+        let budget = Budget::new(settings.buffer_bytes);
+        let metrics = Arc::new(Metrics::new(settings.tier_metrics.clone()));
+        let tombstones = Arc::new(Tombstones::default());
+        let reclaimer = Arc::new(GcQueue::new(nodes.members().clone(), tombstones.clone()));
+        let hot_cache = Arc::new(HotCache::new(
+            settings.small_value,
+            settings.hot_cache_bytes,
+            metrics.served().hot_cache_lookups(),
+        ));
+        let metadata = Arc::new(Metadata::new(
+            nodes.clock().clone(),
+            tombstones,
+            settings.policies.clone(),
+            settings.log.clone(),
+        ));
+        let (members, membership) = (nodes.members().clone(), nodes.membership().clone());
+        let quorum = QuorumCaller {
+            members: members.clone(),
+            membership: membership.clone(),
+            latencies: latencies.clone(),
+        };
+        let deletes = Deletes {
+            membership: membership.clone(),
+            quorum: quorum.clone(),
+            metadata: metadata.clone(),
+            reclaimer: reclaimer.clone(),
+            hot_cache: hot_cache.clone(),
+            metrics: metrics.clone(),
+            parity: settings.code.parity(),
+        };
+        let policy = PlacementPolicy {
+            code: settings.code,
+            presumed_capacity: settings.presumed_capacity,
+            deadline: settings.place_deadline,
+            seed: settings.epoch.get(),
+        };
+        let growth = GrowthPolicy {
+            widths: Widths::new(settings.code, settings.min_nodes),
+            wait_limit: settings.scale_up_wait,
+            presumed_capacity: settings.presumed_capacity,
+        };
+        let growth = Arc::new(Growth::new(growth, nodes.clone(), metrics.clone()));
+        let placement = Placement::new(
+            policy,
+            growth.clone(),
+            nodes.clone(),
+            settings.policies.clone(),
+            latencies.clone(),
+        );
+        let reservations = Reservations::new(metadata.clone(), deletes.clone(), growth.clone());
+        let writes = Writes {
+            open: Arc::new(OpenWrites::new(settings.epoch.clone())),
+            placement: Arc::new(placement),
+            reservations: Arc::new(reservations),
+            growth,
+            deletes: deletes.clone(),
+            reclaimer: reclaimer.clone(),
+            metrics: metrics.clone(),
+            max_object_bytes: settings.max_object_bytes,
+        };
+        let holders = ChunkHolders {
+            metadata: metadata.clone(),
+            members: members.clone(),
+            membership: membership.clone(),
+            reclaimer: reclaimer.clone(),
+            deletes: deletes.clone(),
+        };
+        let commits = Commits {
+            metadata: metadata.clone(),
+            members,
+            membership: membership.clone(),
+            writes: writes.clone(),
+            deletes: deletes.clone(),
+            holders: holders.clone(),
+            quorum: quorum.clone(),
+            reclaimer: reclaimer.clone(),
+            epoch: settings.epoch.clone(),
+            last: AtomicU64::new(0),
+        };
+        let reconciler = Reconciler {
+            metadata: metadata.clone(),
+            open: writes.open.clone(),
+            membership,
+            deletes: deletes.clone(),
+        };
+        let shared = Shared {
+            repair_queue: Arc::default(),
+            settings,
+            nodes,
+            metadata,
+            writes,
+            commits,
+            deletes,
+            holders,
+            reconciler,
+            hot_cache,
+            quorum,
+            budget,
+            latencies,
+            metrics,
+            reclaimer,
+        };
+        Self {
+            shared: Arc::new(shared),
+            held: HeldKeys::default(),
+            migration: None,
+        }
+    }
+
+    /// The same cache, in which no other caller changes `keys` until the answer and its clones are
+    /// dropped.
+    pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
+        let held = self.shared.metadata.key_locks.hold(keys, &self.held).await;
+        self.with_locks(held)
+    }
+
+    /// Like [`Self::hold`], for a sequence of commands whose intermediate values no reader may see.
+    pub(crate) async fn isolate(&self, keys: &[Bytes]) -> Self {
+        let held = self
+            .shared
+            .metadata
+            .key_locks
+            .isolate(keys, &self.held)
+            .await;
+        self.with_locks(held)
+    }
+
+    /// Returns a handle that holds no locks, for work that outlives a command.
+    pub(crate) fn without_locks(&self) -> Self {
+        self.with_locks(HeldKeys::default())
+    }
+
+    fn with_locks(&self, held: HeldKeys) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            held,
+            migration: None,
+        }
+    }
+
+    /// Returns a version that no value has had.
+    pub(crate) fn next_version(&self) -> Version {
+        self.shared.commits.next_version()
+    }
+
+    pub(crate) fn repair_queue(&self) -> &Arc<RepairQueue> {
+        &self.shared.repair_queue
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    pub(crate) fn nodes(&self) -> &Nodes {
+        &self.shared.nodes
+    }
+
+    pub(crate) fn metadata(&self) -> &Metadata {
+        &self.shared.metadata
+    }
+
+    pub(crate) fn writes(&self) -> &Writes {
+        &self.shared.writes
+    }
+
+    pub(crate) fn deletes(&self) -> &Deletes {
+        &self.shared.deletes
+    }
+
+    pub(crate) fn holders(&self) -> &ChunkHolders {
+        &self.shared.holders
+    }
+
+    pub(crate) fn reconciler(&self) -> &Reconciler {
+        &self.shared.reconciler
+    }
+
+    pub(crate) fn reclaimer(&self) -> &Arc<GcQueue> {
+        &self.shared.reclaimer
+    }
+
+    pub(crate) fn hot_cache(&self) -> &HotCache {
+        &self.shared.hot_cache
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.shared.metrics
+    }
+
+    /// The keys that this handle holds.
+    pub(crate) fn held(&self) -> &HeldKeys {
+        &self.held
+    }
+
+    /// Sends a value to the nodes; it becomes the one of its key at [`Upload::commit`]. The terms of
+    /// that ask nothing of the value before if it is `blind`.
+    pub(crate) async fn upload(
+        &self,
+        key: &[u8],
+        size: u64,
+        blind: bool,
+        source: impl Source,
+    ) -> Result<Upload<Self>, Error> {
+        let metrics = self.shared.metrics.clone();
+        let source = MeteredSource { source, metrics };
+        if blind {
+            overwrite(self, key, Some(size), source).await
+        } else {
+            upload(self, key, Some(size), source).await
+        }
+    }
+
+    /// Whether the cache may answer.
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`] while it does not know what there is, or whether it is still leading.
+    pub fn is_open(&self) -> Result<(), Closed> {
+        let is_unread = self
+            .shared
+            .metadata
+            .log
+            .as_ref()
+            .is_some_and(|log| !log.is_open());
+        if is_unread || self.shared.nodes.prepare_phase().is_recovering() {
+            return Err(Closed::Loading);
+        }
+        if self.shared.nodes.lease().may_answer() {
+            Ok(())
+        } else {
+            Err(Closed::OutOfTouch)
+        }
+    }
+
+    /// Removes the value of a key; whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`] if it is not known whether it is gone for good.
+    pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
+        let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.shared.metadata.admit_change(key).await?;
+        // They would be found when this one is gone.
+        if !fail_point("tombstones_stay_covered") {
+            self.shared.deletes.until_done(key).await?;
+        }
+        let found = self.shared.metadata.find(key);
+        let removed = match &found {
+            Some(ObjectRef(object))
+                if self.shared.metadata.catalog.remove(object, Change::Deleted) =>
+            {
+                let disposal = ChunkDisposal::of(object);
+                self.shared
+                    .deletes
+                    .delete(object, "deleted", disposal)
+                    .await?;
+                true
+            }
+            _ => {
+                // The store may outlive all that know the time: what has expired goes there too.
+                let (catalog, deletes) = (&self.shared.metadata.catalog, &self.shared.deletes);
+                if let Some(expired) = catalog
+                    .peek(key)
+                    .filter(|it| catalog.remove(it, Change::Expired))
+                {
+                    deletes.delete_in_background(&expired, "expired");
+                }
+                self.shared.metadata.until_logged(key).await?;
+                false
+            }
+        };
+        self.shared.quorum.confirm_lease().await?;
+        Ok(removed)
+    }
+
+    /// Sets when the value of a key expires, in milliseconds since 1970, or that it never does.
+    ///
+    /// A time that has passed deletes it. Whether there was a value.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`] if it is not known whether members have it for good.
+    pub(crate) async fn set_expiry(&self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Error> {
+        if at_ms.is_some_and(|at| at <= self.shared.metadata.now_ms()) {
+            return self.delete(key).await;
+        }
+        let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
+        self.shared.metadata.admit_change(key).await?;
+        let Some(ObjectRef(object)) = self.shared.metadata.find(key) else {
+            // A later run may know of one: it took a while until this command had the key's lock.
+            self.shared.quorum.confirm_lease().await?;
+            return Ok(false);
+        };
+        // They would be found when this one has expired.
+        if !fail_point("tombstones_stay_covered") {
+            self.shared.deletes.until_done(key).await?;
+        }
+        self.shared.metadata.catalog.set_expiry(&object, at_ms);
+        let expiry = object.expiration().entry();
+        let request = |index| Request::Expire {
+            chunk: object.chunk(usize::from(index)),
+            expiry,
+        };
+        if !fail_point("expiry_acknowledged") {
+            self.shared.deletes.change(&object, request).await?;
+        }
+        self.shared.metadata.until_logged(key).await?;
+        self.shared.quorum.confirm_lease().await?;
+        Ok(true)
+    }
+
+    /// Removes what has expired; whether there may be more.
+    pub(crate) fn expire(&self) -> bool {
+        let metadata = &self.shared.metadata;
+        // Earlier values would be found in its place until they are gone.
+        let may_go = |object: &Object| {
+            !metadata.may_cover(object.key()) || fail_point("tombstones_stay_covered")
+        };
+        let now_ms = metadata.now_ms();
+        let expired = metadata.catalog.expire(now_ms, BATCH, may_go);
+        for object in &expired {
+            self.shared.deletes.delete_in_background(object, "expired");
+        }
+        expired.len() == BATCH
+    }
+}
+
+/// Why the cache does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closed {
+    /// It asks its nodes what they hold, or reads the log of its backing store.
+    Loading,
+    /// Too few of its nodes answer: there may be another run of the proxy by now.
+    OutOfTouch,
+}
+
+impl Pool for Cache {
+    type Link = MuxLink;
+    type Value = ObjectRef;
+
+    fn link(&self, member: MemberId) -> Option<MuxLink> {
+        self.shared.nodes.availability().link(member)
+    }
+
+    fn budget(&self) -> &Budget {
+        &self.shared.budget
+    }
+
+    fn latencies(&self) -> &LatencyTracker {
+        &self.shared.latencies
+    }
+
+    fn note(&self, incident: Incident) {
+        let nodes = &self.shared.nodes;
+        let node = |member| {
+            Some(
+                nodes
+                    .list()
+                    .name(nodes.members().get(member)?.node)
+                    .to_string(),
+            )
+        };
+        match incident {
+            Incident::Missing(chunk, member) => {
+                warn!(%chunk, %member, node = node(member), "unit missing");
+            }
+            Incident::Corrupt(chunk, member) => {
+                warn!(%chunk, %member, node = node(member), "unit corrupt");
+            }
+            Incident::Degraded | Incident::Hedged => {}
+        }
+        self.shared.metrics.incident(incident);
+    }
+
+    fn commits_in_order(&self) -> bool {
+        true
+    }
+
+    fn full_stripe(&self) -> usize {
+        self.shared.settings.code.data() * infinicache_erasure::UNIT_MAX
+    }
+
+    async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
+        let key = Bytes::copy_from_slice(key);
+        if let Some(migration) = self.migration {
+            return Box::pin(self.shared.writes.open_migration(key, size, migration)).await;
+        }
+        self.shared
+            .writes
+            .open_on(key, size, blind, RoomFor::Arrived, &[])
+            .await
+    }
+
+    async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        self.shared.writes.ensure_capacity(write, bytes).await
+    }
+
+    async fn reserve_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        self.shared.writes.take_unused(write, bytes)
+    }
+
+    async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
+        self.shared.writes.substitute(write, index).await
+    }
+
+    async fn commit(
+        &self,
+        write: WriteId,
+        size: u64,
+        terms: &Terms,
+    ) -> Result<CommitOutcome<ObjectRef>, Error> {
+        self.shared
+            .commits
+            .commit(write, size, terms, &self.held)
+            .await
+    }
+
+    fn abort(&self, write: WriteId) {
+        self.shared.writes.give_up(write);
+    }
+}

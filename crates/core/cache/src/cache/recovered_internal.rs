@@ -1,0 +1,87 @@
+//! Rebuilds chains of parts and flushes from the internal objects that an earlier leader left.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use infinicache_host::hash::{HashMap, HashSet};
+use infinicache_membership::{label::Kind, recovered_state::RecoveredObject};
+use infinicache_wire::MemberId;
+
+use crate::{
+    keys::internal_key::InternalKey,
+    metadata::{
+        Metadata,
+        catalog::flushes::Flush,
+        parts::{Part, Parts},
+    },
+};
+
+/// Which of the recovered heads and internal objects are still of use.
+pub(super) struct RecoveredInternal {
+    /// The values whose parts were all found, by key.
+    values: HashMap<Bytes, Parts>,
+    /// The keys of those parts, and of flush markers.
+    needed: HashSet<Bytes>,
+}
+
+impl RecoveredInternal {
+    /// Registers the flushes and the complete chains among `recovered` in `metadata`.
+    pub(super) fn resume(metadata: &Metadata, recovered: &[RecoveredObject<MemberId>]) -> Self {
+        let (mut parts, mut needed) = (HashMap::default(), HashSet::default());
+        for object in recovered.iter().filter(|it| it.kind == Kind::Internal) {
+            match InternalKey::decode(&object.key) {
+                Some(InternalKey::Part(owner, id)) => {
+                    let length = object.geometry.size();
+                    parts.insert((owner, id.id), Part { id, length });
+                }
+                Some(InternalKey::Flush(scope, version)) => {
+                    needed.insert(Bytes::copy_from_slice(&object.key));
+                    metadata.catalog.resume_flush(Flush {
+                        scope,
+                        version,
+                        is_recovered: true,
+                        marker: OnceLock::new(),
+                    });
+                }
+                Some(InternalKey::ScriptLock(_)) | None => {}
+            }
+        }
+        let mut values = HashMap::default();
+        for head in recovered {
+            let Kind::Head(mut id) = head.kind else {
+                continue;
+            };
+            let (key, mut chain) = (Bytes::copy_from_slice(&head.key), Vec::new());
+            while let Some(part) = parts.remove(&(key.clone(), id)) {
+                id = part.id.previous;
+                chain.push(part);
+            }
+            // Without all of its parts a value is lost.
+            let Some(base) = chain.pop().filter(|_| id == 0) else {
+                continue;
+            };
+            let base = metadata.chains.begin(&key, base);
+            let value = chain
+                .into_iter()
+                .rfold(base, |value, piece| value.push(piece));
+            needed.extend(value.keys());
+            values.insert(key, value);
+        }
+        Self { values, needed }
+    }
+
+    /// Returns whether `object` belongs in the catalog.
+    pub(super) fn is_needed(&self, object: &RecoveredObject<MemberId>) -> bool {
+        match object.kind {
+            Kind::Value => true,
+            Kind::Internal => self.needed.contains(&object.key[..]),
+            Kind::Head(_) => self.values.contains_key(&object.key[..]),
+        }
+    }
+
+    /// Returns the parts of `object` if it is a head.
+    pub(super) fn parts_of(&self, object: &RecoveredObject<MemberId>) -> Option<Parts> {
+        let is_head = matches!(object.kind, Kind::Head(_));
+        is_head.then(|| self.values.get(&object.key[..]).cloned())?
+    }
+}

@@ -1,0 +1,314 @@
+//! Connects the writes that lack room with the background tasks that make it.
+//!
+//! While the pool may still grow, a write waits instead of evicting. `upkeep::scale_up` wakes nodes,
+//! `upkeep::rebalance` moves chunks onto them, and `upkeep::reencode` rewrites values with a wider code.
+//! [`Sizing`] makes the decisions.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use infinicache_erasure::Code;
+use infinicache_host::clock;
+use infinicache_pool::{Member, Nodes, planned_bytes};
+use infinicache_wire::control::NodeState;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::Notify, time};
+use tracing::info;
+
+use super::sizing::{Sizing, Supply, Widths, chunk_fits, within};
+use crate::metrics::Metrics;
+
+/// How often a waiting write checks again.
+const POLL: Duration = Duration::from_millis(25);
+
+/// The part of each node that writes leave free while values wait to be re-encoded, which needs room
+/// for both versions.
+const HEADROOM_PERCENT: u64 = 10;
+
+/// A large write waits for a wider code if the writes in flight would fill the pool further than this.
+const CROWDED_PERCENT: u64 = 90;
+
+/// After progress, how long its freed memory may take to show, or the next attempt to start.
+const SETTLING: Duration = Duration::from_secs(1);
+
+/// How a pool grows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GrowthPolicy {
+    pub(crate) widths: Widths,
+    /// How long one write may wait for room in all.
+    pub(crate) wait_limit: Duration,
+    /// Capacity to assume until a node reports its own.
+    pub(crate) presumed_capacity: u64,
+}
+
+/// The size of the memory class, shared by writes and background tasks.
+#[derive(Debug)]
+pub(crate) struct Growth {
+    policy: GrowthPolicy,
+    nodes: Nodes,
+    metrics: Arc<Metrics>,
+    state: Mutex<State>,
+    // Copies of the state that every write reads.
+    width: AtomicUsize,
+    is_exhausted: AtomicBool,
+    has_backlog: AtomicBool,
+    /// Bytes of the large values in flight, while the code is narrow.
+    incoming: Arc<AtomicU64>,
+    wake_rebalancer: Notify,
+    wake_reencoder: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    sizing: Sizing,
+    blocked: Option<Blocked>,
+    is_reencoding: bool,
+    last_progress: Option<Instant>,
+}
+
+/// The room that a waiting write needs on one member.
+#[derive(Debug)]
+pub(crate) struct Blocked {
+    member: Arc<Member>,
+    bytes: u64,
+}
+
+/// Counts a value as in flight until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Admission(Arc<AtomicU64>, u64);
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+impl Growth {
+    pub(crate) fn new(policy: GrowthPolicy, nodes: Nodes, metrics: Arc<Metrics>) -> Self {
+        let sizing = Sizing::new(policy.widths);
+        Self {
+            policy,
+            nodes,
+            metrics,
+            width: AtomicUsize::new(sizing.width()),
+            is_exhausted: AtomicBool::new(false),
+            has_backlog: AtomicBool::new(false),
+            incoming: Arc::default(),
+            wake_rebalancer: Notify::new(),
+            wake_reencoder: Notify::new(),
+            state: Mutex::new(State {
+                sizing,
+                blocked: None,
+                is_reencoding: false,
+                last_progress: None,
+            }),
+        }
+    }
+
+    pub(crate) fn widths(&self) -> Widths {
+        self.policy.widths
+    }
+
+    /// Returns the number of nodes that a large value is spread across.
+    pub(crate) fn width(&self) -> usize {
+        self.width.load(Relaxed)
+    }
+
+    /// Returns the current state of the memory nodes.
+    pub(crate) fn supply(&self) -> Supply {
+        let mut nodes = self.nodes.availability().status();
+        nodes.retain(|node| node.class.is_memory());
+        let mut supply = Supply {
+            coming: self
+                .nodes
+                .platform()
+                .max_nodes()
+                .saturating_sub(nodes.len()),
+            ..Supply::default()
+        };
+        let mut capacity = 0;
+        for node in &nodes {
+            supply.used += node.used;
+            match node.state {
+                NodeState::Active => {
+                    supply.awake += 1;
+                    capacity += node.capacity;
+                }
+                _ if node.wake_failure.is_some() => supply.failed += 1,
+                NodeState::Asleep | NodeState::Waking => supply.coming += 1,
+                _ => {}
+            }
+        }
+        let mean = capacity.checked_div(supply.awake as u64);
+        supply.node_bytes = planned_bytes(mean.unwrap_or(self.policy.presumed_capacity));
+        supply
+    }
+
+    /// Applies `change` to the sizing, with the current state of the nodes.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Sizing) -> T) -> T {
+        let mut state = self.state();
+        let (sizing, supply) = (&mut state.sizing, self.supply());
+        sizing.observe(supply);
+        let result = change(sizing);
+        sizing.observe(supply);
+        self.is_exhausted.store(sizing.is_exhausted(), Relaxed);
+        let (from, to) = (self.width.swap(sizing.width(), Relaxed), sizing.width());
+        if from != to {
+            info!(
+                event = "width_changed",
+                from, to, "changed the width of the erasure code"
+            );
+            self.has_backlog.store(true, Relaxed);
+            self.wake_reencoder.notify_one();
+        }
+        result
+    }
+
+    /// Waits until the code is wide enough for a value whose full code is `code`, but no longer than the
+    /// limit. A value of unknown size needs the full width.
+    ///
+    /// Returns when the wait began, if there was one.
+    pub(crate) async fn admit(
+        &self,
+        code: Code,
+        size: Option<u64>,
+    ) -> (Admission, Option<Instant>) {
+        let bytes = size.unwrap_or(0);
+        let incoming = self
+            .incoming
+            .fetch_add(bytes, Relaxed)
+            .saturating_add(bytes);
+        let admission = Admission(self.incoming.clone(), bytes);
+        let needed = size.map_or(code.width(), |size| self.width_for(code, size, incoming));
+        if needed <= self.width() {
+            return (admission, None);
+        }
+        let expects_more = |sizing: &mut Sizing| {
+            sizing.request_width(self.policy.widths.smallest(|width| width >= needed));
+            sizing.expects_node(clock::now())
+        };
+        let mut since = None;
+        while self.update(expects_more) && self.width() < needed && self.may_wait(since) {
+            self.start_waiting(&mut since);
+            time::sleep(POLL).await;
+        }
+        (admission, since)
+    }
+
+    /// Records that a write has to wait, unless it has been waiting `since`.
+    pub(crate) fn start_waiting(&self, since: &mut Option<Instant>) {
+        if since.is_none() {
+            *since = Some(clock::now());
+            self.metrics.upkeep().write_waited();
+        }
+    }
+
+    /// Starts widening the code for `bytes` of values whose full code is `code`.
+    pub(crate) fn prepare_for(&self, code: Code, bytes: u64) {
+        let width = self.width_for(code, 0, bytes);
+        self.update(|sizing| sizing.request_width(width));
+    }
+
+    /// Returns the width for a value of `size` bytes, which is among `incoming` bytes in flight.
+    fn width_for(&self, full: Code, size: u64, incoming: u64) -> usize {
+        let supply = self.supply();
+        let width = self.policy.widths.smallest(|width| {
+            let code = within(full, width);
+            let chunks = (incoming / code.data() as u64).saturating_mul(code.width() as u64);
+            let needed = supply.nodes_for(supply.used.saturating_add(chunks), CROWDED_PERCENT);
+            code.width().max(needed) <= width && chunk_fits(size, code, supply.node_bytes)
+        });
+        width.min(full.width())
+    }
+
+    /// Returns whether a write that has waited `since` should wait for room rather than evict.
+    pub(crate) fn may_wait(&self, since: Option<Instant>) -> bool {
+        let waited = since.map_or(Duration::ZERO, |since| clock::now() - since);
+        !self.is_exhausted.load(Relaxed) && waited < self.policy.wait_limit
+    }
+
+    /// Returns the bytes that writes should leave free on `member`.
+    pub(crate) fn headroom(&self, member: &Member) -> u64 {
+        let percent = HEADROOM_PERCENT * u64::from(self.has_backlog());
+        member.memory.planned() / 100 * percent
+    }
+
+    /// Asks for `bytes` on `member`, and waits briefly.
+    pub(crate) async fn wait_for_room(&self, member: &Arc<Member>, bytes: u64) {
+        {
+            let blocked = &mut self.state().blocked;
+            if blocked.as_ref().is_none_or(|other| other.bytes < bytes) {
+                let member = member.clone();
+                *blocked = Some(Blocked { member, bytes });
+            }
+        }
+        self.wake_rebalancer.notify_one();
+        let _ = time::timeout(POLL, member.memory.freed()).await;
+    }
+
+    /// Waits up to `timeout` for a write to lack room, and returns the largest such need.
+    pub(crate) async fn next_blocked(&self, timeout: Duration) -> Option<Blocked> {
+        let _ = time::timeout(timeout, self.wake_rebalancer.notified()).await;
+        self.state().blocked.take()
+    }
+
+    /// Returns the free bytes that a blocked write needs on each member, unless it has them by now.
+    pub(crate) fn needed_by(&self, blocked: &Blocked) -> Option<u64> {
+        let needed = blocked.bytes + self.headroom(&blocked.member);
+        (blocked.member.memory.free() < needed).then_some(needed)
+    }
+
+    /// Records that no chunk could be moved for a blocked write. Unless re-encoding is making room, this
+    /// asks for another node, or makes writes evict.
+    pub(crate) fn cannot_rebalance(&self) {
+        let now = clock::now();
+        let is_busy = {
+            let state = self.state();
+            state.is_reencoding || state.last_progress.is_some_and(|at| now < at + SETTLING)
+        };
+        if !is_busy {
+            self.update(|sizing| sizing.blocked(now));
+        }
+    }
+
+    /// Records that chunks were moved or values re-encoded.
+    pub(crate) fn made_room(&self) {
+        self.state().last_progress = Some(clock::now());
+        self.update(Sizing::made_room);
+        if self.has_backlog() {
+            self.wake_reencoder.notify_one();
+        }
+    }
+
+    /// Returns whether some values may have another code than new ones get.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.has_backlog.load(Relaxed)
+    }
+
+    /// Records whether any value differs from `width`. Does nothing if the width has changed since.
+    pub(crate) fn set_backlog(&self, width: usize, has_backlog: bool) {
+        let _unchanged = self.state();
+        if self.width() == width {
+            self.has_backlog.store(has_backlog, Relaxed);
+        }
+    }
+
+    /// Records whether values are being re-encoded at this moment.
+    pub(crate) fn set_reencoding(&self, is_reencoding: bool) {
+        self.state().is_reencoding = is_reencoding;
+    }
+
+    /// Waits up to `timeout` until re-encoding is worth another attempt.
+    pub(crate) async fn until_changed(&self, timeout: Duration) {
+        let _ = time::timeout(timeout, self.wake_reencoder.notified()).await;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}

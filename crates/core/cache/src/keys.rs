@@ -1,0 +1,6 @@
+//! TODO
+
+pub(crate) mod database;
+pub(crate) mod internal_key;
+pub(crate) mod namespace;
+pub mod tenant;

@@ -1,0 +1,163 @@
+//! Keys of the proxy's own objects and locks, which no client can name.
+//!
+//! These objects are stored, repaired, evicted and recovered like values, but never expire and are not
+//! backed up. Numbers are little-endian.
+//!
+//! ```text
+//! part          \0 | 0x80 + database | key | 0xff | id u64 | previous u64 | offset u64 | 'P'
+//! flush         \0 | 0x80 | 0xff | prefix | database, 0xff for all | epoch u64 | counter u64 | 'F'
+//! script lock   \0 | 0x80 | 0xff | prefix | 'S'
+//! ```
+//!
+//! A part begins with the key of its value, so the same policy and quota apply to it. No prefix of a
+//! policy or a tenant contains 0xff, so none matches beyond that key.
+
+use bytes::{Buf, BufMut, Bytes};
+use infinicache_wire::Version;
+
+use super::{database::Database, tenant::Prefix};
+
+const END_OF_KEY: u8 = 0xff;
+const ALL_DATABASES: u8 = 0xff;
+
+/// A decoded internal key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum InternalKey {
+    /// A part of the value of a stored key.
+    Part(Bytes, PartId),
+    /// The record that a flush has removed the values before a version.
+    Flush(FlushScope, Version),
+    /// The lock on which a tenant's scripts take turns.
+    ScriptLock(Prefix),
+}
+
+/// The place of a part in its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PartId {
+    /// A commit counter, so that it is never used again.
+    pub(crate) id: u64,
+    /// The id of the part written before it, or 0 for the first.
+    pub(crate) previous: u64,
+    /// Where its bytes begin in the value.
+    pub(crate) offset: u64,
+}
+
+/// The keys that a flush removes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FlushScope {
+    pub(crate) prefix: Prefix,
+    /// `None` for all databases.
+    pub(crate) database: Option<Database>,
+}
+
+impl FlushScope {
+    /// Returns whether a stored key is among them.
+    pub(crate) fn contains(&self, stored: &[u8]) -> bool {
+        !Database::is_internal(stored)
+            && self.database.is_none_or(|it| it == Database::of(stored))
+            && self.prefix.own(Database::key(stored)).is_some()
+    }
+}
+
+impl InternalKey {
+    /// Returns the stored form.
+    pub(crate) fn encode(&self) -> Bytes {
+        let (database, key) = match self {
+            Self::Part(owner, _) => (Database::of(owner), Database::key(owner)),
+            _ => (Database::default(), &[][..]),
+        };
+        let mut stored = [&database.internal(), key, &[END_OF_KEY]].concat();
+        match self {
+            Self::Part(_, part) => {
+                stored.put_u64_le(part.id);
+                stored.put_u64_le(part.previous);
+                stored.put_u64_le(part.offset);
+                stored.put_u8(b'P');
+            }
+            Self::Flush(scope, version) => {
+                stored.put_slice(scope.prefix.as_str().as_bytes());
+                stored.put_u8(scope.database.map_or(ALL_DATABASES, Database::number));
+                stored.put_u64_le(version.epoch);
+                stored.put_u64_le(version.counter);
+                stored.put_u8(b'F');
+            }
+            Self::ScriptLock(prefix) => {
+                stored.put_slice(prefix.as_str().as_bytes());
+                stored.put_u8(b'S');
+            }
+        }
+        stored.into()
+    }
+
+    /// Parses a stored key. Returns `None` if it is not an internal key that this version knows.
+    pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
+        let body = Database::is_internal(stored).then(|| Database::key(stored))?;
+        let prefix = |bytes: &[u8]| Prefix::new(bytes.strip_prefix(&[END_OF_KEY])?);
+        match body.split_last()? {
+            (b'P', body) => {
+                let (key, numbers) = body.split_last_chunk::<24>()?;
+                let owner = Database::of(stored).stored(key.strip_suffix(&[END_OF_KEY])?);
+                let mut numbers = &numbers[..];
+                let part = PartId {
+                    id: numbers.get_u64_le(),
+                    previous: numbers.get_u64_le(),
+                    offset: numbers.get_u64_le(),
+                };
+                Some(Self::Part(owner.into_owned().into(), part))
+            }
+            (b'F', body) => {
+                let (name, numbers) = body.split_last_chunk::<17>()?;
+                let mut numbers = &numbers[..];
+                let database = match numbers.get_u8() {
+                    ALL_DATABASES => None,
+                    number => Some(Database::new(number.into())?),
+                };
+                let version = Version {
+                    epoch: numbers.get_u64_le(),
+                    counter: numbers.get_u64_le(),
+                };
+                let prefix = prefix(name)?;
+                Some(Self::Flush(FlushScope { prefix, database }, version))
+            }
+            (b'S', name) => prefix(name).map(Self::ScriptLock),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::keys::namespace::KeySpace;
+
+    proptest! {
+        #[test]
+        fn internal_keys_round_trip_and_are_hidden_from_clients(
+            key in prop::collection::vec(prop_oneof![Just(0), Just(0x80), Just(0xff), any::<u8>()], 0..6),
+            (number, all) in (0..16u64, any::<bool>()),
+            prefix in "[a-z:]{0,4}",
+            (a, b, c) in any::<(u64, u64, u64)>(),
+        ) {
+            let database = Database::new(number).unwrap();
+            let prefix = Prefix::new(prefix.as_bytes()).unwrap();
+            let owner = database.kept(&key.into());
+            prop_assert_eq!(InternalKey::decode(&owner), None);
+            let scope = FlushScope { prefix: prefix.clone(), database: (!all).then_some(database) };
+            for internal in [
+                InternalKey::Part(owner, PartId { id: a, previous: b, offset: c }),
+                InternalKey::Flush(scope.clone(), Version { epoch: a, counter: b }),
+                InternalKey::ScriptLock(prefix),
+            ] {
+                let stored = internal.encode();
+                prop_assert_eq!(InternalKey::decode(&stored), Some(internal));
+                prop_assert_eq!(KeySpace::default().of(database).key(&stored), None);
+                prop_assert!(!scope.contains(&stored));
+                for end in 0..stored.len() {
+                    InternalKey::decode(&stored[..end]);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Detects changes of a key, for optimistic transactions.
+
+use infinicache_wire::{Version, inventory::Expiry};
+
+use crate::{
+    cache::Cache,
+    metadata::{catalog::ObjectRef, key_changes::WatchedKey},
+};
+
+/// Tells whether a key of the cache has been changed.
+pub struct KeyWatch {
+    cache: Cache,
+    watched: WatchedKey,
+    /// None, if the cache did not know then what there is.
+    start: Option<WatchStart>,
+}
+
+#[derive(Clone, Copy)]
+enum WatchStart {
+    Value(Version, Expiry),
+    AbsentAfter(Version),
+}
+
+impl KeyWatch {
+    /// Starts to watch the stored form of a key.
+    pub(super) fn new(cache: &Cache, key: &[u8]) -> Self {
+        let metadata = cache.metadata();
+        let watched = metadata.catalog.watch(key, metadata.now_ms());
+        let committed = cache.is_open().ok().map(|()| cache.last_commit());
+        let start = committed.map(|committed| match metadata.peek(key) {
+            Some(ObjectRef(object)) => {
+                WatchStart::Value(object.version(), object.expiration().entry())
+            }
+            None => WatchStart::AbsentAfter(committed),
+        });
+        Self {
+            cache: cache.clone(),
+            watched,
+            start,
+        }
+    }
+
+    /// Returns whether the key has changed since the watch started.
+    pub fn is_changed(&self) -> bool {
+        self.watched.is_changed(self.cache.metadata().now_ms())
+    }
+
+    /// What the key was at the beginning, for a later run; none, if that could not tell.
+    pub fn stamp(&self) -> Option<String> {
+        Some(match self.start? {
+            WatchStart::Value(version, Expiry { sequence, at_ms }) => {
+                format!("{version}/{sequence}/{at_ms}")
+            }
+            WatchStart::AbsentAfter(commit) => commit.to_string(),
+        })
+    }
+
+    /// Whether the key had not changed at the beginning, since an earlier run gave this stamp.
+    pub fn continues(&self, stamp: &str) -> bool {
+        let removals = self.cache.metadata().catalog.removals();
+        match self.start {
+            // It may have had a value meanwhile: in this run too, before the session came here.
+            Some(WatchStart::AbsentAfter(_)) => {
+                removals.own() == 0 && stamp.parse().is_ok_and(|it| removals.none_after(it))
+            }
+            _ => self.stamp().is_some_and(|own| own == stamp),
+        }
+    }
+}

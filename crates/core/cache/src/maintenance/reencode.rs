@@ -1,0 +1,188 @@
+//! Rewrites values when the code of the pool has widened or narrowed, and finds out when it can narrow.
+//!
+//! A wider code frees memory; a narrower one lets nodes scale to zero.
+
+use std::{future::ready, sync::Weak, time::Duration};
+
+use futures_util::{StreamExt, stream};
+use infinicache_erasure::{Code, Geometry};
+use infinicache_host::{backoff::Backoff, clock, task};
+use infinicache_membership::label;
+use infinicache_wire::{NodeClass, footprint};
+use tokio::time;
+use tracing::debug;
+
+use super::{consolidation::Policy, rate_limiter::RateLimiter, scan::Scan};
+use crate::{
+    cache::{Cache, migration::reencode_in_free_room},
+    capacity::sizing::{chunk_fits, within},
+    metadata::catalog::Object,
+};
+
+/// Values that are rewritten concurrently.
+const PARALLEL: usize = 2;
+
+/// How often all values are examined.
+const SURVEY_EVERY: Duration = Duration::from_secs(10);
+
+/// The pause after batches in which every value failed, as for lack of room.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), SURVEY_EVERY);
+
+/// The code narrows only if the nodes would be no fuller than this, which is below where it widens.
+const NARROW_PERCENT: u64 = 50;
+
+/// Runs for ever. Without a `limiter`, only new values get another code.
+pub(crate) async fn run(cache: Cache, policy: Policy, limiter: Option<RateLimiter>) {
+    let growth = &cache.writes().growth;
+    let period = policy.calm.clamp(Duration::from_secs(1), SURVEY_EVERY);
+    let (mut scan, mut failures, mut surveyed) = (Scan::default(), 0, None);
+    loop {
+        if cache.is_open().is_err() {
+            time::sleep(RETRY.wait(0)).await;
+            continue;
+        }
+        if surveyed.is_none_or(|at| clock::now() >= at + period) {
+            apply_survey(&cache, &policy, surveyed.is_none()).await;
+            surveyed = Some(clock::now());
+        }
+        let codes = Codes::of(&cache);
+        let cost = |object: &Object| codes.is_outdated(object).then_some(object.size());
+        let batch = match &limiter {
+            Some(_) if growth.has_backlog() => scan.batch(&cache.metadata().catalog, cost).await,
+            _ => Vec::new(),
+        };
+        let Some(limiter) = limiter.as_ref().filter(|_| !batch.is_empty()) else {
+            growth.set_backlog(codes.width, false);
+            growth.until_changed(period).await;
+            continue;
+        };
+        growth.set_reencoding(true);
+        let throttle = limiter.begin();
+        let bytes = stream::iter(batch)
+            .map(|object| rewrite(&cache, object))
+            .buffer_unordered(PARALLEL)
+            .fold(0, |sum, bytes| ready(sum + bytes.unwrap_or(0)))
+            .await;
+        if bytes > 0 {
+            throttle.throttle(bytes).await;
+            growth.made_room();
+        }
+        growth.set_reencoding(false);
+        failures = if bytes > 0 { 0 } else { failures + 1 };
+        if failures > 0 {
+            growth.until_changed(RETRY.wait(failures - 1)).await;
+        }
+    }
+}
+
+/// Rewrites one value, and returns its size.
+async fn rewrite(cache: &Cache, object: Weak<Object>) -> Option<u64> {
+    let object = object.upgrade()?;
+    let rewritten = reencode_in_free_room(cache, &object).await;
+    let rewritten =
+        rewritten.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
+    rewritten.ok()?.then(|| {
+        cache.metrics().upkeep().reencoded();
+        object.size()
+    })
+}
+
+/// The codes that values get at one moment.
+struct Codes<'a> {
+    cache: &'a Cache,
+    width: usize,
+    /// Nodes that are awake or can be woken.
+    nodes: usize,
+}
+
+impl<'a> Codes<'a> {
+    fn of(cache: &'a Cache) -> Self {
+        let usable = cache.nodes().availability().usable_in(NodeClass::Memory);
+        Self {
+            cache,
+            width: cache.writes().growth.width(),
+            nodes: usable.iter().filter(|node| !node.doubtful).count(),
+        }
+    }
+
+    /// Returns the code of `object` in a pool of full width, if it is in memory.
+    fn full(&self, object: &Object) -> Option<Code> {
+        let is_in_memory = !object.residence.is_parked() && object.residence.level() == 0;
+        let placement = &self.cache.writes().placement;
+        is_in_memory.then(|| placement.full_code(object.key(), Some(object.stored_size())))
+    }
+
+    fn is_outdated(&self, object: &Object) -> bool {
+        let Some(wanted) = self.full(object).map(|code| within(code, self.width)) else {
+            return false;
+        };
+        let code = object.code();
+        (code.data() < wanted.data() || code.width() > self.width.max(wanted.width()))
+            && wanted.width() <= self.nodes
+            && object.parts().is_none()
+            && !self.cache.metadata().catalog.is_flushed(object)
+    }
+}
+
+/// What the values in memory need.
+struct Survey {
+    /// The width that it was made with.
+    width: usize,
+    widest: usize,
+    has_outdated: bool,
+    /// The smallest width that would hold them.
+    fits: usize,
+}
+
+async fn apply_survey(cache: &Cache, policy: &Policy, is_first: bool) {
+    let (all, percent) = (cache.clone(), policy.low_percent.min(NARROW_PERCENT));
+    // This visits every object, so it must not run on a thread that serves clients.
+    let Ok(survey) = task::spawn_blocking(move || survey(&all, percent)).await else {
+        return;
+    };
+    let growth = &cache.writes().growth;
+    growth.set_backlog(survey.width, survey.has_outdated);
+    growth.update(|sizing| {
+        if is_first {
+            sizing.resume(survey.widest);
+        }
+        if percent > 0 {
+            sizing.content_fits(clock::now(), survey.fits, policy.calm);
+        }
+    });
+}
+
+/// Examines all values. Nodes may be filled to `percent`.
+fn survey(cache: &Cache, percent: u64) -> Survey {
+    let (codes, growth) = (Codes::of(cache), &cache.writes().growth);
+    let (widths, supply) = (growth.widths(), growth.supply());
+    // The bytes that each width would take, or `None` if some value does not fit it.
+    let mut steps: Vec<_> = widths.steps().map(|width| (width, Some(0))).collect();
+    let (mut widest, mut has_outdated) = (0, false);
+    cache.metadata().catalog.for_each(|object| {
+        let Some(full) = codes.full(&object) else {
+            return;
+        };
+        widest = widest.max(object.code().width());
+        has_outdated = has_outdated || codes.is_outdated(&object);
+        let (size, label) = (object.stored_size(), label::length(object.key()));
+        for (width, total) in &mut steps {
+            let code = within(full, *width);
+            let geometry = Geometry::new(size, code);
+            let chunk = footprint(geometry.chunk_len(0), geometry.unit() as u64, label);
+            let fits = code.width() <= *width && chunk_fits(size, code, supply.node_bytes);
+            *total = total
+                .filter(|_| fits)
+                .map(|it| it + chunk * code.width() as u64);
+        }
+    });
+    let holds_all = |(width, total): &&(usize, Option<u64>)| {
+        total.is_some_and(|bytes| supply.nodes_for(bytes, percent) <= *width)
+    };
+    Survey {
+        width: codes.width,
+        widest,
+        has_outdated,
+        fits: steps.iter().find(holds_all).map_or(widths.full, |it| it.0),
+    }
+}

@@ -1,0 +1,121 @@
+//! Scale-down: no more nodes than are needed, and what they cost.
+//!
+//! Looks once a second at who is awake, counts the time, and has the least
+//! filled node emptied when [`Consolidation`] says so, with the machinery of
+//! `upkeep::evacuation`.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use infinicache_host::{clock, task};
+use infinicache_wire::NodeClass;
+use tokio::time;
+use tracing::info;
+
+use super::consolidation::{Awake, Consolidation, Decision, Policy};
+use crate::cache::Cache;
+
+/// How often is looked.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How long is believed how many nodes the widest object needs.
+const FLOOR_HOLDS: Duration = Duration::from_secs(10);
+
+/// Looks after the size of the pool, for ever.
+pub(crate) async fn run(cache: Cache, policy: Policy) {
+    let mut ticks = time::interval(TICK);
+    ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
+    let mut classes = BTreeMap::<NodeClass, ClassSize>::new();
+    let mut last = clock::now();
+    loop {
+        ticks.tick().await;
+        let (now, nodes) = (clock::now(), cache.nodes());
+        let viable = nodes.list().viable();
+        nodes.shortage().observe(&viable);
+        let elapsed = now.duration_since(last).as_secs_f64();
+        let (members, all) = (nodes.members().all(), nodes.list().states().len());
+        let memory = members.iter().map(|it| it.memory.provisioned()).sum();
+        cache
+            .metrics()
+            .upkeep()
+            .awake(elapsed, members.len(), all, memory);
+        last = now;
+        for class in viable.into_keys() {
+            classes
+                .entry(class)
+                .or_default()
+                .adjust(&cache, class, &policy)
+                .await;
+        }
+    }
+}
+
+/// What is known of how many nodes a class needs.
+#[derive(Default)]
+struct ClassSize {
+    consolidation: Consolidation,
+    floor: Option<(Instant, usize)>,
+}
+
+impl ClassSize {
+    async fn adjust(&mut self, cache: &Cache, class: NodeClass, policy: &Policy) {
+        let (now, awake) = (clock::now(), awake(cache, class));
+        if Consolidation::is_needless(policy, &awake) || cache.is_open().is_err() {
+            return;
+        }
+        let known = self
+            .floor
+            .filter(|(at, _)| now.duration_since(*at) < FLOOR_HOLDS.min(policy.calm));
+        let widest = match known {
+            Some((_, widest)) => widest,
+            None => {
+                // Every object is looked at: not on a thread that serves clients.
+                let all = cache.clone();
+                let Ok(widest) = task::spawn_blocking(move || widest(&all, class)).await else {
+                    return;
+                };
+                self.floor.insert((now, widest)).1
+            }
+        };
+        let min_nodes = cache.settings().min_nodes.filter(|_| class.is_memory());
+        let floor = widest.max(min_nodes.unwrap_or(0));
+        match self.consolidation.observe(now, policy, &awake, floor) {
+            Decision::Nothing => {}
+            Decision::Release(member) => {
+                info!(%member, awake = awake.len(), widest, "the pool needs fewer nodes: one is emptied");
+                cache.metrics().upkeep().scaled_down();
+                cache.nodes().departures().set_surplus(member, true);
+            }
+            Decision::Keep(member) => {
+                info!(%member, "node could not be emptied, and is kept");
+                cache.nodes().departures().set_surplus(member, false);
+            }
+        }
+    }
+}
+
+/// How many nodes the object of the widest code needs.
+fn widest(cache: &Cache, class: NodeClass) -> usize {
+    let mut widest = 0;
+    cache.metadata().catalog.for_each(|object| {
+        if !object.residence.is_parked() && object.residence.level() == class.level() {
+            widest = widest.max(object.code().width());
+        }
+    });
+    widest
+}
+
+fn awake(cache: &Cache, class: NodeClass) -> Vec<Awake> {
+    let usable = cache.nodes().availability().usable_in(class).into_iter();
+    let members = usable.filter_map(|node| node.member);
+    members
+        .map(|member| Awake {
+            member: member.id,
+            used: member.memory.used(),
+            capacity: member.memory.planned(),
+            surplus: member.is_surplus(),
+        })
+        .collect()
+}

@@ -1,0 +1,53 @@
+//! Finds batches of objects for background work.
+
+use std::sync::{Arc, Weak};
+
+use crate::{
+    keys::tenant::Prefix,
+    metadata::catalog::{Catalog, Object},
+};
+
+/// Objects that are examined between two yields, and the most in a batch.
+const STEP: usize = 256;
+
+/// A batch ends with the object that takes it past this many bytes.
+const BATCH_BYTES: u64 = 16 << 20;
+
+/// A position in the catalog. Each batch continues after the last, so a failing object blocks no other.
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    slot: usize,
+}
+
+impl Scan {
+    /// Returns the next objects for which `cost` returns a number of bytes, or none if there is no such
+    /// object. They are not held, so that deleting one frees its memory.
+    pub(super) async fn batch(
+        &mut self,
+        catalog: &Catalog,
+        cost: impl Fn(&Object) -> Option<u64>,
+    ) -> Vec<Weak<Object>> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut start = Some(self.slot).filter(|&slot| slot > 0);
+        let mut end = usize::MAX;
+        loop {
+            let (objects, next) = catalog.walk(&Prefix::default(), self.slot, STEP);
+            for object in objects {
+                let Some(cost) = cost(&object) else { continue };
+                batch.push(Arc::downgrade(&object));
+                bytes += cost;
+                if bytes >= BATCH_BYTES || batch.len() >= STEP {
+                    self.slot = object.slot() + 1;
+                    return batch;
+                }
+            }
+            self.slot = next.unwrap_or(0);
+            match next {
+                Some(slot) if slot < end => {}
+                None if batch.is_empty() && start.is_some() => end = start.take().unwrap_or(0),
+                _ => return batch,
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}

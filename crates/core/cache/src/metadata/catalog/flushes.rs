@@ -1,0 +1,57 @@
+//! Flushes that have taken effect, but whose values are still being deleted.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use infinicache_wire::Version;
+use parking_lot::{RwLock, RwLockReadGuard};
+
+use super::object::Object;
+use crate::keys::internal_key::FlushScope;
+
+/// The removal of all values in a scope that are older than a version.
+#[derive(Debug)]
+pub(crate) struct Flush {
+    pub(crate) scope: FlushScope,
+    pub(crate) version: Version,
+    /// Whether an earlier leader began it.
+    pub(crate) is_recovered: bool,
+    /// The internal object that records it on the nodes. Holding it prevents its eviction.
+    pub(crate) marker: OnceLock<Arc<Object>>,
+}
+
+impl Flush {
+    fn covers(&self, object: &Object) -> bool {
+        let version = object.version();
+        // A value from the backing store may have a higher epoch, from a proxy whose clock was ahead.
+        let is_inherited = !self.is_recovered && version.epoch != self.version.epoch;
+        (version < self.version || is_inherited) && self.scope.contains(object.key())
+    }
+}
+
+/// The flushes in progress. They change only under the lock of the ring, whose counts depend on them.
+#[derive(Debug, Default)]
+pub(super) struct Flushes {
+    /// Spares reads the lock while the list is empty.
+    are_some: AtomicBool,
+    all: RwLock<Vec<Arc<Flush>>>,
+}
+
+impl Flushes {
+    /// Returns whether a flush has removed the value of `object`.
+    pub(super) fn cover(&self, object: &Object) -> bool {
+        self.are_some.load(SeqCst) && self.all().iter().any(|flush| flush.covers(object))
+    }
+
+    pub(super) fn all(&self) -> RwLockReadGuard<'_, Vec<Arc<Flush>>> {
+        self.all.read()
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut Vec<Arc<Flush>>)) {
+        let mut all = self.all.write();
+        change(&mut all);
+        self.are_some.store(!all.is_empty(), SeqCst);
+    }
+}

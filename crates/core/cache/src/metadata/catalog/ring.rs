@@ -1,0 +1,458 @@
+//! All objects by last use, by expiry and by tenant.
+//!
+//! Objects sit in slots, which scans walk. Those on nodes are also in queues for eviction, one for each
+//! level of classes and one for each tenant: see `recency`.
+
+mod recency;
+
+use std::{
+    collections::BTreeSet,
+    slice,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use infinicache_wire::NodeClass;
+
+pub(crate) use self::recency::Scope;
+use self::recency::{ColdestFirst, Queue, Step};
+use super::{
+    flushes::{Flush, Flushes},
+    object::Object,
+    tally::Tally,
+};
+use crate::keys::{
+    database::Database,
+    namespace::KeySpace,
+    tenant::{PerTenant, Prefix},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Ring {
+    slots: Vec<Option<Arc<Object>>>,
+    free: Vec<u32>,
+    /// For each slot, the stamp under which its object is in the queues.
+    queued: Vec<u64>,
+    levels: [Queue; NodeClass::LEVELS],
+    /// By time, then by slot.
+    expiring: BTreeSet<(u64, u32)>,
+    tally: Tally,
+    tenants: PerTenant<Holding>,
+    pub(super) flushes: Arc<Flushes>,
+    /// How many objects they cover.
+    pub(super) flushed: u64,
+}
+
+/// What a tenant has: its objects are found without a look at those of others.
+#[derive(Debug, Default)]
+struct Holding {
+    slots: BTreeSet<u32>,
+    queue: Queue,
+    tally: Tally,
+}
+
+impl Ring {
+    pub(super) fn insert(&mut self, object: &Arc<Object>) {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.queued.push(0);
+            u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 objects")
+        });
+        self.slots[slot as usize] = Some(object.clone());
+        object.slot.store(slot, Relaxed);
+        self.enter(object, slot);
+    }
+
+    pub(super) fn remove(&mut self, object: &Arc<Object>) {
+        let Some(slot) = self.slot_of(object) else {
+            return;
+        };
+        self.slots[slot as usize] = None;
+        self.free.push(slot);
+        self.leave(object, slot);
+    }
+
+    /// `object`, which is in the ring, goes to the slot of `previous`, which leaves it.
+    pub(super) fn take_place(&mut self, object: &Arc<Object>, previous: &Arc<Object>) {
+        let (Some(from), Some(to)) = (self.slot_of(object), self.slot_of(previous)) else {
+            return self.remove(previous);
+        };
+        self.remove(previous);
+        self.leave(object, from);
+        self.free.pop();
+        self.slots.swap(from as usize, to as usize);
+        self.free.push(from);
+        object.slot.store(to, Relaxed);
+        self.enter(object, to);
+    }
+
+    pub(super) fn set_expiry(&mut self, object: &Arc<Object>, at_ms: Option<u64>) {
+        let Some(slot) = self.slot_of(object) else {
+            return;
+        };
+        self.leave(object, slot);
+        object.expiration().set(at_ms);
+        self.enter(object, slot);
+    }
+
+    /// An object that is in this slot counts from now on.
+    fn enter(&mut self, object: &Object, slot: u32) {
+        if let Some(at) = object.expiration().at_ms() {
+            self.expiring.insert((at, slot));
+        }
+        self.enqueue(object, slot);
+        let is_flushed = self.flushes.cover(object);
+        let is_visible = !is_flushed && !object.is_internal();
+        self.flushed += u64::from(is_flushed);
+        self.tally.add(object, is_visible);
+        self.change_tenants(object, |tenant| {
+            tenant.slots.insert(slot);
+            tenant.tally.add(object, is_visible);
+        });
+    }
+
+    /// The same object does not count any more.
+    fn leave(&mut self, object: &Object, slot: u32) {
+        if let Some(at) = object.expiration().at_ms() {
+            self.expiring.remove(&(at, slot));
+        }
+        self.dequeue(object, slot);
+        let is_flushed = self.flushes.cover(object);
+        let is_visible = !is_flushed && !object.is_internal();
+        self.flushed -= u64::from(is_flushed);
+        self.tally.subtract(object, is_visible);
+        self.change_tenants(object, |tenant| {
+            tenant.slots.remove(&slot);
+            tenant.tally.subtract(object, is_visible);
+        });
+    }
+
+    /// Returns whether the keys with `prefix` are counted separately.
+    pub(super) fn counts(&self, prefix: &Prefix) -> bool {
+        prefix.is_empty() || self.tenants.get(prefix).is_some()
+    }
+
+    /// Starts a flush that covers every object in its scope, in a time that depends only on the number
+    /// of tenants.
+    pub(super) fn begin_flush(&mut self, flush: Arc<Flush>) {
+        let (prefix, database) = (&flush.scope.prefix, flush.scope.database);
+        let flushed = self.tally(prefix).only(database);
+        self.flushed += flushed.keys();
+        self.tally.subtract_keys(&flushed);
+        for (tenant, Holding { tally, .. }) in self.tenants.iter_mut() {
+            if tenant.overlaps(prefix) {
+                let is_within = tenant.len() >= prefix.len();
+                let gone = if is_within {
+                    tally.only(database)
+                } else {
+                    flushed
+                };
+                tally.subtract_keys(&gone);
+            }
+        }
+        self.flushes.change(|all| all.push(flush));
+    }
+
+    fn enqueue(&mut self, object: &Object, slot: u32) {
+        if object.residence.is_parked() {
+            return;
+        }
+        let position = (object.reference_bit().stamp(), slot);
+        self.queued[slot as usize] = position.0;
+        self.levels[usize::from(object.residence.level())].insert(position);
+        self.change_tenants(object, |tenant| _ = tenant.queue.insert(position));
+    }
+
+    fn dequeue(&mut self, object: &Object, slot: u32) {
+        let position = (self.queued[slot as usize], slot);
+        self.levels[usize::from(object.residence.level())].remove(&position);
+        self.change_tenants(object, |tenant| _ = tenant.queue.remove(&position));
+    }
+
+    fn change_tenants(&mut self, object: &Object, change: impl FnMut(&mut Holding)) {
+        if !self.tenants.is_empty() {
+            self.tenants
+                .change_all_of(Database::key(object.key()), change);
+        }
+    }
+
+    /// There are these tenants from now on, and no others.
+    pub(super) fn set_tenants<T>(&mut self, tenants: &PerTenant<T>) {
+        let mut before = std::mem::take(&mut self.tenants);
+        let mut is_new = false;
+        let kept = tenants.iter().map(|(prefix, _)| {
+            let held = before.remove(prefix);
+            is_new |= held.is_none();
+            (prefix.clone(), held.unwrap_or_default())
+        });
+        self.tenants = kept.collect();
+        if !is_new {
+            return;
+        }
+        for (slot, object) in (0..).zip(&self.slots) {
+            let Some(object) = object else { continue };
+            let is_visible = !object.is_internal() && !self.flushes.cover(object);
+            self.tenants
+                .change_all_of(Database::key(object.key()), |tenant| {
+                    if tenant.slots.insert(slot) {
+                        tenant.tally.add(object, is_visible);
+                        if !object.residence.is_parked() {
+                            tenant.queue.insert((self.queued[slot as usize], slot));
+                        }
+                    }
+                });
+        }
+    }
+
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    pub(super) fn visit_coldest(
+        &mut self,
+        scope: Scope<'_>,
+        mut visit: impl FnMut(&Arc<Object>) -> bool,
+    ) {
+        let mut coldest = ColdestFirst::new();
+        loop {
+            let stamp = |slot| {
+                self.at(slot as usize)
+                    .map_or(0, |it| it.reference_bit().stamp())
+            };
+            match coldest.next(self.queues(scope), stamp) {
+                Some(Step::Requeue(slot)) => self.requeue(slot),
+                Some(Step::Visit(slot)) if self.at(slot as usize).is_some_and(&mut visit) => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn queues(&self, scope: Scope<'_>) -> &[Queue] {
+        match scope {
+            Scope::Level(level) => slice::from_ref(&self.levels[usize::from(level)]),
+            Scope::Prefix(prefix) if prefix.is_empty() => &self.levels,
+            Scope::Prefix(prefix) => self
+                .tenants
+                .get(prefix)
+                .map_or(&[], |it| slice::from_ref(&it.queue)),
+        }
+    }
+
+    fn requeue(&mut self, slot: u32) {
+        if let Some(object) = self.at(slot as usize).cloned() {
+            object.reference_bit().clear();
+            self.dequeue(&object, slot);
+            self.enqueue(&object, slot);
+        }
+    }
+
+    /// An object was evicted.
+    pub(super) fn count_eviction(&mut self, object: &Object) {
+        self.change_tenants(object, |tenant| {
+            tenant.tally.evicted += 1;
+        });
+    }
+
+    /// What is in a slot that is taken.
+    pub(super) fn at(&self, slot: usize) -> Option<&Arc<Object>> {
+        self.slots.get(slot)?.as_ref()
+    }
+
+    pub(super) fn expired(&self, now_ms: u64, limit: usize) -> Vec<Arc<Object>> {
+        let due = self.expiring.range(..=(now_ms, u32::MAX)).take(limit);
+        due.filter_map(|(_, slot)| self.slots[*slot as usize].clone())
+            .collect()
+    }
+
+    /// Keys that have expired.
+    pub(super) fn overdue(&self, keys: &KeySpace, now_ms: u64) -> u64 {
+        let due = self.expiring.range(..=(now_ms, u32::MAX));
+        let objects = due.filter_map(|(_, slot)| self.at(*slot as usize));
+        let of_it = objects.filter(|it| keys.key(it.key()).is_some() && !self.flushes.cover(it));
+        of_it.count() as u64
+    }
+
+    /// What a tenant has; all there is if there is no prefix.
+    pub(super) fn tally(&self, prefix: &Prefix) -> Tally {
+        if prefix.is_empty() {
+            return self.tally;
+        }
+        let tenant = self.tenants.get(prefix);
+        tenant.map_or_else(Tally::default, |tenant| tenant.tally)
+    }
+
+    pub(super) fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub(super) fn walk(
+        &self,
+        prefix: &Prefix,
+        from: usize,
+        count: usize,
+    ) -> (Vec<Arc<Object>>, Option<usize>) {
+        if !prefix.is_empty() {
+            return self.walk_of(prefix, from, count);
+        }
+        let to = from.saturating_add(count).min(self.slots.len());
+        let objects = self.slots[from.min(to)..to]
+            .iter()
+            .flatten()
+            .cloned()
+            .collect();
+        (objects, (to < self.slots.len()).then_some(to))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
+    /// The same among the objects of a tenant.
+    fn walk_of(
+        &self,
+        prefix: &Prefix,
+        from: usize,
+        count: usize,
+    ) -> (Vec<Arc<Object>>, Option<usize>) {
+        let (Some(tenant), Ok(from)) = (self.tenants.get(prefix), u32::try_from(from)) else {
+            return (Vec::new(), None);
+        };
+        let mut ahead = tenant.slots.range(from..).map(|slot| *slot as usize);
+        let objects = ahead.by_ref().take(count);
+        let objects = objects.filter_map(|slot| self.at(slot).cloned()).collect();
+        (objects, ahead.next())
+    }
+
+    fn slot_of(&self, object: &Arc<Object>) -> Option<u32> {
+        let slot = object.slot.load(Relaxed);
+        let held = self.slots.get(slot as usize)?.as_ref()?;
+        Arc::ptr_eq(held, object).then_some(slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::tally::KeyCount, *};
+    use crate::metadata::catalog::fixture;
+
+    fn object(name: &str, expires_at: Option<u64>) -> Arc<Object> {
+        fixture::object(name, 10, (1, 2), expires_at)
+    }
+
+    fn ring(names: &[&str]) -> (Ring, Vec<Arc<Object>>) {
+        let mut ring = Ring::default();
+        let objects: Vec<_> = names.iter().map(|name| object(name, None)).collect();
+        objects.iter().for_each(|object| ring.insert(object));
+        (ring, objects)
+    }
+
+    #[test]
+    fn objects_expire_in_order_and_an_expiry_can_be_changed_and_taken_back() {
+        let mut ring = Ring::default();
+        let (early, late) = (object("early", Some(10)), object("late", Some(20)));
+        ring.insert(&late);
+        ring.insert(&early);
+        assert!(ring.expired(9, 10).is_empty());
+        assert_eq!(ring.expired(10, 10)[0].key(), b"early");
+        ring.set_expiry(&early, Some(30));
+        assert_eq!(ring.expired(25, 10)[0].key(), b"late");
+        ring.set_expiry(&late, None);
+        assert!(ring.expired(25, 10).is_empty());
+        ring.remove(&early);
+        assert_eq!(ring.tally.databases[0].expiring, 0);
+        assert_eq!(late.expiration().at_ms(), None);
+    }
+
+    #[test]
+    fn what_takes_the_place_of_another_is_found_in_its_slot() {
+        let (mut ring, objects) = ring(&["a", "b", "c"]);
+        ring.remove(&objects[1]);
+        let new = object("a", Some(10));
+        ring.insert(&new);
+        ring.take_place(&new, &objects[0]);
+        let (met, _) = ring.walk(&Prefix::default(), 0, 3);
+        let met: Vec<_> = met.iter().map(|object| object.key()[0]).collect();
+        assert_eq!(met, b"ac");
+        assert!(Arc::ptr_eq(&ring.expired(10, 1)[0], &new));
+        let counted = |keys, expiring| KeyCount { keys, expiring };
+        assert_eq!(
+            (ring.tally.databases[0], ring.tally.bytes),
+            (counted(2, 1), 20)
+        );
+        ring.remove(&new);
+        assert_eq!(
+            (ring.tally.databases[0], ring.tally.bytes),
+            (counted(1, 0), 10)
+        );
+    }
+
+    #[test]
+    fn a_walk_meets_every_object_once() {
+        let (mut ring, objects) = ring(&["a", "b", "c", "d", "e"]);
+        ring.remove(&objects[1]);
+        let (first, next) = ring.walk(&Prefix::default(), 0, 3);
+        let (second, end) = ring.walk(&Prefix::default(), next.unwrap(), 3);
+        assert_eq!(end, None);
+        let met: Vec<_> = first
+            .iter()
+            .chain(&second)
+            .map(|object| object.key()[0])
+            .collect();
+        assert_eq!(met, b"acde");
+    }
+
+    fn prefix(text: &str) -> Prefix {
+        Prefix::new(text.as_bytes()).unwrap()
+    }
+
+    fn tenants(prefixes: &[&str]) -> PerTenant<()> {
+        prefixes.iter().map(|it| (prefix(it), ())).collect()
+    }
+
+    #[test]
+    fn what_a_tenant_has_is_known_whether_it_was_there_before_it_or_came_after() {
+        let (mut ring, objects) = ring(&["a:1", "b:1", "c", "a:2"]);
+        ring.set_tenants(&tenants(&["a:"]));
+        let last = object("b:2", Some(10));
+        ring.insert(&last);
+        ring.set_tenants(&tenants(&["a:", "b:"]));
+        ring.remove(&objects[0]);
+        let new = object("a:2", None);
+        ring.insert(&new);
+        ring.take_place(&new, &objects[3]);
+        let had = |ring: &Ring, text: &str| {
+            let tally = ring.tally(&prefix(text));
+            let (objects, end) = ring.walk(&prefix(text), 0, 10);
+            assert_eq!(end, None);
+            let keys = objects.iter().map(|it| it.key().escape_ascii().to_string());
+            (tally.keys(), tally.bytes, keys.collect::<Vec<_>>())
+        };
+        assert_eq!(had(&ring, "a:"), (1, 10, vec!["a:2".into()]));
+        assert_eq!(had(&ring, "b:"), (2, 20, vec!["b:1".into(), "b:2".into()]));
+        assert_eq!(ring.tally(&prefix("b:")).databases[0].expiring, 1);
+        let (_, next) = ring.walk(&prefix("b:"), 0, 1);
+        let (rest, end) = ring.walk(&prefix("b:"), next.unwrap(), 1);
+        assert_eq!((rest[0].key(), end), (&b"b:2"[..], None));
+        ring.set_tenants(&tenants(&["a:"]));
+        assert_eq!(had(&ring, "b:"), (0, 0, vec![]));
+    }
+
+    #[test]
+    fn objects_are_visited_by_last_use_within_their_scope() {
+        let (mut ring, objects) = ring(&["b:1", "a:1", "b:2", "a:2", "a:3"]);
+        ring.set_tenants(&tenants(&["a:", "b:"]));
+        let far = object("a:4", None);
+        far.residence.set_class(NodeClass::Disk);
+        ring.insert(&far);
+        for used in [4, 0, 1] {
+            objects[used].reference_bit().set();
+        }
+        let mut order = |scope: Scope<'_>| {
+            let mut keys = Vec::new();
+            ring.visit_coldest(scope, |it| {
+                keys.push(it.key().escape_ascii().to_string());
+                true
+            });
+            keys.join(" ")
+        };
+        assert_eq!(order(Scope::Prefix(&prefix("a:"))), "a:2 a:4 a:3 a:1");
+        assert_eq!(order(Scope::Level(0)), "b:2 a:2 a:3 b:1 a:1");
+        assert_eq!(order(Scope::Prefix(&prefix(""))), "b:2 a:2 a:4 a:3 b:1 a:1");
+    }
+}

@@ -1,0 +1,264 @@
+//! The policies of a cache, as their file has them.
+
+use std::{
+    num::NonZero,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context, ensure};
+use infinicache_erasure::{Code, UNIT_MIN};
+use infinicache_tiers::{
+    Origin, TierMetrics,
+    policy::{self, KeyPolicy},
+};
+use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tracing::warn;
+
+use crate::{
+    keys::{database::Database, tenant::Prefix},
+    tier_options::{LastPolicies, TierOptions},
+};
+
+/// Each policy with its origin, in the order in which they are tried.
+type Table = Vec<(KeyPolicy, Option<Arc<Origin>>)>;
+
+/// Settings by key prefix; by default none.
+#[derive(Debug, Default)]
+pub struct Policies {
+    file: Option<PathBuf>,
+    has_store: bool,
+    /// That of the pool.
+    code: Option<Code>,
+    unit_min: Option<NonZero<u64>>,
+    backup_after: Duration,
+    metrics: TierMetrics,
+    table: RwLock<Table>,
+    last: LastPolicies,
+    /// Held during a refresh, so that a slow one cannot overwrite the result of a later one.
+    refreshing: Mutex<()>,
+}
+
+impl Policies {
+    /// Those of the file that the options name, which has to be usable when the process starts. A
+    /// replica that takes over later does with what it has read last.
+    pub fn load(
+        options: &TierOptions,
+        code: Code,
+        metrics: &TierMetrics,
+    ) -> anyhow::Result<Arc<Self>> {
+        let policies = Self {
+            file: options.policy_file.clone(),
+            has_store: options.has_store(),
+            code: Some(code),
+            unit_min: Some(options.unit_min),
+            backup_after: options.backup_after,
+            metrics: metrics.clone(),
+            table: RwLock::default(),
+            last: options.last_policies.clone(),
+            refreshing: Mutex::default(),
+        };
+        if let Err(error) = policies.refresh() {
+            policies.apply(&policies.last.fall_back(error)?)?;
+        }
+        Ok(Arc::new(policies))
+    }
+
+    /// Reads the file again; whether it says something else. After an error all stays as it was.
+    pub fn refresh(&self) -> anyhow::Result<bool> {
+        let Some(file) = &self.file else {
+            return Ok(false);
+        };
+        let _lock = self.refreshing.lock();
+        let read = || {
+            let parse = |text: &[u8], last: Option<&Vec<_>>| {
+                self.parse(file, text, last.is_some_and(|it| !it.is_empty()))
+            };
+            self.apply(
+                &self
+                    .last
+                    .update(infinicache_host::text::read(file)?, parse)?,
+            )
+        };
+        read().with_context(|| format!("cannot use the policy file {}", file.display()))
+    }
+
+    /// Parses and validates the text of `file`, and logs its warnings.
+    fn parse(
+        &self,
+        file: &Path,
+        text: &[u8],
+        had_policies: bool,
+    ) -> anyhow::Result<Vec<KeyPolicy>> {
+        let lines = policy::parse_lines(&String::from_utf8_lossy(text))?;
+        // A rewrite that has failed or is in progress must not remove quotas.
+        ensure!(
+            !lines.is_empty() || !had_policies,
+            "the file has no policies: to remove them all, leave a line with only * in it"
+        );
+        for line in &lines {
+            let checked = self.check(&line.policy);
+            checked.with_context(|| format!("line {}", line.number))?;
+        }
+        let file = file.display();
+        if lines.is_empty() {
+            warn!(event = "no_policies", %file, "the policy file has no policies");
+        }
+        for line in &lines {
+            for warning in &line.warnings {
+                warn!(event = "policy_warning", %file, line = line.number, warning, "check this policy");
+            }
+        }
+        Ok(lines.into_iter().map(|it| it.policy).collect())
+    }
+
+    /// Checks that this cache can follow a policy.
+    fn check(&self, policy: &KeyPolicy) -> anyhow::Result<()> {
+        ensure!(
+            self.has_store || !policy.needs_store(),
+            "backup-after and park-after require --store"
+        );
+        if let (Some(chosen), Some(pool)) = (policy.code, self.code) {
+            ensure!(
+                chosen.within(pool).is_some(),
+                "code {chosen} has less parity or more chunks than the pool's {pool}"
+            );
+        }
+        ensure!(
+            !policy.is_counted() || Prefix::new(policy.prefix.as_bytes()).is_some(),
+            "quota, warm and until require a prefix of at most {} printable ASCII characters, \
+             without * ? [ ] ^ \\ , = \" '",
+            Prefix::LONGEST
+        );
+        self.new_origin(policy).map(drop)
+    }
+
+    fn new_origin(&self, policy: &KeyPolicy) -> anyhow::Result<Option<Arc<Origin>>> {
+        let origin = policy.origin.as_ref();
+        let origin = origin.map(|it| Origin::new(it, &self.metrics));
+        origin.transpose().context("origin")
+    }
+
+    /// Replaces the table. Returns whether it has changed.
+    fn apply(&self, policies: &[KeyPolicy]) -> anyhow::Result<bool> {
+        if self.table().iter().map(|(it, _)| it).eq(policies) {
+            return Ok(false);
+        }
+        let table = policies
+            .iter()
+            .map(|it| Ok((it.clone(), self.new_origin(it)?)))
+            .collect::<anyhow::Result<_>>()?;
+        *self.table.write() = table;
+        Ok(true)
+    }
+
+    pub(crate) fn all(&self) -> Vec<KeyPolicy> {
+        self.table()
+            .iter()
+            .map(|(policy, _)| policy.clone())
+            .collect()
+    }
+
+    /// A setting of the policy of a stored key.
+    pub(crate) fn of<T>(
+        &self,
+        key: &[u8],
+        setting: impl FnOnce(&KeyPolicy) -> Option<T>,
+    ) -> Option<T> {
+        self.look_up(key, |policy, _| setting(policy))
+    }
+
+    /// Whether a stored key has the prefix of a policy that has ended.
+    pub(crate) fn has_ended(&self, key: &[u8], now: impl Fn() -> SystemTime) -> bool {
+        let ends_it = |it: &KeyPolicy| {
+            it.until.is_some()
+                && Database::key(key).starts_with(it.prefix.as_bytes())
+                && it.has_ended(now())
+        };
+        self.file.is_some() && self.table().iter().any(|(it, _)| ends_it(it))
+    }
+
+    /// Whether the policy of a stored key says where its values go.
+    pub(crate) fn places(&self, key: &[u8]) -> bool {
+        self.of(key, |it| {
+            Some(it.class > Some(NodeClass::Memory) || it.code.is_some() || it.unit_min.is_some())
+        })
+        .unwrap_or(false)
+    }
+
+    /// The code for a value of a stored key, in a pool that has nodes enough for its own.
+    pub(crate) fn code(&self, key: &[u8], size: Option<u64>, pool: Code) -> Code {
+        let (code, unit_min) = self
+            .of(key, |it| Some((it.code, it.unit_min)))
+            .unwrap_or_default();
+        let widest = code.and_then(|it| it.within(pool)).unwrap_or(pool);
+        widest.for_size(size, unit_min.or(self.unit_min).unwrap_or(UNIT_MIN))
+    }
+
+    /// How old a value of a stored key is when it is backed up.
+    pub(crate) fn backup_after(&self, key: &[u8]) -> Duration {
+        self.of(key, |it| it.backup_after)
+            .unwrap_or(self.backup_after)
+    }
+
+    /// The origin of a stored key, and what the key is called there.
+    pub(crate) fn origin<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])> {
+        self.look_up(key, |policy, origin| {
+            Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
+        })
+    }
+
+    fn look_up<T>(
+        &self,
+        key: &[u8],
+        take: impl FnOnce(&KeyPolicy, Option<&Arc<Origin>>) -> Option<T>,
+    ) -> Option<T> {
+        self.file.as_ref()?;
+        let (table, database) = (self.table(), Database::of(key).number());
+        let (policy, origin) = table
+            .iter()
+            .find(|(it, _)| it.covers(database, Database::key(key)))?;
+        take(policy, origin.as_ref())
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn a_bad_file_stops_a_start_and_no_later_term() {
+        let file = std::env::temp_dir().join(format!("policies-{}", std::process::id()));
+        let flags = ["proxy", "--policy-file", file.to_str().unwrap()];
+        let flags = TierOptions::augment_args(Command::new("proxy")).get_matches_from(flags);
+        let options = TierOptions::from_arg_matches(&flags).unwrap();
+        for (text, count) in [
+            ("typo", None),
+            ("* code=3+0", None),
+            ("* code=3+1", None),
+            ("", Some(0)),
+            ("* ttl=1s\n", Some(1)),
+            ("typo", Some(1)),
+            ("", Some(1)),
+            ("\u{FEFF}# keys settings\r\n", Some(1)),
+            ("a*\rb*\r", Some(2)),
+            ("*", Some(1)),
+        ] {
+            fs::write(&file, text).unwrap();
+            let loaded =
+                Policies::load(&options, Code::new(2, 1).unwrap(), &TierMetrics::default());
+            assert_eq!(loaded.ok().map(|it| it.all().len()), count);
+        }
+        fs::remove_file(file).unwrap();
+    }
+}

@@ -1,0 +1,228 @@
+//! The state of the cache for operators: the report, usage statistics and metrics.
+
+use std::collections::BTreeSet;
+
+use infinicache_engine::Pool;
+use infinicache_pool::Usable;
+use infinicache_tiers::policy::KeyPolicy;
+use infinicache_wire::{
+    NodeClass,
+    cache_report::{CacheReport, ClosedReason, StoreReport},
+    control::{ClassUsage, NodeState},
+};
+use prometheus_client::registry::Registry;
+
+use crate::{
+    cache::{Cache, Closed},
+    keys::{database::Database, tenant::Prefix},
+    metadata::{TenantUsage, catalog::KeyCount},
+    tiers,
+};
+
+/// Usage statistics. Counters start at zero when a leader takes over.
+#[derive(Debug)]
+pub struct Usage {
+    /// Value bytes received from clients.
+    pub bytes_in: u64,
+    /// Value bytes sent to clients.
+    pub bytes_out: u64,
+    /// Reads that found a value.
+    pub hits: u64,
+    /// Reads that found none.
+    pub misses: u64,
+    /// Objects that lost too many chunks.
+    pub lost: u64,
+    /// Objects that expired.
+    pub expired: u64,
+    /// Objects that were evicted.
+    pub evicted: u64,
+    /// Key counts by database number.
+    pub databases: [KeyCount; Database::COUNT],
+    /// The limit that [`Cache::set_memory_limit`] set.
+    pub memory_limit: Option<u64>,
+    /// Bytes of data and parity on memory nodes.
+    pub used_bytes: u64,
+    /// The capacity of all usable memory nodes, including those that are asleep.
+    pub capacity_bytes: u64,
+    /// The number of nodes in each state.
+    pub nodes: [(NodeState, u64); 5],
+    /// Usage by class of nodes.
+    pub classes: Vec<ClassUsage>,
+    /// The state of the backing store, if there is one.
+    pub store: Option<StoreReport>,
+    /// Objects that are in the backing store only.
+    pub parked: u64,
+    /// The policies in effect.
+    pub policies: Vec<KeyPolicy>,
+}
+
+impl Cache {
+    /// Returns the report for operators, without the parts that only the protocols know.
+    pub fn report(&self) -> CacheReport {
+        let queue = self.repair_queue();
+        let (hits, misses) = self.metrics().served().reads();
+        let (parity, degraded) = (self.settings().code.parity(), queue.len());
+        let margin = queue.least_margin().map_or(parity, |it| it.min(parity));
+        let nodes = self.nodes().availability().status();
+        let awake = || {
+            nodes
+                .iter()
+                .filter(|node| node.member.is_some() && node.class.is_memory())
+        };
+        let all = self.metadata().catalog.tally(&Prefix::default());
+        let last_eviction = self.writes().reservations.since_last_eviction();
+        CacheReport {
+            closed: self.closed_reason(),
+            objects: all.keys(),
+            parked_objects: all.parked,
+            parked_bytes: all.parked_bytes,
+            store: tiers::report(self),
+            degraded_objects: degraded as u64,
+            evacuating_objects: queue.intact(parity).min(degraded) as u64,
+            epoch: self.settings().epoch.get(),
+            restarted_empty: self.metrics().recovery().has_restarted_empty(),
+            losses_survivable: margin as u32,
+            hits,
+            misses,
+            capacity_bytes: awake().map(|node| node.capacity).sum(),
+            used_bytes: awake().map(|node| node.used).sum(),
+            released: released(self),
+            wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),
+            last_eviction_seconds: last_eviction.map(|it| it.as_secs()),
+            nodes,
+            repair_backlog_bytes: queue.bytes(),
+            repaired_chunks: self.metrics().upkeep().repaired_chunks(),
+            lost_objects: self.metrics().removals("lost"),
+            ..CacheReport::default()
+        }
+    }
+
+    /// Why clients are not answered, if they are not.
+    pub fn closed_reason(&self) -> Option<ClosedReason> {
+        match self.is_open() {
+            Err(Closed::Loading) => Some(ClosedReason::Loading),
+            Err(Closed::OutOfTouch) => Some(ClosedReason::OutOfTouch),
+            // Nodes need not be awake to be used, only not all failing.
+            Ok(()) if self.nodes().availability().usable().is_empty() => Some(ClosedReason::NoNode),
+            Ok(()) => None,
+        }
+    }
+
+    /// Returns usage statistics.
+    pub fn usage(&self) -> Usage {
+        let (metrics, metadata, nodes) = (self.metrics(), self.metadata(), self.nodes());
+        let all = metadata.catalog.tally(&Prefix::default());
+        let states = nodes.list().states();
+        let count = |state| states.iter().filter(|it| **it == state).count() as u64;
+        let capacity = |usable: Usable| {
+            let of_member = usable.member.map(|member| member.memory.capacity());
+            of_member.unwrap_or(usable.capacity)
+        };
+        let usable = nodes.availability().usable_in(NodeClass::Memory);
+        let members = nodes.members().all();
+        let in_memory = members.iter().filter(|member| member.class.is_memory());
+        let (hits, misses) = metrics.served().reads();
+        let (bytes_in, bytes_out) = metrics.served().value_bytes();
+        Usage {
+            bytes_in,
+            bytes_out,
+            hits,
+            misses,
+            lost: metrics.removals("lost"),
+            expired: metrics.removals("expired"),
+            evicted: metrics.removals("evicted"),
+            databases: all.databases,
+            memory_limit: metadata.quotas.limit(),
+            used_bytes: in_memory.map(|member| member.memory.used()).sum(),
+            capacity_bytes: usable.into_iter().map(capacity).sum(),
+            nodes: [
+                NodeState::Active,
+                NodeState::Asleep,
+                NodeState::Waking,
+                NodeState::Draining,
+                NodeState::Lost,
+            ]
+            .map(|state| (state, count(state))),
+            classes: ClassUsage::of(&nodes.availability().status()),
+            store: tiers::report(self),
+            parked: all.parked,
+            policies: metadata.policies.all(),
+        }
+    }
+
+    /// Returns the usage and quota of each tenant.
+    pub fn tenants(&self) -> Vec<TenantUsage> {
+        self.metadata().tenants()
+    }
+
+    /// Returns the number of keys in all databases.
+    pub fn key_count(&self) -> u64 {
+        self.metadata().catalog.tally(&Prefix::default()).keys()
+    }
+
+    /// Returns the leader's epoch.
+    pub fn epoch(&self) -> u64 {
+        self.settings().epoch.get()
+    }
+
+    /// Limits the total size of values. Without a limit, the nodes' capacity applies.
+    pub fn set_memory_limit(&self, bytes: Option<u64>) {
+        self.metadata().quotas.limit_all(bytes);
+    }
+
+    /// Returns whether the memory limit is too low for any value.
+    pub fn rejects_all_writes(&self) -> bool {
+        self.metadata().quotas.refuse_all()
+    }
+
+    /// Counts reads that a protocol has served.
+    pub fn record_reads(&self, hits: u64, misses: u64) {
+        self.metrics().served().add_reads(hits, misses);
+    }
+
+    /// Counts bytes relayed between a smart client and a node.
+    pub fn record_relayed(&self, bytes: u64) {
+        self.metrics().served().relayed(bytes);
+    }
+
+    /// Adds the cache's metrics to `registry`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics().register(registry);
+    }
+
+    /// Updates the cache's gauges. Call it before encoding the registry.
+    pub fn refresh_metrics(&self, repair_bytes_per_second: u64) {
+        let (metrics, metadata, queue) = (self.metrics(), self.metadata(), self.repair_queue());
+        let (gauges, tiers) = (metrics.gauges(), &metrics.tiers);
+        let all = metadata.catalog.tally(&Prefix::default());
+        gauges.is_leader.set(self.is_open().is_ok().into());
+        gauges.objects.set(all.keys() as i64);
+        gauges.object_bytes.set(all.bytes);
+        gauges.degraded.set(queue.len() as i64);
+        gauges.tombstones.set(metadata.tombstones.len() as i64);
+        gauges.open_writes.set(self.writes().open().len() as i64);
+        gauges.small_values.set(self.hot_cache().bytes());
+        gauges.buffer_used.set(self.budget().used() as i64);
+        gauges.buffer_capacity.set(self.budget().capacity() as i64);
+        tiers.parked.set(all.parked);
+        let is_failing = tiers.requests.store_failure().is_some();
+        tiers.store_failing.set(is_failing.into());
+        let is_full = metadata.log.as_ref().is_some_and(|it| it.is_full());
+        tiers.store_full.set(is_full.into());
+        metrics
+            .upkeep()
+            .to_repair(queue.bytes(), repair_bytes_per_second);
+    }
+}
+
+/// The names that have left the pool, and no instance of which is a member any more.
+fn released(cache: &Cache) -> Vec<String> {
+    let nodes = cache.nodes();
+    let members = nodes.members().all();
+    let held: BTreeSet<usize> = members.iter().map(|member| member.node).collect();
+    let released = nodes.list().unlisted().into_iter();
+    let released = released.filter(|index| !held.contains(index));
+    released
+        .map(|index| nodes.list().name(index).to_string())
+        .collect()
+}

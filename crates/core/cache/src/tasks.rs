@@ -1,0 +1,147 @@
+//! Starts the cache's background tasks.
+
+mod set;
+mod tiers;
+
+use std::time::Duration;
+
+use infinicache_membership::prepare::PrepareTimeouts;
+use tokio_util::sync::CancellationToken;
+
+pub use self::{set::BackgroundTasks, tiers::TierShutdown};
+use crate::{
+    cache::Cache,
+    maintenance,
+    maintenance::{background, consolidation::Policy, rate_limiter::RateLimiter},
+    recovery,
+    tier_options::TierOptions,
+    tiers::load,
+};
+
+/// The number of concurrent repairs.
+const PARALLEL_REPAIRS: u64 = 2;
+
+/// Rate limits and timing of background maintenance.
+#[derive(Clone, Copy, Debug)]
+pub struct MaintenanceSettings {
+    /// The maximum rate of repair.
+    pub(crate) repair_bytes_per_second: u64,
+    /// How long the pool must be too small for a value's code before the value is re-encoded.
+    pub(crate) reencode_after: Duration,
+    /// The number of concurrent evacuations. Must not be 0.
+    pub(crate) evacuations: u64,
+    /// The maximum rate of all evacuations together.
+    pub(crate) evacuation_bytes_per_second: u64,
+    /// The maximum rate of rebalancing and re-encoding. 0 disables both.
+    pub(crate) rebalance_bytes_per_second: u64,
+    /// The rate of scrubbing. 0 disables it.
+    pub(crate) scrub_bytes_per_second: u64,
+    /// When to drain nodes that the pool no longer needs.
+    pub(crate) scale_down: Policy,
+}
+
+impl Cache {
+    /// Closes the cache until it has recovered the state of a previous leader. Call it before any
+    /// node can connect.
+    pub fn prepare_recovery(&self, configured_nodes: usize, timeouts: PrepareTimeouts) {
+        recovery::prepare(self, configured_nodes, timeouts);
+    }
+
+    /// Spawns the tasks that free deleted objects, handle pool events and expire keys.
+    pub fn spawn_housekeeping(&self, tasks: &mut BackgroundTasks) {
+        let queue = self.repair_queue().clone();
+        tasks.spawn(background::run_gc_tasks(self.clone(), queue));
+        tasks.spawn(background::follow_nodes(self.clone()));
+        tasks.spawn(background::expire_idle(self.clone()));
+        tasks.spawn(background::finish_flushes(self.clone()));
+        tasks.spawn(maintenance::parts::run(self.clone()));
+    }
+
+    /// Spawns the task that recovers the metadata if necessary, and then keeps the witness and the
+    /// backing store's log up to date. The returned token is cancelled once the cache is open.
+    ///
+    /// `first_look` is how long to wait for Kubernetes to list the nodes, if discovery is on.
+    /// `keys_before` is the previous leader's key count, for counting losses.
+    pub fn spawn_recovery(
+        &self,
+        tasks: &mut BackgroundTasks,
+        first_look: Option<Duration>,
+        checkpoint_every: u64,
+        keys_before: Option<u64>,
+    ) -> CancellationToken {
+        let open = CancellationToken::new();
+        let (cache, opened) = (self.clone(), open.clone());
+        tasks.spawn(async move {
+            let mut uncounted = None;
+            if cache.nodes().prepare_phase().is_recovering() {
+                uncounted = recovery::run(cache.clone(), first_look, keys_before).await;
+            }
+            let log_read = opened.clone();
+            let losses = async {
+                if let Some(losses) = uncounted {
+                    log_read.cancelled().await;
+                    losses.count(&cache);
+                }
+            };
+            let log = async {
+                let Some(log) = &cache.metadata().log else {
+                    return opened.cancel();
+                };
+                let why = load::run(&cache, log, checkpoint_every, opened).await;
+                cache.nodes().termination().end(why);
+            };
+            let record = async {
+                if let Some(record) = cache.nodes().leader_record() {
+                    record.keep().await;
+                }
+            };
+            tokio::join!(log, losses, record);
+        });
+        open
+    }
+
+    /// Spawns the tasks that repair, evacuate, rebalance and scrub chunks, and resize the pool.
+    pub fn spawn_maintenance(&self, tasks: &mut BackgroundTasks, settings: MaintenanceSettings) {
+        let (cache, queue) = (|| self.clone(), || self.repair_queue().clone());
+        let limiter = RateLimiter::new(
+            self.metrics().clone(),
+            settings.repair_bytes_per_second,
+            PARALLEL_REPAIRS,
+        );
+        for _ in 0..PARALLEL_REPAIRS {
+            let (limiter, reencode_after) = (limiter.clone(), settings.reencode_after);
+            tasks.spawn(maintenance::repair::run(
+                cache(),
+                queue(),
+                limiter,
+                reencode_after,
+            ));
+        }
+        let rate = settings.evacuation_bytes_per_second / settings.evacuations;
+        for _ in 0..settings.evacuations {
+            tasks.spawn(maintenance::evacuation::run(cache(), queue(), rate));
+        }
+        let (scale_down, rate) = (settings.scale_down, settings.rebalance_bytes_per_second);
+        let limiter = (rate > 0).then(|| RateLimiter::new(self.metrics().clone(), rate, 1));
+        if self.writes().growth.widths().are_elastic() {
+            tasks.spawn(maintenance::reencode::run(
+                cache(),
+                scale_down,
+                limiter.clone(),
+            ));
+        }
+        tasks.spawn(maintenance::rebalance::run(cache(), queue(), limiter));
+        tasks.spawn(maintenance::scale_up::run(cache()));
+        tasks.spawn(maintenance::scale_down::run(cache(), scale_down));
+        tasks.spawn(maintenance::pool_deletion::run(cache()));
+        tasks.spawn(maintenance::scrub::run(
+            cache(),
+            settings.scrub_bytes_per_second,
+        ));
+    }
+
+    /// Spawns the tasks that move values between classes of nodes and the backing store.
+    pub fn spawn_tiers(&self, tasks: &mut BackgroundTasks, options: &TierOptions) -> TierShutdown {
+        tiers::start(tasks, options, self)
+    }
+}

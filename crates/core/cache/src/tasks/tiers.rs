@@ -1,0 +1,118 @@
+//! The tasks that move values between the nodes and what is behind them, and how they stop.
+
+use std::sync::Arc;
+
+use infinicache_daemon::follow;
+use infinicache_engine::Pool;
+use tokio_util::sync::CancellationToken;
+
+use super::set::BackgroundTasks;
+use crate::{
+    cache::Cache,
+    tier_options::TierOptions,
+    tiers::{
+        backup::Backups,
+        demotion::Demotion,
+        final_backup::FinalBackup,
+        jobs::{self, Reloader},
+        parking,
+        policy_file::PolicyFile,
+        promotion, store_limits,
+    },
+};
+
+/// Starts them.
+pub(super) fn start(
+    tasks: &mut BackgroundTasks,
+    options: &TierOptions,
+    cache: &Cache,
+) -> TierShutdown {
+    let stripes = cache.settings().buffer_bytes / cache.full_stripe();
+    let demotion = Demotion {
+        cache: cache.clone(),
+        wait_limit: options.demotion_wait,
+        // Each holds some stripes on their way in, and some on their way out.
+        parallel: (stripes / 32).clamp(1, 8),
+    };
+    tasks.spawn(demotion.run());
+    tasks.spawn(promotion::run(cache.clone()));
+    let final_backup = cache.metadata().log.clone().map(|log| {
+        let backups = Arc::new(Backups::new(cache, &log, options));
+        tasks.spawn(backups.clone().serve_requests());
+        tasks.spawn(store_limits::unblock_log(cache.clone(), log.clone()));
+        FinalBackup {
+            cache: cache.clone(),
+            log,
+            backups,
+            timeout: options.final_backup_timeout,
+        }
+    });
+    if options.has_store() || options.policy_file.is_some() {
+        let backups = final_backup.as_ref().map(|it| it.backups.clone());
+        tasks.spawn(parking::run(
+            cache.clone(),
+            Arc::new(options.clone()),
+            backups,
+        ));
+    }
+    if let Some(path) = &options.policy_file {
+        let (mut file, reloader) = (PolicyFile::new(path.clone()), Reloader::new(cache));
+        // The file may have been replaced before it was locked. The periodic reload reports errors.
+        file.lock_if_replaced();
+        let _ = reloader.reload();
+        tasks.spawn(jobs::run(cache.clone(), file, reloader.clone()));
+        let stale = cache.metrics().tiers.policies_stale.clone();
+        let told = move |is_followed: bool| _ = stale.set((!is_followed).into());
+        tasks.spawn(follow("policies", move || reloader.reload(), told));
+    }
+    TierShutdown {
+        final_backup,
+        interrupted: options.interrupted.clone(),
+        ..TierShutdown::default()
+    }
+}
+
+/// Places the final backup between the last reply to a client and the resignation of the leader.
+#[derive(Default)]
+pub struct TierShutdown {
+    final_backup: Option<FinalBackup>,
+    interrupted: CancellationToken,
+    requested: CancellationToken,
+    drained: CancellationToken,
+    finished: CancellationToken,
+}
+
+impl TierShutdown {
+    /// Starts the final backup when `shutdown` completes. Returns when clients are to be drained.
+    pub async fn begin(&self, shutdown: impl Future<Output = ()>) {
+        shutdown.await;
+        if let Some(final_backup) = &self.final_backup {
+            final_backup.await_peers().await;
+        }
+        self.requested.cancel();
+    }
+
+    /// Waits for the final backup. No client may write any more.
+    pub async fn finish(&self) {
+        self.drained.cancel();
+        self.finished.cancelled().await;
+    }
+
+    /// Drives the final backup. Completes only if the process is to stop immediately.
+    pub async fn until_interrupted(&self) {
+        self.requested.cancelled().await;
+        if let Some(final_backup) = &self.final_backup {
+            let running = final_backup.run(&self.drained);
+            if self
+                .interrupted
+                .run_until_cancelled(running)
+                .await
+                .is_none()
+            {
+                return final_backup.report("the stop was interrupted").await;
+            }
+        }
+        self.finished.cancel();
+        self.interrupted.cancelled().await;
+    }
+}

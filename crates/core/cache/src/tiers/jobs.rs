@@ -1,0 +1,206 @@
+//! Jobs: what a policy asks for of all its keys together. They get a quota, nodes ahead, and an end.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use infinicache_engine::Error;
+use infinicache_host::{clock, task};
+use infinicache_tiers::policy::KeyPolicy;
+use parking_lot::Mutex;
+use tokio::{task::JoinSet, time};
+use tracing::{info, warn};
+
+use super::policy_file::PolicyFile;
+use crate::{cache::Cache, keys::tenant::Prefix, metadata::catalog::ObjectRef};
+
+/// How often the file is checked for a replacement, and jobs for their end.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// After values could not be dropped, or given a time to live.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// A write that was committing when its line appeared has finished after this time.
+const LATE_COMMITS: Duration = Duration::from_secs(2);
+
+type Job = (Prefix, KeyPolicy);
+
+fn counted(cache: &Cache) -> Vec<Job> {
+    let all = cache
+        .metadata()
+        .policies
+        .all()
+        .into_iter()
+        .filter(KeyPolicy::is_counted);
+    all.filter_map(|it| Some((Prefix::new(it.prefix.as_bytes())?, it)))
+        .collect()
+}
+
+/// Reads the policy file again. Clones take turns, so that an older text never replaces a newer one.
+#[derive(Clone)]
+pub(crate) struct Reloader(Arc<Mutex<Cache>>);
+
+impl Reloader {
+    pub(crate) fn new(cache: &Cache) -> Self {
+        Self(Arc::new(Mutex::new(cache.clone())))
+    }
+
+    /// Reads the file and sets the quotas; returns whether the policies changed. Blocks on I/O.
+    ///
+    /// # Errors
+    ///
+    /// If the file is unusable. The previous policies stay in effect.
+    pub(crate) fn reload(&self) -> anyhow::Result<bool> {
+        let cache = self.0.lock();
+        let refreshed = cache.metadata().policies.refresh();
+        let quotas = counted(&cache)
+            .into_iter()
+            .map(|(prefix, it)| (prefix, it.quota.map(|it| it.0)));
+        cache.metadata().set_policy_quotas(quotas.collect());
+        refreshed
+    }
+}
+
+/// Applies a replaced policy file immediately, and starts and ends jobs. Never returns.
+pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) {
+    // Lines without an end may be much older than this run, and their keys may have been made persistent.
+    let mut dated = counted(&cache);
+    dated.retain(|(_, policy)| policy.until.is_none());
+    let mut jobs = Jobs {
+        dated: dated.into_iter().map(|(prefix, _)| prefix).collect(),
+        cache,
+        known: Vec::new(),
+        retry_at: None,
+        tasks: JoinSet::new(),
+    };
+    loop {
+        time::sleep(LOOK).await;
+        let reloader = reloader.clone();
+        let checking = task::spawn_blocking(move || {
+            // The periodic reload reports an unusable file.
+            let is_new = file.lock_if_replaced() && reloader.reload().is_ok();
+            (file, is_new)
+        });
+        let Ok(checked) = checking.await else { return };
+        let is_new;
+        (file, is_new) = checked;
+        if jobs.cache.is_open().is_ok() {
+            jobs.apply().await;
+        }
+        if is_new {
+            info!(event = "policies_replaced", "the policy file was replaced");
+            file.acknowledge();
+        }
+    }
+}
+
+struct Jobs {
+    cache: Cache,
+    known: Vec<Job>,
+    /// The prefixes whose earlier values were given a time to live.
+    dated: Vec<Prefix>,
+    retry_at: Option<Instant>,
+    tasks: JoinSet<()>,
+}
+
+impl Jobs {
+    async fn apply(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+        let (cache, jobs) = (self.cache.clone(), counted(&self.cache));
+        let metadata = cache.metadata();
+        // Before values are dated, which counts as a use.
+        while jobs != self.known && cache.writes().reservations.evict_over_quota() {
+            tokio::task::yield_now().await;
+        }
+        for job @ (prefix, policy) in &jobs {
+            let keys = metadata.catalog.tally(prefix).keys();
+            if policy.has_ended(metadata.now()) {
+                if keys > 0 && self.retry_at <= Some(clock::now()) {
+                    self.end(prefix, keys).await;
+                }
+                continue;
+            }
+            if let Some(bytes) = policy
+                .warm
+                .filter(|_| keys == 0 && !self.known.contains(job))
+            {
+                let warming = warm(cache.clone(), prefix.clone(), bytes.0);
+                self.tasks.spawn(task::scoped(warming));
+            }
+            if policy.ttl.is_some() && !self.dated.contains(prefix) {
+                self.dated.push(prefix.clone());
+                let dating = date_earlier_values(cache.clone(), prefix.clone());
+                self.tasks.spawn(task::scoped(dating));
+            }
+        }
+        self.dated
+            .retain(|it| jobs.iter().any(|(prefix, _)| prefix == it));
+        self.known = jobs;
+    }
+
+    async fn end(&mut self, prefix: &Prefix, keys: u64) {
+        if let Err(error) = self.cache.clear(prefix, None).await {
+            warn!(prefix = prefix.as_str(), %error, "a job has ended, and still has values");
+            self.retry_at = Some(clock::now() + RETRY);
+            return;
+        }
+        info!(prefix = prefix.as_str(), keys, "a job has ended");
+    }
+}
+
+async fn warm(cache: Cache, prefix: Prefix, bytes: u64) {
+    let prefix = prefix.as_str();
+    let nodes = cache
+        .writes()
+        .placement
+        .warm(prefix.as_bytes(), bytes)
+        .await;
+    info!(prefix, ?nodes, "nodes are woken for a job");
+}
+
+/// Gives the values that were written before their line was read the time to live of that line.
+async fn date_earlier_values(cache: Cache, prefix: Prefix) {
+    let written_before_ms = cache.metadata().now_ms() + 1;
+    for pause in [Duration::ZERO, LATE_COMMITS] {
+        time::sleep(pause).await;
+        while let Err(error) = date_all(&cache, &prefix, written_before_ms).await {
+            warn!(prefix = prefix.as_str(), %error, "cannot set the time to live of a job's values");
+            time::sleep(RETRY).await;
+        }
+    }
+}
+
+async fn date_all(cache: &Cache, prefix: &Prefix, written_before_ms: u64) -> Result<(), Error> {
+    let metadata = cache.metadata();
+    let expiry = |ObjectRef(object): ObjectRef| {
+        let (written_ms, expiry) = (object.version().counter / 1000, object.expiration().entry());
+        // A sequence above 0 means that a client has changed the expiry.
+        let is_undated =
+            expiry.at_ms == 0 && expiry.sequence == 0 && written_ms < written_before_ms;
+        let ttl = metadata
+            .policies
+            .of(object.key(), |it| it.ttl.filter(|_| is_undated))?;
+        Some(written_ms.saturating_add(ttl.as_millis() as u64))
+    };
+    let mut from = Some(0);
+    while let Some(slot) = from {
+        let mut objects;
+        (objects, from) = metadata.catalog.walk(prefix, slot, 1_000);
+        objects.retain(|it| !it.is_internal());
+        objects.sort_by_cached_key(|it| it.reference_bit().stamp());
+        let keys = objects.into_iter().filter_map(|it| {
+            let key = Bytes::copy_from_slice(it.key());
+            expiry(ObjectRef(it)).map(|_| key)
+        });
+        for key in Vec::from_iter(keys) {
+            let held = cache.hold(std::slice::from_ref(&key)).await;
+            if let Some(at_ms) = metadata.peek(&key).and_then(expiry) {
+                held.set_expiry(&key, Some(at_ms)).await?;
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! A value on its way out, from whichever tier has it.
+
+use std::{io, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use infinicache_engine::{Error, Pieces, Pool, ReadError, Source};
+use infinicache_tiers::{BlockCache, BlockReader, TierError};
+use tracing::warn;
+
+use crate::{
+    cache::{Cache, object_reader::ObjectReader},
+    metadata::{catalog::Object, key_changes::Change},
+};
+
+/// A value on its way to a client.
+pub enum TieredReader {
+    Nodes(ObjectReader),
+    External(Box<ExternalReader>),
+}
+
+impl TieredReader {
+    /// Bytes that it gives in all.
+    pub fn len(&self) -> u64 {
+        match self {
+            Self::Nodes(reader) => reader.len(),
+            Self::External(reader) => reader.length,
+        }
+    }
+
+    /// The next bytes; `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        match self {
+            Self::Nodes(reader) => reader.next().await,
+            Self::External(reader) => {
+                Box::pin(reader.fill(1))
+                    .await
+                    .map_err(|_| reader.unreachable())?;
+                let bytes = reader.pieces.take(usize::MAX);
+                reader
+                    .cache
+                    .metrics()
+                    .served()
+                    .given_out(bytes.len() as u64);
+                Ok((!bytes.is_empty()).then(|| vec![bytes]))
+            }
+        }
+    }
+}
+
+/// A value on its way from the backing store, or from its origin.
+pub struct ExternalReader {
+    cache: Cache,
+    object: Arc<Object>,
+    length: u64,
+    blocks: BlockReader,
+    pieces: Pieces,
+}
+
+impl ExternalReader {
+    /// Reads an object that is parked or backed up; returns `None` if it is neither.
+    pub(super) fn new(
+        cache: &Cache,
+        blocks: &Arc<BlockCache>,
+        object: &Arc<Object>,
+        range: Range<u64>,
+    ) -> Option<Self> {
+        let copy = object.residence.copy()?;
+        Some(Self {
+            cache: cache.without_locks(),
+            object: object.clone(),
+            length: range.end - range.start,
+            blocks: blocks.read(copy, range, cache.budget().clone()),
+            pieces: Pieces::default(),
+        })
+    }
+
+    /// Waits for the first bytes.
+    pub(super) async fn begin(mut self) -> Result<Option<TieredReader>, ReadError> {
+        match self.fill(1).await {
+            Ok(()) => Ok(Some(TieredReader::External(Box::new(self)))),
+            Err(TierError::Gone | TierError::Corrupt(_)) => {
+                Err(ReadError::Replaced(self.unreachable()))
+            }
+            Err(_) => Err(ReadError::Final(self.unreachable())),
+        }
+    }
+
+    /// Reads until `length` bytes are here, or all.
+    async fn fill(&mut self, length: usize) -> Result<(), TierError> {
+        while self.pieces.len() < length
+            && let Some(block) = self.blocks.next().await.inspect_err(|it| self.failed(it))?
+        {
+            self.pieces.extend([block]);
+        }
+        Ok(())
+    }
+
+    /// A parked value whose copy is gone is its key's no more.
+    fn failed(&self, error: &TierError) {
+        let Self { cache, object, .. } = self;
+        // A later run may have deleted it.
+        let is_gone =
+            matches!(error, TierError::Gone | TierError::Corrupt(_)) && cache.is_open().is_ok();
+        if !is_gone
+            || !object.residence.is_parked()
+            || !cache.metadata().catalog.remove(object, Change::Evicted)
+        {
+            return;
+        }
+        if let Some(backup) = object.residence.backup() {
+            warn!(event = "parked_object_lost", ?object, backup = ?*backup, %error, "parked object lost");
+            cache.deletes().delete_in_background(object, "lost");
+        } else {
+            cache.deletes().delete_in_background(object, "replaced");
+        }
+    }
+
+    /// The log has the details, which name what no client has to know.
+    fn unreachable(&self) -> Error {
+        let tier = self
+            .object
+            .residence
+            .backup()
+            .map_or("origin", |_| "backing store");
+        Error::Unreachable(format!("the {tier} does not give the value"))
+    }
+}
+
+impl Source for ExternalReader {
+    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+        self.fill(length).await.map_err(io::Error::other)?;
+        Ok(self.pieces.take(length))
+    }
+}

@@ -1,0 +1,6 @@
+//! TODO
+
+pub(crate) mod departures;
+pub(crate) mod ping;
+pub(crate) mod predecessors;
+pub(crate) mod suspicion;

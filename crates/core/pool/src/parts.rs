@@ -1,0 +1,250 @@
+//! The parts of the pool, each made of those that it needs.
+
+use std::sync::Arc;
+
+use infinicache_engine::LatencyTracker;
+use parking_lot::Mutex;
+
+use super::{
+    admit::Admission,
+    events::PoolEvents,
+    members::Members,
+    membership::{Membership, WitnessedMembership},
+    metrics::Metrics,
+    routes::Routes,
+    settings::{NodeAddress, Settings},
+};
+use crate::{
+    health::{
+        departures::Departures, ping::Pings, predecessors::Predecessors, suspicion::Suspicion,
+    },
+    leadership::{
+        leader_record::LeaderRecord, lease::AnswerLease, prepare_phase::PreparePhase,
+        resignation::Resignation, step_down::Termination,
+    },
+    node::{
+        actions::Actions, availability::Availability, list::NodeList, shortage::Shortage,
+        ticks::Ticker,
+    },
+    platform::{observe::PlatformObserver, observed_state::ObservedPlatform},
+    wake::attempt::Wakes,
+};
+
+/// What is known of nodes and members, and kept: most of the other parts need most of it.
+#[derive(Clone, Debug)]
+pub(crate) struct Records {
+    pub(crate) settings: Settings,
+    pub(crate) nodes: Arc<NodeList>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) lease: Arc<AnswerLease>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) prepare: Arc<PreparePhase>,
+    pub(crate) platform: Arc<ObservedPlatform>,
+    pub(crate) shortage: Arc<Shortage>,
+    pub(crate) events: Arc<PoolEvents>,
+    pub(crate) latencies: Arc<LatencyTracker>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl Records {
+    /// All nodes are asleep, as far as is known.
+    pub(crate) fn new(
+        settings: Settings,
+        addresses: Vec<NodeAddress>,
+        latencies: Arc<LatencyTracker>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let names = addresses.iter().map(|address| address.name.clone());
+        let platform = Arc::new(ObservedPlatform::new(names));
+        let nodes = Arc::new(NodeList::new(settings.timing, settings.epoch.clone()));
+        for address in addresses {
+            nodes.add(address);
+        }
+        let shortage = Arc::<Shortage>::default();
+        shortage.admit(nodes.classes());
+        let (members, events) = (Arc::new(Members::new()), Arc::<PoolEvents>::default());
+        let lease = Arc::new(AnswerLease::new(settings.lease, settings.witness.is_some()));
+        let membership = Membership::new(&settings, &lease, &nodes, &members, &events, &metrics);
+        let membership = Arc::new(membership);
+        let prepare = PreparePhase::new(settings.epoch.clone(), &lease, &members, &membership);
+        Self {
+            settings,
+            nodes,
+            members,
+            lease,
+            membership,
+            prepare: Arc::new(prepare),
+            platform,
+            shortage,
+            events,
+            latencies,
+            metrics,
+        }
+    }
+
+    pub(crate) fn leader_record(
+        &self,
+        termination: &Arc<Termination>,
+    ) -> Option<Arc<LeaderRecord>> {
+        let witness = self.settings.witness.clone()?;
+        Some(Arc::new(LeaderRecord {
+            witness,
+            epoch: self.settings.epoch.clone(),
+            run: self.settings.run,
+            clock: self.settings.clock.clone(),
+            lease: self.lease.clone(),
+            membership: WitnessedMembership(self.membership.clone()),
+            termination: termination.clone(),
+            last: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn resignation(
+        &self,
+        actions: &Actions,
+        record: Option<Arc<LeaderRecord>>,
+    ) -> Resignation {
+        Resignation {
+            membership: self.membership.clone(),
+            members: self.members.clone(),
+            pings: actions.pings.clone(),
+            record,
+        }
+    }
+
+    fn wakes(&self) -> Arc<Wakes> {
+        let (nodes, prepare) = (&self.nodes, &self.prepare);
+        Arc::new(Wakes::new(
+            &self.settings,
+            nodes,
+            prepare,
+            &self.lease,
+            &self.metrics,
+        ))
+    }
+
+    fn pings(&self, wakes: &Arc<Wakes>) -> Arc<Pings> {
+        Arc::new(Pings {
+            timeout: Pings::no_timeouts_yet(),
+            clock: self.settings.clock.clone(),
+            lease: self.lease.clone(),
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            prepare: self.prepare.clone(),
+            wakes: wakes.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    fn departures(&self) -> Arc<Departures> {
+        Arc::new(Departures {
+            silence: 2 * self.settings.timing.lost_after,
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            events: self.events.clone(),
+            latencies: self.latencies.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    fn suspicion(&self, departures: &Arc<Departures>) -> Arc<Suspicion> {
+        Arc::new(Suspicion {
+            timing: self.settings.timing,
+            lease: self.lease.clone(),
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            platform: self.platform.clone(),
+            departures: departures.clone(),
+            events: self.events.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    pub(crate) fn actions(&self) -> Arc<Actions> {
+        let (wakes, departures) = (self.wakes(), self.departures());
+        Arc::new(Actions {
+            pings: self.pings(&wakes),
+            suspicion: self.suspicion(&departures),
+            wakes,
+            departures,
+        })
+    }
+
+    pub(crate) fn observer(&self, actions: &Actions) -> Arc<PlatformObserver> {
+        Arc::new(PlatformObserver {
+            platform: self.platform.clone(),
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            departures: actions.departures.clone(),
+            prepare: self.prepare.clone(),
+            shortage: self.shortage.clone(),
+        })
+    }
+
+    pub(crate) fn admission(
+        &self,
+        actions: &Arc<Actions>,
+        observer: &Arc<PlatformObserver>,
+    ) -> Arc<Admission> {
+        Arc::new(Admission {
+            secret: self.settings.secret.clone(),
+            epoch: self.settings.epoch.clone(),
+            run: self.settings.run,
+            clock: self.settings.clock.clone(),
+            lease: self.lease.clone(),
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            prepare: self.prepare.clone(),
+            actions: actions.clone(),
+            observer: observer.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    fn predecessors(&self, actions: &Actions) -> Predecessors {
+        Predecessors {
+            timing: self.settings.timing,
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            prepare: self.prepare.clone(),
+            pings: actions.pings.clone(),
+            suspicion: actions.suspicion.clone(),
+            departures: actions.departures.clone(),
+        }
+    }
+
+    pub(crate) fn ticker(&self, actions: &Arc<Actions>, termination: &Arc<Termination>) -> Ticker {
+        Ticker {
+            timing: self.settings.timing,
+            lease: self.lease.clone(),
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            predecessors: self.predecessors(actions),
+            actions: actions.clone(),
+            termination: termination.clone(),
+        }
+    }
+
+    pub(crate) fn availability(&self, actions: &Arc<Actions>) -> Availability {
+        Availability {
+            nodes: self.nodes.clone(),
+            members: self.members.clone(),
+            membership: self.membership.clone(),
+            actions: actions.clone(),
+            latencies: self.latencies.clone(),
+        }
+    }
+
+    pub(crate) fn routes(&self) -> Routes {
+        Routes {
+            secret: self.settings.secret.clone(),
+            clock: self.settings.clock.clone(),
+            members: self.members.clone(),
+        }
+    }
+}

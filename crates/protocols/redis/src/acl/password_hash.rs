@@ -1,0 +1,55 @@
+//! The SHA-256 of a password, which is what is kept of it.
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use super::rule_error::RuleError;
+use crate::session::reply::hexadecimal;
+
+/// The SHA-256 of a password: never printed, compared in constant time.
+#[derive(Clone, Eq)]
+pub(super) struct PasswordHash([u8; 32]);
+
+impl PasswordHash {
+    pub(super) fn of(password: &[u8]) -> Self {
+        Self(Sha256::digest(password).into())
+    }
+
+    /// Reads what [`Self::digits`] writes.
+    pub(super) fn parse(digits: &[u8]) -> Result<Self, RuleError> {
+        let digit = |byte: u8| match byte {
+            b'0'..=b'9' => Some(byte - b'0'),
+            b'a'..=b'f' => Some(byte - b'a' + 10),
+            _ => None,
+        };
+        let mut hash = [0; 32];
+        if digits.len() != 2 * hash.len() {
+            return Err(RuleError::NotAHash);
+        }
+        for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
+            let pair = digit(pair[0]).zip(digit(pair[1]));
+            let (high, low) = pair.ok_or(RuleError::NotAHash)?;
+            *byte = high << 4 | low;
+        }
+        Ok(Self(hash))
+    }
+
+    /// 64 hexadecimal digits.
+    pub(super) fn digits(&self) -> String {
+        hexadecimal(&self.0)
+    }
+}
+
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ct_eq(&other.0).into()
+    }
+}
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(..)")
+    }
+}

@@ -1,0 +1,337 @@
+//! A selector: rules about commands, keys and channels that hold together.
+//!
+//! ```text
+//! +get  -@admin  +client|id  allcommands  nocommands     commands and categories
+//! ~app:*  %R~shared:*  %W~log:*  allkeys  resetkeys      keys, or only to read or to write them
+//! &news:*  allchannels  resetchannels                    channels
+//! ```
+
+use bytes::Bytes;
+
+use super::{
+    catalog::{self, COMMANDS},
+    category,
+    demand::Demand,
+    known_command::Access,
+    rule_error::RuleError,
+};
+use crate::pattern::{Case, matches};
+
+/// Rules about commands, keys and channels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selector {
+    commands: CommandSet,
+    /// Whether commands are allowed that no rule speaks of.
+    allows_others: bool,
+    /// The rules about commands as they were given, but for those that later ones have replaced.
+    rules: Vec<String>,
+    /// First arguments with which a command may be called that is not allowed otherwise.
+    first_args: Vec<(usize, Bytes)>,
+    keys: Patterns<KeyPattern>,
+    channels: Patterns<Bytes>,
+}
+
+/// What may be named: anything, or what fits one of these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Patterns<T> {
+    All,
+    Some(Vec<T>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct KeyPattern {
+    access: Access,
+    pattern: Bytes,
+}
+
+/// Commands, by where they are in the [`catalog`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct CommandSet([u64; 8]);
+
+const _: () = assert!(COMMANDS.len() <= 8 * 64);
+
+/// What a command is refused for: itself, or the key or the channel at this place among its
+/// arguments. What is greater tells more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Denied {
+    Command,
+    Key(usize),
+    Channel(usize),
+}
+
+impl Selector {
+    /// Whether everything is allowed, and will be.
+    pub(super) fn allows_everything(&self) -> bool {
+        self.allows_others
+            && self.commands == CommandSet::ALL
+            && self.keys == Patterns::All
+            && self.channels == Patterns::All
+    }
+
+    /// Changes one rule.
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match (rule.to_ascii_lowercase().as_slice(), rule) {
+            (b"allkeys" | b"~*", _) => self.keys = Patterns::All,
+            (b"resetkeys", _) => self.keys = Patterns::default(),
+            (b"allchannels" | b"&*", _) => self.channels = Patterns::All,
+            (b"resetchannels", _) => self.channels = Patterns::default(),
+            (b"allcommands" | b"+@all", _) => self.set_all_commands(true),
+            (b"nocommands" | b"-@all", _) => self.set_all_commands(false),
+            (_, [b'~', pattern @ ..]) => self.add_key(Some((Access::BOTH, pattern)))?,
+            (_, [b'%', rule @ ..]) => self.add_key(limited_access(rule))?,
+            (_, [b'&', pattern @ ..]) => self.add_channel(pattern)?,
+            (_, [b'+', b'@', category @ ..]) => self.set_category(category, true)?,
+            (_, [b'-', b'@', category @ ..]) => self.set_category(category, false)?,
+            (_, [b'+', name @ ..]) => self.allow(name)?,
+            (_, [b'-', name @ ..]) => {
+                let command = catalog::find(name).ok_or(RuleError::Unknown)?;
+                self.set_command(command, false);
+                self.note(COMMANDS[command].name, false);
+            }
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn set_all_commands(&mut self, is_allowed: bool) {
+        self.commands = if is_allowed {
+            CommandSet::ALL
+        } else {
+            CommandSet::default()
+        };
+        self.allows_others = is_allowed;
+        self.rules.clear();
+        self.first_args.clear();
+    }
+
+    fn set_category(&mut self, name: &[u8], is_allowed: bool) -> Result<(), RuleError> {
+        let category = category::find(name).ok_or(RuleError::Unknown)?;
+        for (index, command) in COMMANDS.iter().enumerate() {
+            if command.categories & category != 0 {
+                self.set_command(index, is_allowed);
+            }
+        }
+        self.note(&format!("@{}", String::from_utf8_lossy(name)), is_allowed);
+        Ok(())
+    }
+
+    /// Allows a command, one of its subcommands, or, if it has none, its use with a first argument.
+    fn allow(&mut self, name: &[u8]) -> Result<(), RuleError> {
+        let Some(bar) = name.iter().rposition(|&byte| byte == b'|') else {
+            let command = catalog::find(name).ok_or(RuleError::Unknown)?;
+            self.set_command(command, true);
+            self.note(COMMANDS[command].name, true);
+            return Ok(());
+        };
+        let (parent, argument) = (&name[..bar], &name[bar + 1..]);
+        let command = catalog::find(parent).ok_or(RuleError::Unknown)?;
+        if parent.contains(&b'|') {
+            return Err(RuleError::ArgumentOfSubcommand);
+        }
+        if argument.is_empty() {
+            return Err(RuleError::Syntax);
+        }
+        if subcommands(command).next().is_some() {
+            let subcommand = catalog::find(name).ok_or(RuleError::Unknown)?;
+            self.set_command(subcommand, true);
+        } else {
+            let allowed = (command, Bytes::from(argument.to_ascii_lowercase()));
+            if !self.first_args.contains(&allowed) {
+                self.first_args.push(allowed);
+            }
+        }
+        self.note(&String::from_utf8_lossy(name), true);
+        Ok(())
+    }
+
+    /// Allows a command with its subcommands, or forbids them.
+    fn set_command(&mut self, command: usize, is_allowed: bool) {
+        self.commands.set(command, is_allowed);
+        subcommands(command).for_each(|it| self.commands.set(it, is_allowed));
+        self.first_args.retain(|(of, _)| *of != command);
+    }
+
+    /// Keeps a rule about commands to be shown. It replaces those about the same, or a part of it.
+    fn note(&mut self, about: &str, is_allowed: bool) {
+        let about = about.to_ascii_lowercase();
+        self.rules.retain(|rule| {
+            let rest = rule[1..].strip_prefix(&*about);
+            !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        });
+        let sign = if is_allowed { '+' } else { '-' };
+        self.rules.push(format!("{sign}{about}"));
+    }
+
+    fn add_key(&mut self, rule: Option<(Access, &[u8])>) -> Result<(), RuleError> {
+        let Patterns::Some(patterns) = &mut self.keys else {
+            return Err(RuleError::AfterAllKeys);
+        };
+        let (access, pattern) = rule.ok_or(RuleError::Syntax)?;
+        let pattern = plain(pattern)?;
+        match patterns.iter_mut().find(|it| it.pattern == pattern) {
+            Some(same) => same.access = same.access.and(access),
+            None => patterns.push(KeyPattern { access, pattern }),
+        }
+        Ok(())
+    }
+
+    fn add_channel(&mut self, pattern: &[u8]) -> Result<(), RuleError> {
+        let Patterns::Some(patterns) = &mut self.channels else {
+            return Err(RuleError::AfterAllChannels);
+        };
+        let pattern = plain(pattern)?;
+        if !patterns.contains(&pattern) {
+            patterns.push(pattern);
+        }
+        Ok(())
+    }
+
+    /// Whether a command may be run.
+    pub(super) fn may(&self, demand: &Demand<'_>) -> Result<(), Denied> {
+        if !(demand.is_free() || self.allows_command(demand)) {
+            return Err(Denied::Command);
+        }
+        if let Patterns::Some(patterns) = &self.keys {
+            let fits = |key: &[u8], access: Access| {
+                patterns.iter().any(|it| {
+                    it.access.covers(access) && matches(&it.pattern, key, Case::Sensitive)
+                })
+            };
+            let denied = demand.keys.iter();
+            let mut denied = denied.filter(|(at, access)| !fits(&demand.args[*at], *access));
+            if let Some((at, _)) = denied.next() {
+                return Err(Denied::Key(*at));
+            }
+            let is_any = |access: Access| {
+                let mut patterns = patterns.iter();
+                patterns.any(|it| it.access.covers(access) && *it.pattern == *b"*")
+            };
+            if demand.any_key.is_some_and(|access| !is_any(access)) {
+                return Err(Denied::Key(0));
+            }
+        }
+        if let Patterns::Some(patterns) = &self.channels {
+            let fits = |channel: &Bytes| {
+                patterns.iter().any(|pattern| {
+                    // A pattern that is subscribed to has to be one of these.
+                    let is_it = demand.has_patterns && pattern == channel;
+                    is_it || !demand.has_patterns && matches(pattern, channel, Case::Sensitive)
+                })
+            };
+            let mut channels = demand.channels.iter();
+            if let Some(at) = channels.find(|at| !fits(&demand.args[**at])) {
+                return Err(Denied::Channel(*at));
+            }
+        }
+        Ok(())
+    }
+
+    fn allows_command(&self, demand: &Demand<'_>) -> bool {
+        let is_with = |(command, first): &(usize, Bytes)| {
+            let is_it = |given: &Bytes| given.eq_ignore_ascii_case(first);
+            *command == demand.command && demand.args.get(1).is_some_and(is_it)
+        };
+        self.commands.has(demand.command) || self.first_args.iter().any(is_with)
+    }
+
+    /// The rules about commands.
+    pub(crate) fn command_rules(&self) -> String {
+        let first = if self.allows_others { "+@all" } else { "-@all" };
+        let rules = self.rules.iter().map(|rule| format!(" {rule}"));
+        std::iter::once(first.to_owned()).chain(rules).collect()
+    }
+
+    /// The rules about keys, separated by spaces.
+    pub(crate) fn key_rules(&self) -> Vec<u8> {
+        let rule = |it: &KeyPattern| {
+            let sign: &[u8] = match it.access {
+                Access::READ => b"%R~",
+                Access::WRITE => b"%W~",
+                _ => b"~",
+            };
+            [sign, &it.pattern].concat()
+        };
+        match &self.keys {
+            Patterns::All => b"~*".to_vec(),
+            Patterns::Some(patterns) => patterns.iter().map(rule).collect::<Vec<_>>().join(&b' '),
+        }
+    }
+
+    /// The rules about channels, separated by spaces.
+    pub(crate) fn channel_rules(&self) -> Vec<u8> {
+        let rule = |it: &Bytes| [b"&", &it[..]].concat();
+        match &self.channels {
+            Patterns::All => b"&*".to_vec(),
+            Patterns::Some(patterns) => patterns.iter().map(rule).collect::<Vec<_>>().join(&b' '),
+        }
+    }
+
+    /// All rules, as they are kept in a file.
+    pub(super) fn describe(&self) -> Vec<u8> {
+        let (keys, channels) = (self.key_rules(), self.channel_rules());
+        let is_reset = self.channels != Patterns::All;
+        let reset: &[u8] = if is_reset { b"resetchannels" } else { b"" };
+        let commands = self.command_rules();
+        let parts = [&keys[..], reset, &channels, commands.as_bytes()];
+        let parts = parts.into_iter().filter(|part| !part.is_empty());
+        parts.collect::<Vec<_>>().join(&b' ')
+    }
+}
+
+impl<T> Default for Patterns<T> {
+    fn default() -> Self {
+        Self::Some(Vec::new())
+    }
+}
+
+impl CommandSet {
+    const ALL: Self = Self([u64::MAX; 8]);
+
+    fn has(self, command: usize) -> bool {
+        self.0[command / 64] & 1 << (command % 64) != 0
+    }
+
+    fn set(&mut self, command: usize, is_in: bool) {
+        let (word, bit) = (&mut self.0[command / 64], 1 << (command % 64));
+        if is_in {
+            *word |= bit;
+        } else {
+            *word &= !bit;
+        }
+    }
+}
+
+fn subcommands(command: usize) -> impl Iterator<Item = usize> {
+    let parent = COMMANDS[command].name;
+    let is_of_it = move |name: &str| {
+        let rest = name.strip_prefix(parent);
+        rest.is_some_and(|rest| rest.starts_with('|'))
+    };
+    (0..COMMANDS.len()).filter(move |index| is_of_it(COMMANDS[*index].name))
+}
+
+/// What `R~app:*` or `RW~app:*` allows, and the pattern.
+fn limited_access(rule: &[u8]) -> Option<(Access, &[u8])> {
+    let tilde = rule.iter().position(|&byte| byte == b'~')?;
+    let access = match rule[..tilde].to_ascii_uppercase().as_slice() {
+        b"R" => Access::READ,
+        b"W" => Access::WRITE,
+        b"RW" | b"WR" => Access::BOTH,
+        _ => return None,
+    };
+    Some((access, &rule[tilde + 1..]))
+}
+
+/// A pattern that can stand among others, separated by spaces.
+fn plain(pattern: &[u8]) -> Result<Bytes, RuleError> {
+    if has_spaces(pattern) {
+        return Err(RuleError::Syntax);
+    }
+    Ok(Bytes::copy_from_slice(pattern))
+}
+
+/// Whether there is white space, as of C, or a zero byte in a text.
+pub(super) fn has_spaces(text: &[u8]) -> bool {
+    let is_space = |byte: &u8| matches!(byte, 0 | b'\t'..=b'\r' | b' ');
+    text.iter().any(is_space)
+}

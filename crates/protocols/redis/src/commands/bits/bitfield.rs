@@ -1,0 +1,193 @@
+//! ```text
+//! BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL]
+//!     SET encoding offset value | INCRBY encoding offset increment ...]
+//! BITFIELD_RO key [GET encoding offset ...]
+//! ```
+//!
+//! Integers of any width among the bits of a value. An encoding is `i` (signed) or `u` and a number
+//! of bits; an offset is one in bits, or `#` and one in integers of that width. All of a command
+//! happens at once, and each operation sees what those before it have done.
+//!
+//! Of a large value only the bytes that hold the integers are read.
+
+mod field;
+
+use std::{collections::BTreeMap, ops::Range};
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use self::field::{Field, FieldOperation, Overflow, SPAN};
+use crate::{
+    arguments::{integer, key, word},
+    commands::strings::edit::LONGEST_BY_OFFSET,
+    error_reply::{Answer, ErrorReply},
+    store::{Store, StoredValue},
+    value::{
+        read, splice,
+        splice::{IN_PLACE, Segment},
+    },
+};
+
+pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let key = key(&args[1])?;
+    let held = store.hold(std::slice::from_ref(key)).await;
+    let value = held.find(key).await?;
+    let operations = parse(&args[2..], longest(value.as_ref()))?;
+    let mut patched = Patched::new(&held, value).await?;
+    let answers = patched.run(&operations).await?;
+    if let Some(parts) = patched.changed(&operations) {
+        splice::store(&held, key, patched.value, parts, IN_PLACE).await?;
+    }
+    Ok(answers)
+}
+
+pub(crate) async fn run_read_only<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let value = store.find(key(&args[1])?).await?;
+    let operations = parse(&args[2..], longest(value.as_ref()))?;
+    if operations.iter().any(|(_, operation)| operation.writes()) {
+        return Err(ErrorReply::text(
+            "ERR BITFIELD_RO only supports the GET subcommand",
+        ));
+    }
+    Patched::new(store, value).await?.run(&operations).await
+}
+
+/// How long a value may be that has an offset.
+fn longest(value: Option<&impl StoredValue>) -> u64 {
+    value.map_or(0, StoredValue::size).max(LONGEST_BY_OFFSET)
+}
+
+fn parse(mut args: &[Bytes], longest: u64) -> Result<Vec<(Field, FieldOperation)>, ErrorReply> {
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::Wrap;
+    while let [name, rest @ ..] = args {
+        let (field, operation);
+        (field, operation, args) = match (word(name).as_str(), rest) {
+            ("GET", [encoding, offset, rest @ ..]) => {
+                let field = Field::parse(encoding, offset, longest)?;
+                (field, FieldOperation::Get, rest)
+            }
+            ("SET", [encoding, offset, number, rest @ ..]) => {
+                let field = Field::parse(encoding, offset, longest)?;
+                let operation = FieldOperation::Set(integer(number)?, overflow);
+                (field, operation, rest)
+            }
+            ("INCRBY", [encoding, offset, number, rest @ ..]) => {
+                let field = Field::parse(encoding, offset, longest)?;
+                let operation = FieldOperation::Increment(integer(number)?, overflow);
+                (field, operation, rest)
+            }
+            ("OVERFLOW", [name, rest @ ..]) => {
+                (overflow, args) = (Overflow::parse(name)?, rest);
+                continue;
+            }
+            _ => return Err(ErrorReply::SYNTAX),
+        };
+        operations.push((field, operation));
+    }
+    Ok(operations)
+}
+
+/// A value, and what has been written over it.
+struct Patched<'a, S: Store> {
+    store: &'a S,
+    value: Option<S::Value>,
+    /// All of it, if it is small.
+    whole: Option<Bytes>,
+    written: BTreeMap<u64, u8>,
+}
+
+impl<'a, S: Store> Patched<'a, S> {
+    async fn new(store: &'a S, value: Option<S::Value>) -> Result<Self, ErrorReply> {
+        let small = value.clone().filter(|value| store.is_small(value.size()));
+        let whole = match small {
+            Some(value) => Some(read::all(store, value).await?.ok_or(read::LOST)?),
+            None => None,
+        };
+        Ok(Self {
+            store,
+            value,
+            whole,
+            written: BTreeMap::new(),
+        })
+    }
+
+    fn size(&self) -> u64 {
+        self.value.as_ref().map_or(0, StoredValue::size)
+    }
+
+    /// Runs operations one after the other, and gives their answers.
+    async fn run(&mut self, operations: &[(Field, FieldOperation)]) -> Answer {
+        let mut answers = Vec::with_capacity(operations.len());
+        for (field, operation) in operations {
+            let bytes = self.bytes(field.first_byte()).await?;
+            let before = field.read(bytes);
+            let (after, answer) = operation.apply(*field, before);
+            if after != before {
+                let places = field.first_byte()..;
+                let changes = places.zip(bytes.into_iter().zip(field.write(bytes, after)));
+                let changes = changes.filter(|(_, (before, after))| before != after);
+                self.written
+                    .extend(changes.map(|(at, (_, after))| (at, after)));
+            }
+            answers.push(answer.map_or(BytesFrame::Null, |it| BytesFrame::Integer(it as i64)));
+        }
+        Ok(BytesFrame::Array(answers))
+    }
+
+    /// The bytes from a place on; zeros behind the end.
+    async fn bytes(&self, first: u64) -> Result<[u8; SPAN], ErrorReply> {
+        let size = self.size();
+        let range = first.min(size)..(first + SPAN as u64).min(size);
+        let bytes = match (&self.whole, &self.value) {
+            (Some(whole), _) => whole.slice(range.start as usize..range.end as usize),
+            (None, Some(value)) => {
+                let bytes = read::part(self.store, value.clone(), range).await?;
+                bytes.ok_or(read::LOST)?
+            }
+            (None, None) => Bytes::new(),
+        };
+        Ok(std::array::from_fn(|at| {
+            let written = self.written.get(&(first + at as u64));
+            written.or(bytes.get(at)).copied().unwrap_or(0)
+        }))
+    }
+
+    /// The parts of the value that it has become, if operations have changed it. As in Redis it has
+    /// room for all that were to write, whether they did or not.
+    fn changed(&self, operations: &[(Field, FieldOperation)]) -> Option<Vec<Segment>> {
+        let before = self.size();
+        let writes = operations
+            .iter()
+            .filter(|(_, operation)| operation.writes());
+        let size = writes.map(|(field, _)| field.end()).fold(before, u64::max);
+        if size == before && self.written.is_empty() {
+            return None;
+        }
+        let (mut parts, mut run, mut at) = (Vec::new(), Vec::new(), 0);
+        for (place, byte) in &self.written {
+            if *place > at {
+                parts.push(Segment::Bytes(std::mem::take(&mut run).into()));
+                parts.extend(self.unwritten(at..*place));
+            }
+            run.push(*byte);
+            at = place + 1;
+        }
+        parts.push(Segment::Bytes(run.into()));
+        parts.extend(self.unwritten(at..size));
+        Some(parts)
+    }
+
+    /// A range of the value that was there, and zeros behind its end.
+    fn unwritten(&self, range: Range<u64>) -> [Segment; 2] {
+        let size = self.size();
+        let old = range.start.min(size)..range.end.min(size);
+        let zeros = range.end.max(size) - range.start.max(size);
+        let old = match &self.whole {
+            Some(whole) => Segment::Bytes(whole.slice(old.start as usize..old.end as usize)),
+            None => Segment::Of(old),
+        };
+        [old, Segment::Zeros(zeros)]
+    }
+}

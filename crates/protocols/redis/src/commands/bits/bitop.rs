@@ -1,0 +1,191 @@
+//! ```text
+//! BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]
+//! ```
+//!
+//! Combines the bits of several values into a new one, and tells how long that is. What lies behind
+//! the end of a value counts as zeros. Of large values as much is read at a time as the result takes.
+
+use std::iter;
+
+use bytes::Bytes;
+use infinicache_engine::Terms;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{keys, word},
+    error_reply::{Answer, ErrorReply},
+    store::{Store, StoredValue},
+    value::{derived, derived::Derived, read},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BitOperation {
+    And,
+    Or,
+    Xor,
+    Not,
+    /// In the first value, and in no other.
+    Diff,
+    /// Not in the first value, but in another.
+    Diff1,
+    /// In the first value, and in another.
+    AndOr,
+    /// In one value alone.
+    One,
+}
+
+pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let operation = BitOperation::parse(&args[1], args.len() - 3)?;
+    let keys = keys(&args[2..])?;
+    let store = store.hold(keys).await;
+    let values = store.find_all(&keys[1..]).await?;
+    let sizes = values.iter().flatten().map(StoredValue::size);
+    let size = sizes.max().unwrap_or(0);
+    if size == 0 {
+        store.delete(&keys[0]).await?;
+    } else {
+        let combined = Combined {
+            store: &store,
+            operation,
+            values,
+            at: 0,
+            size,
+        };
+        derived::store(&store, &keys[0], size, combined, Terms::default()).await?;
+    }
+    Ok(BytesFrame::Integer(size as i64))
+}
+
+impl BitOperation {
+    /// The operation of a name, if it can be done with so many values.
+    fn parse(name: &Bytes, values: usize) -> Result<Self, ErrorReply> {
+        let name = word(name);
+        let (operation, fits, values) = match name.as_str() {
+            "AND" => (Self::And, true, ""),
+            "OR" => (Self::Or, true, ""),
+            "XOR" => (Self::Xor, true, ""),
+            "ONE" => (Self::One, true, ""),
+            "NOT" => (Self::Not, values == 1, "a single source key"),
+            "DIFF" => (Self::Diff, values > 1, "at least two source keys"),
+            "DIFF1" => (Self::Diff1, values > 1, "at least two source keys"),
+            "ANDOR" => (Self::AndOr, values > 1, "at least two source keys"),
+            _ => return Err(ErrorReply::SYNTAX),
+        };
+        if fits {
+            return Ok(operation);
+        }
+        let text = format!("ERR BITOP {name} must be called with {values}.");
+        Err(ErrorReply::quoting(text))
+    }
+
+    /// Takes a byte of another value in. What is known of the bits so far are two bytes: the first
+    /// begins as that of the first value, the second as zeros.
+    fn add(self, (known, others): (&mut u8, &mut u8), byte: u8) {
+        match self {
+            Self::And => *known &= byte,
+            Self::Or => *known |= byte,
+            Self::Xor => *known ^= byte,
+            Self::Diff => *known &= !byte,
+            Self::Diff1 | Self::AndOr => *others |= byte,
+            // Those that are in one value, and those that are in more.
+            Self::One => {
+                *others |= *known & byte;
+                *known |= byte;
+            }
+            Self::Not => {}
+        }
+    }
+
+    /// The result, once all values are in.
+    fn finish(self, known: u8, others: u8) -> u8 {
+        match self {
+            Self::And | Self::Or | Self::Xor | Self::Diff => known,
+            Self::Not => !known,
+            Self::Diff1 => !known & others,
+            Self::AndOr => known & others,
+            Self::One => known & !others,
+        }
+    }
+}
+
+/// The bits of several values as one value.
+struct Combined<'a, S: Store> {
+    store: &'a S,
+    operation: BitOperation,
+    values: Vec<Option<S::Value>>,
+    at: u64,
+    size: u64,
+}
+
+impl<S: Store> Combined<'_, S> {
+    /// The next bytes of a value, as far as it has them.
+    async fn piece(&self, value: Option<&S::Value>, length: usize) -> Result<Bytes, ErrorReply> {
+        let Some(value) = value else {
+            return Ok(Bytes::new());
+        };
+        let size = value.size();
+        let range = self.at.min(size)..(self.at + length as u64).min(size);
+        let piece = read::part(self.store, value.clone(), range).await?;
+        piece.ok_or(read::LOST)
+    }
+}
+
+impl<S: Store> Derived for Combined<'_, S> {
+    async fn compute(&mut self, length: usize) -> Result<Bytes, ErrorReply> {
+        let length = (length as u64).min(self.size - self.at) as usize;
+        let (first, rest) = self.values.split_first().ok_or(ErrorReply::SYNTAX)?;
+        let mut known = self.piece(first.as_ref(), length).await?.to_vec();
+        known.resize(length, 0);
+        let mut others = vec![0; length];
+        for value in rest {
+            let piece = self.piece(value.as_ref(), length).await?;
+            let bytes = piece.iter().copied().chain(iter::repeat(0));
+            let bits = known.iter_mut().zip(&mut others);
+            bits.zip(bytes)
+                .for_each(|(bits, byte)| self.operation.add(bits, byte));
+        }
+        let bits = known.iter_mut().zip(others);
+        bits.for_each(|(known, others)| *known = self.operation.finish(*known, others));
+        self.at += length as u64;
+        Ok(known.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Bits are those of one value alone, of two, or of none.
+    #[test]
+    fn each_operation_gives_its_own_result_for_three_values() {
+        let values = [0b1111_0000, 0b1100_1100, 0b1010_1010];
+        for (name, expected) in [
+            ("and", 0b1000_0000),
+            ("or", 0b1111_1110),
+            ("Xor", 0b1001_0110),
+            ("DIFF", 0b0001_0000),
+            ("DIFF1", 0b0000_1110),
+            ("ANDOR", 0b1110_0000),
+            ("ONE", 0b0001_0110),
+        ] {
+            let operation = BitOperation::parse(&name.into(), 3).unwrap();
+            let (mut known, mut others) = (values[0], 0);
+            for byte in &values[1..] {
+                operation.add((&mut known, &mut others), *byte);
+            }
+            assert_eq!(operation.finish(known, others), expected, "{name}");
+        }
+        assert_eq!(BitOperation::Not.finish(0b0101_0101, 0), 0b1010_1010);
+    }
+
+    #[test]
+    fn a_client_that_names_too_few_or_too_many_values_learns_how_many_it_needs() {
+        let refused = |name: &'static str, values| BitOperation::parse(&name.into(), values).err();
+        let text = "ERR BITOP NOT must be called with a single source key.";
+        assert_eq!(refused("not", 2), Some(ErrorReply::text(text)));
+        let text = "ERR BITOP DIFF1 must be called with at least two source keys.";
+        assert_eq!(refused("diff1", 1), Some(ErrorReply::text(text)));
+        assert_eq!(refused("one", 1), None);
+        assert_eq!(refused("nand", 1), Some(ErrorReply::SYNTAX));
+    }
+}

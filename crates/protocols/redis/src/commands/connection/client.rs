@@ -1,0 +1,254 @@
+//! ```text
+//! CLIENT ID | GETNAME | INFO | GETREDIR | TRACKINGINFO | UNPAUSE | HELP
+//! CLIENT SETNAME name
+//! CLIENT SETINFO LIB-NAME name | LIB-VER version
+//! CLIENT LIST ... | KILL ...
+//! CLIENT PAUSE milliseconds [WRITE | ALL]
+//! CLIENT REPLY ON | OFF | SKIP
+//! CLIENT TRACKING ON | OFF ...
+//! CLIENT CACHING YES | NO
+//! CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
+//! CLIENT NO-EVICT | NO-TOUCH ON | OFF
+//! ```
+//!
+//! What clients tell about themselves when they connect, and what those who run the server ask of
+//! them and do to them.
+//!
+//! - [`filter`]: which clients are meant;
+//! - [`list`]: what the proxy reports of each;
+//! - [`caching`]: how the proxy tells a client of changed keys.
+//!
+//! `NO-EVICT` and `NO-TOUCH` are noted and change nothing; no command blocks, so none is unblocked.
+
+mod caching;
+mod filter;
+mod help;
+pub(crate) mod list;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use self::filter::ClientFilter;
+use crate::{
+    acl::accounts::Accounts,
+    arguments::{excerpt, integer, switch, word},
+    error_reply::{Answer, ErrorReply},
+    notify::pause::Paused,
+    session::{
+        Client,
+        presence::{Presence, ReplyMode},
+        reply::{Reply, bulk, ok},
+    },
+    table::subcommand,
+};
+
+#[derive(Clone, Copy)]
+enum Action {
+    Caching,
+    GetName,
+    GetRedirect,
+    Help,
+    Id,
+    Info,
+    Kill,
+    List,
+    NoEvict,
+    NoTouch,
+    Pause,
+    Reply,
+    SetInfo,
+    SetName,
+    Tracking,
+    TrackingInfo,
+    Unblock,
+    Unpause,
+}
+
+/// Longest name that is kept: clients have no reason for longer ones, and each
+/// connection holds three.
+const MAX_NAME: usize = 4096;
+
+pub(crate) fn run(
+    accounts: &Accounts,
+    presence: &mut Presence,
+    client: &mut Client,
+    args: &[Bytes],
+) -> Result<Reply, ErrorReply> {
+    const ACTIONS: [subcommand::Subcommand<Action>; 18] = [
+        ("CACHING", 3, Action::Caching),
+        ("GETNAME", 2, Action::GetName),
+        ("GETREDIR", 2, Action::GetRedirect),
+        ("HELP", 2, Action::Help),
+        ("ID", 2, Action::Id),
+        ("INFO", 2, Action::Info),
+        ("KILL", -3, Action::Kill),
+        ("LIST", -2, Action::List),
+        ("NO-EVICT", 3, Action::NoEvict),
+        ("NO-TOUCH", 3, Action::NoTouch),
+        ("PAUSE", -3, Action::Pause),
+        ("REPLY", 3, Action::Reply),
+        ("SETINFO", 4, Action::SetInfo),
+        ("SETNAME", 3, Action::SetName),
+        ("TRACKING", -3, Action::Tracking),
+        ("TRACKINGINFO", 2, Action::TrackingInfo),
+        ("UNBLOCK", -3, Action::Unblock),
+        ("UNPAUSE", 2, Action::Unpause),
+    ];
+    let answer = match subcommand::find("client", &ACTIONS, args)? {
+        Action::Id => BytesFrame::Integer(client.id as i64),
+        Action::Info => bulk(&list::line(&presence.client)),
+        Action::List => list_all(presence, &args[2..])?,
+        Action::Kill => kill(accounts, presence, &args[2..])?,
+        Action::GetName if client.name.is_empty() => BytesFrame::Null,
+        Action::GetName => BytesFrame::BulkString(client.name.clone()),
+        Action::SetName => {
+            check_name(&args[2])?;
+            client.name = kept(&args[2]);
+            ok()
+        }
+        Action::SetInfo => {
+            set_info(client, &args[2], &args[3])?;
+            ok()
+        }
+        Action::NoEvict => {
+            presence.client.about().no_evict = switch(&args[2])?;
+            ok()
+        }
+        Action::NoTouch => {
+            presence.client.about().no_touch = switch(&args[2])?;
+            ok()
+        }
+        Action::Pause => pause(presence, &args[2..])?,
+        Action::Unpause => {
+            presence.hub.pause.end();
+            ok()
+        }
+        Action::Reply => reply(presence, &args[2])?,
+        Action::Tracking => caching::track(presence, &args[2..])?,
+        Action::Caching => caching::announce(presence, &args[2])?,
+        Action::GetRedirect => BytesFrame::Integer(caching::redirect(presence.tracking.as_deref())),
+        Action::TrackingInfo => return Ok(Reply::Map(caching::describe(presence))),
+        Action::Unblock => unblock(&args[2..])?,
+        Action::Help => subcommand::help("CLIENT", help::LINES),
+    };
+    Ok(answer.into())
+}
+
+fn list_all(presence: &Presence, options: &[Bytes]) -> Answer {
+    let filter = ClientFilter::listed(options)?;
+    let all = presence.hub.clients.all().into_iter();
+    let listed = all.filter(|client| filter.fits(client));
+    let lines: String = listed.map(|client| list::line(&client)).collect();
+    Ok(bulk(&lines))
+}
+
+/// Closes connections; that of the client itself once it has been replied to.
+fn kill(accounts: &Accounts, presence: &mut Presence, options: &[Bytes]) -> Answer {
+    let (filter, is_one) = match options {
+        [address] => (ClientFilter::from_address(address), true),
+        options => (ClientFilter::killed(accounts, options)?, false),
+    };
+    let mut killed = 0;
+    for client in presence.hub.clients.all() {
+        let is_own = client.id == presence.client.id;
+        if !filter.fits(&client) || (is_own && filter.skips_own) {
+            continue;
+        }
+        if is_own {
+            presence.is_closing = true;
+        } else {
+            client.close("another client asked for that");
+        }
+        killed += 1;
+    }
+    match (is_one, killed) {
+        (true, 0) => Err(ErrorReply::text("ERR No such client")),
+        (true, _) => Ok(ok()),
+        (false, killed) => Ok(BytesFrame::Integer(killed)),
+    }
+}
+
+fn pause(presence: &Presence, args: &[Bytes]) -> Answer {
+    let paused = match args {
+        [_] => Paused::All,
+        [_, mode] => match word(mode).as_str() {
+            "ALL" => Paused::All,
+            "WRITE" => Paused::Writes,
+            _ => {
+                let text = "ERR CLIENT PAUSE mode must be WRITE or ALL";
+                return Err(ErrorReply::text(text));
+            }
+        },
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    let length = integer(&args[0])
+        .map_err(|_| ErrorReply::text("ERR timeout is not an integer or out of range"))?;
+    let length = u64::try_from(length).map_err(|_| ErrorReply::text("ERR timeout is negative"))?;
+    let length = Duration::from_millis(length);
+    presence.hub.pause.begin(paused, length);
+    Ok(ok())
+}
+
+fn reply(presence: &mut Presence, mode: &Bytes) -> Answer {
+    presence.replies = match (word(mode).as_str(), presence.replies) {
+        ("ON", _) => ReplyMode::On,
+        ("OFF", _) | ("SKIP", ReplyMode::Off) => ReplyMode::Off,
+        ("SKIP", _) => ReplyMode::SkipNext,
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    Ok(ok())
+}
+
+fn unblock(args: &[Bytes]) -> Answer {
+    match args {
+        [_] => {}
+        [_, reason] if matches!(word(reason).as_str(), "TIMEOUT" | "ERROR") => {}
+        [_, _] => {
+            let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
+            return Err(ErrorReply::text(text));
+        }
+        _ => return Err(ErrorReply::SYNTAX),
+    }
+    integer(&args[0])?;
+    Ok(BytesFrame::Integer(0))
+}
+
+fn set_info(client: &mut Client, attribute: &Bytes, value: &Bytes) -> Result<(), ErrorReply> {
+    let (name, place) = match word(attribute).as_str() {
+        "LIB-NAME" => ("lib-name", &mut client.library),
+        "LIB-VER" => ("lib-ver", &mut client.library_version),
+        _ => {
+            let attribute = excerpt(attribute, 128);
+            let text = format!("ERR Unrecognized option '{attribute}'");
+            return Err(ErrorReply::quoting(text));
+        }
+    };
+    if !is_plain(value) {
+        let text = format!("ERR {name} cannot contain spaces, newlines or special characters.");
+        return Err(ErrorReply::quoting(text));
+    }
+    *place = kept(value);
+    Ok(())
+}
+
+/// Names stand in one line, separated by spaces.
+pub(crate) fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
+    if is_plain(name) {
+        Ok(())
+    } else {
+        Err(ErrorReply::text(
+            "ERR Client names cannot contain spaces, newlines or special characters.",
+        ))
+    }
+}
+
+fn is_plain(text: &[u8]) -> bool {
+    text.len() <= MAX_NAME && text.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+/// A copy of its own, so that the connection does not hold the read buffer it came in.
+pub(crate) fn kept(text: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(text)
+}

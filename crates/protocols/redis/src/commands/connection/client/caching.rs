@@ -1,0 +1,89 @@
+//! ```text
+//! CLIENT TRACKING ON | OFF ...
+//! CLIENT CACHING YES | NO
+//! CLIENT GETREDIR | TRACKINGINFO
+//! ```
+//!
+//! How the proxy tells a client of changed keys, so that the client can cache their values;
+//! [`Tracking`] has the options.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{switch, word},
+    error_reply::{Answer, ErrorReply},
+    notify::tracking::{Tracking, TrackingMode},
+    session::{
+        presence::Presence,
+        reply::{bulk, ok},
+    },
+};
+
+pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
+    let (is_on, options) = (switch(&args[0])?, &args[1..]);
+    let before = presence.tracking.as_deref().filter(|_| is_on);
+    let (clients, prefix) = (&presence.hub.clients, &presence.prefix);
+    let exists = |client| clients.confidant(client, prefix).is_some();
+    let tracking = Tracking::parse(options, before, exists);
+    presence.track(Some(tracking?).filter(|_| is_on));
+    Ok(ok())
+}
+
+/// What a client says of its next command.
+pub(super) fn announce(presence: &mut Presence, arg: &Bytes) -> Answer {
+    let mode = presence.tracking.as_ref().map(|tracking| tracking.mode);
+    let refused = match (mode, word(arg).as_str()) {
+        (None, _) => {
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
+             OPTOUT mode enabled"
+        }
+        (Some(TrackingMode::OptIn), "YES") | (Some(TrackingMode::OptOut), "NO") => {
+            presence.is_caching_told = true;
+            return Ok(ok());
+        }
+        (_, "YES") => {
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
+        }
+        (_, "NO") => "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    Err(ErrorReply::text(refused))
+}
+
+/// The id of the client that hears of keys instead of this one: 0 if this one hears of them itself, -1
+/// if it tracks no keys.
+pub(super) fn redirect(tracking: Option<&Tracking>) -> i64 {
+    tracking.map_or(-1, |tracking| {
+        tracking.redirect.map_or(0, |client| client as i64)
+    })
+}
+
+pub(super) fn describe(presence: &Presence) -> BytesFrame {
+    let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
+    if let Some(tracking) = &presence.tracking {
+        let is_told = presence.is_caching_told;
+        flags = match tracking.mode {
+            TrackingMode::Read => vec!["on"],
+            TrackingMode::Broadcast => vec!["on", "bcast"],
+            TrackingMode::OptIn if is_told => vec!["on", "optin", "caching-yes"],
+            TrackingMode::OptIn => vec!["on", "optin"],
+            TrackingMode::OptOut if is_told => vec!["on", "optout", "caching-no"],
+            TrackingMode::OptOut => vec!["on", "optout"],
+        };
+        flags.extend(tracking.skips_own.then_some("noloop"));
+        let is_broken = presence.client.is_redirect_broken.load(Relaxed);
+        flags.extend(is_broken.then_some("broken_redirect"));
+        prefixes.clone_from(&tracking.prefixes);
+    }
+    BytesFrame::Array(vec![
+        bulk("flags"),
+        BytesFrame::Array(flags.into_iter().map(bulk).collect()),
+        bulk("redirect"),
+        BytesFrame::Integer(redirect(presence.tracking.as_deref())),
+        bulk("prefixes"),
+        BytesFrame::Array(prefixes.into_iter().map(BytesFrame::BulkString).collect()),
+    ])
+}

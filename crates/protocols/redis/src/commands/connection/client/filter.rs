@@ -1,0 +1,166 @@
+//! ```text
+//! CLIENT LIST [TYPE normal | master | replica | pubsub] [ID client-id ...]
+//! CLIENT KILL address:port
+//! CLIENT KILL [ID client-id | TYPE type | USER name | ADDR address:port | LADDR address:port |
+//!              MAXAGE seconds | SKIPME yes | no] ...
+//! ```
+//!
+//! Which clients are meant.
+
+use bytes::Bytes;
+use infinicache_host::clock;
+
+use crate::{
+    acl::accounts::Accounts,
+    arguments::{excerpt, integer, word},
+    error_reply::ErrorReply,
+    notify::clients::ClientEntry,
+};
+
+/// Which clients are meant: those that fit all that is given.
+#[derive(Debug)]
+pub(super) struct ClientFilter {
+    ids: Option<Vec<u64>>,
+    kind: Option<ClientKind>,
+    peer: Option<Bytes>,
+    local: Option<Bytes>,
+    user: Option<Bytes>,
+    /// Connected for at least so many seconds.
+    age: Option<u64>,
+    pub(super) skips_own: bool,
+}
+
+/// What clients are connected for. There are no replicas here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClientKind {
+    Normal,
+    PubSub,
+    Replication,
+}
+
+impl Default for ClientFilter {
+    fn default() -> Self {
+        Self {
+            ids: None,
+            kind: None,
+            peer: None,
+            local: None,
+            user: None,
+            age: None,
+            skips_own: true,
+        }
+    }
+}
+
+impl ClientFilter {
+    /// The options of `CLIENT LIST`.
+    pub(super) fn listed(options: &[Bytes]) -> Result<Self, ErrorReply> {
+        let mut filter = Self::default();
+        match options {
+            [] => {}
+            [option, kind] if word(option) == "TYPE" => {
+                filter.kind = Some(ClientKind::parse(kind)?);
+            }
+            [option, ids @ ..] if word(option) == "ID" && !ids.is_empty() => {
+                let id = |id: &Bytes| {
+                    let id = integer(id).ok().and_then(|id| u64::try_from(id).ok());
+                    id.ok_or(ErrorReply::text("ERR Invalid client ID"))
+                };
+                filter.ids = Some(ids.iter().map(id).collect::<Result<_, _>>()?);
+            }
+            _ => return Err(ErrorReply::SYNTAX),
+        }
+        Ok(filter)
+    }
+
+    /// All that connected from an address.
+    pub(super) fn from_address(address: &Bytes) -> Self {
+        Self {
+            peer: Some(address.clone()),
+            skips_own: false,
+            ..Self::default()
+        }
+    }
+
+    /// The options of `CLIENT KILL`.
+    pub(super) fn killed(accounts: &Accounts, options: &[Bytes]) -> Result<Self, ErrorReply> {
+        let mut filter = Self::default();
+        for option in options.chunks(2) {
+            let [name, value] = option else {
+                return Err(ErrorReply::SYNTAX);
+            };
+            match word(name).as_str() {
+                "ID" => {
+                    let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
+                    let text = "ERR client-id should be greater than 0";
+                    let id = id.filter(|&id| id > 0).ok_or(ErrorReply::text(text))?;
+                    filter.ids = Some(vec![id]);
+                }
+                "TYPE" => filter.kind = Some(ClientKind::parse(value)?),
+                "ADDR" => filter.peer = Some(value.clone()),
+                "LADDR" => filter.local = Some(value.clone()),
+                "USER" if accounts.user(value).is_some() => filter.user = Some(value.clone()),
+                "USER" => {
+                    let text = format!("ERR No such user '{}'", excerpt(value, 128));
+                    return Err(ErrorReply::quoting(text));
+                }
+                "MAXAGE" => {
+                    let age = u64::try_from(integer(value)?).ok().filter(|&age| age > 0);
+                    let text = "ERR maxage is not greater than 0";
+                    filter.age = Some(age.ok_or(ErrorReply::text(text))?);
+                }
+                "SKIPME" => {
+                    filter.skips_own = match word(value).as_str() {
+                        "YES" => true,
+                        "NO" => false,
+                        _ => return Err(ErrorReply::SYNTAX),
+                    };
+                }
+                _ => return Err(ErrorReply::SYNTAX),
+            }
+        }
+        Ok(filter)
+    }
+
+    pub(super) fn fits(&self, client: &ClientEntry) -> bool {
+        let is = |wanted: &Option<Bytes>, address: &str| {
+            wanted
+                .as_ref()
+                .is_none_or(|wanted| **wanted == *address.as_bytes())
+        };
+        let ids = self.ids.as_ref();
+        ids.is_none_or(|ids| ids.contains(&client.id))
+            && self.kind.is_none_or(|kind| kind == ClientKind::of(client))
+            && is(&self.peer, &client.about().peer)
+            && is(&self.local, &client.local)
+            && self
+                .age
+                .is_none_or(|age| client.ages(clock::now()).0 >= age)
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| *user == client.about().user)
+    }
+}
+
+impl ClientKind {
+    fn parse(name: &Bytes) -> Result<Self, ErrorReply> {
+        match word(name).as_str() {
+            "NORMAL" => Ok(Self::Normal),
+            "PUBSUB" => Ok(Self::PubSub),
+            "MASTER" | "REPLICA" | "SLAVE" => Ok(Self::Replication),
+            _ => {
+                let text = format!("ERR Unknown client type '{}'", excerpt(name, 128));
+                Err(ErrorReply::quoting(text))
+            }
+        }
+    }
+
+    fn of(client: &ClientEntry) -> Self {
+        if client.subscribes() {
+            Self::PubSub
+        } else {
+            Self::Normal
+        }
+    }
+}

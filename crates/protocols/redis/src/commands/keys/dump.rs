@@ -1,0 +1,100 @@
+//! ```text
+//! DUMP key
+//! RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+//! ```
+//!
+//! Values in the [format of Redis](super::rdb), which takes those that are dumped here and gives
+//! those that are restored, also by its `MIGRATE`. A value of up to 1 MiB is held for it as a whole;
+//! longer ones go by `GET` and `SET`.
+
+use bytes::Bytes;
+use infinicache_engine::{Condition, Expiry, Terms};
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::{rdb, rdb::RdbError};
+use crate::{
+    arguments::{integer, key, word},
+    error_reply::{Answer, ErrorReply},
+    session::reply::ok,
+    store::{SetOutcome, Store, StoredValue},
+    value::read,
+};
+
+/// The longest value.
+const LONGEST: usize = 1 << 20;
+
+const BUSY: ErrorReply = ErrorReply::text("BUSYKEY Target key name already exists.");
+
+pub(crate) async fn dump<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let Some(value) = store.find(key(&args[1])?).await? else {
+        return Ok(BytesFrame::Null);
+    };
+    if value.size() > LONGEST as u64 {
+        return Err(RdbError::TooLong.into());
+    }
+    let text = read::all(store, value).await?;
+    let payload = text.map(|text| rdb::write(&text));
+    Ok(payload.map_or(BytesFrame::Null, |it| BytesFrame::BulkString(it.into())))
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct RestoreOptions {
+    replaces: bool,
+    /// Whether the time to live is a time.
+    is_absolute: bool,
+}
+
+pub(crate) async fn restore<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let options = parse(&args[4..])?;
+    let key = key(&args[1])?;
+    let store = store.hold(std::slice::from_ref(key)).await;
+    if !options.replaces && store.find(key).await?.is_some() {
+        return Err(BUSY);
+    }
+    let ttl = u64::try_from(integer(&args[2])?)
+        .map_err(|_| ErrorReply::text("ERR Invalid TTL value, must be >= 0"))?;
+    let value = rdb::read(&args[3], LONGEST)?;
+    let expiry = match ttl {
+        0 => Expiry::Never,
+        at if options.is_absolute => Expiry::At(at),
+        ttl => Expiry::At(ttl.saturating_add(store.now())),
+    };
+    let terms = Terms {
+        condition: (!options.replaces).then_some(Condition::Absent),
+        expiry,
+        ..Terms::default()
+    };
+    match store.put(key, value, terms).await? {
+        SetOutcome::Stored { .. } => Ok(ok()),
+        SetOutcome::ConditionFailed { .. } => Err(BUSY),
+    }
+}
+
+/// How often a value was used, and when, is checked and forgotten.
+fn parse(mut args: &[Bytes]) -> Result<RestoreOptions, ErrorReply> {
+    let mut options = RestoreOptions::default();
+    let (mut has_idle_time, mut has_frequency) = (false, false);
+    while let [option, rest @ ..] = args {
+        args = rest;
+        match (word(option).as_str(), rest) {
+            ("REPLACE", _) => options.replaces = true,
+            ("ABSTTL", _) => options.is_absolute = true,
+            ("IDLETIME", [seconds, rest @ ..]) if !has_frequency => {
+                if integer(seconds)? < 0 {
+                    let text = "ERR Invalid IDLETIME value, must be >= 0";
+                    return Err(ErrorReply::text(text));
+                }
+                (has_idle_time, args) = (true, rest);
+            }
+            ("FREQ", [frequency, rest @ ..]) if !has_idle_time => {
+                if !(0..=255).contains(&integer(frequency)?) {
+                    let text = "ERR Invalid FREQ value, must be >= 0 and <= 255";
+                    return Err(ErrorReply::text(text));
+                }
+                (has_frequency, args) = (true, rest);
+            }
+            _ => return Err(ErrorReply::SYNTAX),
+        }
+    }
+    Ok(options)
+}

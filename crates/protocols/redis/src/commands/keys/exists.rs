@@ -1,0 +1,28 @@
+//! ```text
+//! EXISTS key [key ...]
+//! TOUCH key [key ...]
+//! ```
+//!
+//! How many of the keys there are; a key that is named twice counts twice. Only `TOUCH` counts as a
+//! use, which keeps a value from being evicted.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{arguments::keys, error_reply::Answer, store::Store};
+
+pub(crate) async fn run(store: &impl Store, args: &[Bytes]) -> Answer {
+    let mut present = 0;
+    for key in keys(&args[1..])? {
+        present += i64::from(store.stat(key).await?.is_some());
+    }
+    Ok(BytesFrame::Integer(present))
+}
+
+pub(crate) async fn touch(store: &impl Store, args: &[Bytes]) -> Answer {
+    let mut present = 0;
+    for key in keys(&args[1..])? {
+        present += i64::from(store.find(key).await?.is_some());
+    }
+    Ok(BytesFrame::Integer(present))
+}

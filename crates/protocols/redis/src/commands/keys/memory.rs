@@ -1,0 +1,118 @@
+//! ```text
+//! MEMORY USAGE key [SAMPLES count]
+//! MEMORY STATS | DOCTOR | PURGE | MALLOC-STATS | HELP
+//! ```
+//!
+//! The proxy reports the size of a key as its own bytes and those of its value; parity comes on top.
+//! The memory of the pool is that of its nodes, which give back by themselves what they do not use.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{integer, key, word},
+    error_reply::{Answer, ErrorReply},
+    session::{
+        ServerContext,
+        reply::{Reply, bulk, ok},
+    },
+    store::{Store, until_open},
+    table::subcommand,
+};
+
+#[derive(Clone, Copy)]
+enum MemorySubcommand {
+    Usage,
+    Stats,
+    Doctor,
+    Purge,
+    MallocStats,
+    Help,
+}
+
+pub(crate) async fn run<S: Store>(
+    state: &ServerContext<S>,
+    store: &S,
+    args: &[Bytes],
+) -> Result<Reply, ErrorReply> {
+    const ACTIONS: [subcommand::Subcommand<MemorySubcommand>; 6] = [
+        ("USAGE", -3, MemorySubcommand::Usage),
+        ("STATS", 2, MemorySubcommand::Stats),
+        ("DOCTOR", 2, MemorySubcommand::Doctor),
+        ("PURGE", 2, MemorySubcommand::Purge),
+        ("MALLOC-STATS", 2, MemorySubcommand::MallocStats),
+        ("HELP", 2, MemorySubcommand::Help),
+    ];
+    let frame = match subcommand::find("memory", &ACTIONS, args)? {
+        MemorySubcommand::Usage => usage(store, &args[2..]).await?,
+        MemorySubcommand::Stats => return Ok(Reply::Map(stats(state, store))),
+        MemorySubcommand::Doctor => {
+            bulk("The memory of the pool is that of its nodes: `infinicache doctor` looks at it.\n")
+        }
+        MemorySubcommand::Purge => ok(),
+        MemorySubcommand::MallocStats => bulk("The proxy keeps no statistics of its allocator.\n"),
+        MemorySubcommand::Help => subcommand::help("MEMORY", HELP),
+    };
+    Ok(frame.into())
+}
+
+async fn usage<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let mut options = &args[1..];
+    while let [option, rest @ ..] = options {
+        let (true, [count, rest @ ..]) = (word(option) == "SAMPLES", rest) else {
+            return Err(ErrorReply::SYNTAX);
+        };
+        if integer(count)? < 0 {
+            return Err(ErrorReply::SYNTAX);
+        }
+        options = rest;
+    }
+    let key = key(&args[0])?;
+    until_open(store).await?;
+    let found = store.stat(key).await?;
+    Ok(found.map_or(BytesFrame::Null, |found| {
+        BytesFrame::Integer((key.len() as u64 + found.size) as i64)
+    }))
+}
+
+fn stats<S: Store>(state: &ServerContext<S>, store: &S) -> BytesFrame {
+    let reading = state.meter.read(state.observer.figures());
+    let figures = reading.figures.seen_by(&store.keys().prefix);
+    let keys = figures
+        .databases
+        .iter()
+        .map(|count| count.keys)
+        .sum::<u64>();
+    let each = figures.used_bytes / keys.max(1);
+    let pairs = [
+        ("peak.allocated", reading.most_used),
+        ("total.allocated", figures.used_bytes),
+        ("startup.allocated", 0),
+        ("replication.backlog", 0),
+        ("clients.slaves", 0),
+        ("clients.normal", 0),
+        ("cluster.links", 0),
+        ("aof.buffer", 0),
+        ("overhead.total", 0),
+        ("keys.count", keys),
+        ("keys.bytes-per-key", each),
+        ("dataset.bytes", figures.used_bytes),
+    ];
+    let pairs = pairs.into_iter();
+    let pairs = pairs.flat_map(|(name, value)| [bulk(name), BytesFrame::Integer(value as i64)]);
+    BytesFrame::Array(pairs.collect())
+}
+
+const HELP: &[&str] = &[
+    "DOCTOR",
+    "    Return memory problems reports.",
+    "MALLOC-STATS",
+    "    Return internal statistics report from the memory allocator.",
+    "PURGE",
+    "    Attempt to purge dirty pages for reclamation by the allocator.",
+    "STATS",
+    "    Return information about the memory usage of the server.",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return memory in bytes used by <key> and its value. Nested values are",
+    "    sampled up to <count> times (default: 5, 0 means sample all).",
+];

@@ -1,0 +1,159 @@
+//! ```text
+//! RENAME key newkey
+//! RENAMENX key newkey
+//! COPY source destination [DB database] [REPLACE]
+//! MOVE key database
+//! ```
+//!
+//! The value is written anew under the other key, and expires when it would have: members keep the
+//! key of a value with its chunks. They have its bytes already; only where they cannot use them, or
+//! it is small, the proxy reads it and sends it again.
+
+use bytes::Bytes;
+use infinicache_cache::Database;
+use infinicache_engine::{Expiry, Terms};
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{key, word},
+    commands::connection::select,
+    error_reply::{Answer, ErrorReply},
+    session::reply::ok,
+    store::{Store, StoredValue, Upload},
+    table::spec::Overwrite,
+    value::{splice, splice::Segment},
+};
+
+pub(crate) async fn rename<S: Store>(store: &S, overwrite: Overwrite, args: &[Bytes]) -> Answer {
+    let (from, to) = (key(&args[1])?, key(&args[2])?);
+    let store = store.hold(&args[1..3]).await;
+    let Some(value) = store.find(from).await? else {
+        return Err(ErrorReply::text("ERR no such key"));
+    };
+    let is_free = overwrite == Overwrite::Always || store.find(to).await?.is_none();
+    if from != to && is_free {
+        store.admit(from).await?;
+        write(&store, from, value, &store, to).await?;
+        store.delete(from).await?;
+    }
+    Ok(match overwrite {
+        Overwrite::Always => ok(),
+        Overwrite::Never => BytesFrame::Integer(i64::from(is_free)),
+    })
+}
+
+pub(crate) async fn copy<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let options = parse(store.database(), &args[3..])?;
+    let (from, to) = (key(&args[1])?, key(&args[2])?);
+    let here = hold_both(store, from, options.database, to).await?;
+    let there = here.select(options.database);
+    let is_copied = copy_to(&here, from, &there, to, options.replaces).await?;
+    Ok(BytesFrame::Integer(i64::from(is_copied)))
+}
+
+pub(crate) async fn move_to<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let (key, database) = (key(&args[1])?, select::database(&args[2])?);
+    let here = hold_both(store, key, database, key).await?;
+    here.admit(key).await?;
+    let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
+    if is_copied {
+        here.delete(key).await?;
+    }
+    Ok(BytesFrame::Integer(i64::from(is_copied)))
+}
+
+/// The store with a key held, and one of another database that is to have its value.
+async fn hold_both<S: Store>(
+    store: &S,
+    from: &Bytes,
+    database: Database,
+    to: &Bytes,
+) -> Result<S, ErrorReply> {
+    if (store.database(), from) == (database, to) {
+        return Err(ErrorReply::text(
+            "ERR source and destination objects are the same",
+        ));
+    }
+    let keys = [(store.database(), from.clone()), (database, to.clone())];
+    Ok(store.hold_all(&keys).await)
+}
+
+/// Whether there is a value, and the other key is free or `replaces` its own.
+async fn copy_to<S: Store>(
+    here: &S,
+    from: &Bytes,
+    there: &S,
+    to: &Bytes,
+    replaces: bool,
+) -> Result<bool, ErrorReply> {
+    let Some(value) = here.find(from).await? else {
+        return Ok(false);
+    };
+    if !replaces && there.find(to).await?.is_some() {
+        return Ok(false);
+    }
+    write(here, from, value, there, to).await?;
+    Ok(true)
+}
+
+/// The key in another database that `COPY` or `MOVE` writes, if it is in another than `here`.
+pub(crate) fn elsewhere(here: Database, args: &[Bytes]) -> Option<(Database, Bytes)> {
+    let is_copy = args[0].eq_ignore_ascii_case(b"copy");
+    let there = if is_copy {
+        parse(here, &args[3..]).ok()?.database
+    } else {
+        select::database(&args[2]).ok()?
+    };
+    let key = if is_copy { &args[2] } else { &args[1] };
+    Some((there, key.clone()))
+}
+
+struct CopyOptions {
+    database: Database,
+    replaces: bool,
+}
+
+fn parse(database: Database, mut args: &[Bytes]) -> Result<CopyOptions, ErrorReply> {
+    let mut options = CopyOptions {
+        database,
+        replaces: false,
+    };
+    while let [option, rest @ ..] = args {
+        args = match (word(option).as_str(), rest) {
+            ("REPLACE", _) => {
+                options.replaces = true;
+                rest
+            }
+            ("DB", [database, rest @ ..]) => {
+                options.database = select::database(database)?;
+                rest
+            }
+            _ => return Err(ErrorReply::SYNTAX),
+        };
+    }
+    Ok(options)
+}
+
+/// Makes the value of a key that of another one too.
+async fn write<S: Store>(
+    here: &S,
+    from: &Bytes,
+    value: S::Value,
+    there: &S,
+    to: &Bytes,
+) -> Result<(), ErrorReply> {
+    // One that has expired since it was found has expired there too.
+    let info = here.stat(from).await?;
+    let expires_at = info.map_or(Some(here.now()), |info| info.expires_at);
+    let terms = Terms {
+        expiry: expires_at.map_or(Expiry::Never, Expiry::At),
+        ..Terms::default()
+    };
+    if let Some(upload) = there.duplicate(&value, to).await? {
+        upload.commit(terms).await?;
+        return Ok(());
+    }
+    let parts = vec![Segment::Of(0..value.size())];
+    splice::store(there, to, Some(value), parts, terms).await?;
+    Ok(())
+}

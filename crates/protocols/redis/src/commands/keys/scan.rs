@@ -1,0 +1,105 @@
+//! ```text
+//! SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+//! KEYS pattern
+//! RANDOMKEY
+//! ```
+//!
+//! `SCAN` gives some keys and the cursor to go on with, which is 0 at the end. As in Redis, a client
+//! that goes on until then gets each key that has had a value all the time, perhaps twice.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+use tokio::sync::Mutex;
+
+use crate::{
+    arguments::{integer, word},
+    error_reply::{Answer, ErrorReply},
+    pattern::{Case, matches},
+    store::Store,
+};
+
+/// Keys that are looked at in one go.
+const SOME: usize = 1_000;
+
+/// Clients that ask for all keys do so one after the other, as an answer may take much memory until
+/// it is known how much.
+static IN_TURN: Mutex<()> = Mutex::const_new(());
+
+struct ScanOptions<'a> {
+    pattern: &'a [u8],
+    count: usize,
+    is_of_strings: bool,
+}
+
+pub(crate) async fn scan<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let cursor = cursor(&args[1])?;
+    let options = parse(&args[2..])?;
+    let (mut keys, next) = store.scan(cursor, options.count).await?;
+    keys.retain(|key| options.is_of_strings && fits(options.pattern, key));
+    Ok(BytesFrame::Array(vec![
+        BytesFrame::BulkString(next.to_string().into()),
+        array(keys),
+    ]))
+}
+
+pub(crate) async fn keys<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let _turn = IN_TURN.lock().await;
+    let (mut found, mut cursor) = (Vec::new(), 0);
+    loop {
+        let (keys, next) = store.scan(cursor, SOME).await?;
+        found.extend(keys.into_iter().filter(|key| fits(&args[1], key)));
+        if next == 0 {
+            break;
+        }
+        cursor = next;
+        // Others have their turn, however many keys there are.
+        tokio::task::yield_now().await;
+    }
+    // One that was replaced meanwhile may have been met twice.
+    found.sort_unstable();
+    found.dedup();
+    Ok(array(found))
+}
+
+pub(crate) async fn random<S: Store>(store: &S) -> Answer {
+    let key = store.random_key().await?;
+    Ok(key.map_or(BytesFrame::Null, BytesFrame::BulkString))
+}
+
+fn fits(pattern: &[u8], key: &[u8]) -> bool {
+    pattern == b"*" || matches(pattern, key, Case::Sensitive)
+}
+
+fn array(keys: Vec<Bytes>) -> BytesFrame {
+    BytesFrame::Array(keys.into_iter().map(BytesFrame::BulkString).collect())
+}
+
+fn cursor(arg: &[u8]) -> Result<u64, ErrorReply> {
+    let cursor = str::from_utf8(arg).ok().and_then(|text| text.parse().ok());
+    cursor.ok_or(ErrorReply::text("ERR invalid cursor"))
+}
+
+fn parse(mut args: &[Bytes]) -> Result<ScanOptions<'_>, ErrorReply> {
+    let mut options = ScanOptions {
+        pattern: b"*",
+        count: 10,
+        is_of_strings: true,
+    };
+    while let [option, value, rest @ ..] = args {
+        args = rest;
+        match word(option).as_str() {
+            "MATCH" => options.pattern = value,
+            "COUNT" => {
+                let count = usize::try_from(integer(value)?).ok();
+                options.count = count.filter(|&count| count > 0).ok_or(ErrorReply::SYNTAX)?;
+            }
+            "TYPE" => options.is_of_strings = value.eq_ignore_ascii_case(b"string"),
+            _ => return Err(ErrorReply::SYNTAX),
+        }
+    }
+    if args.is_empty() {
+        Ok(options)
+    } else {
+        Err(ErrorReply::SYNTAX)
+    }
+}

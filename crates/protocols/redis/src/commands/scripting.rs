@@ -1,0 +1,5 @@
+//! TODO
+
+pub(crate) mod eval;
+pub(crate) mod function;
+pub(crate) mod script;

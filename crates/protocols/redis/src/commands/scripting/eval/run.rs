@@ -1,0 +1,312 @@
+//! One run of a script.
+//!
+//! The script takes a thread of its own, as it may compute for long. Each of its commands is a
+//! question to the task of its client, which has the store:
+//!
+//! ```text
+//! task    ─ script ─▶ thread
+//!         ◀─ command ─       as often as it calls
+//!          ─ reply ──▶
+//!         ◀─ answer ──
+//! ```
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use infinicache_cache::{Database, key_changes};
+use infinicache_host::{clock, hash::HashSet, task};
+use infinicache_script::{Question, Script, Stop};
+use redis_protocol::resp2::types::BytesFrame;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time,
+};
+
+use super::super::script::library::{BUSY, LONGEST_WAIT, Running};
+use crate::{
+    acl::{demand::Demand, denials::Context},
+    dispatch::{
+        call::Call,
+        named_keys::named_keys,
+        outcome::{Done, Outcome, ToSend},
+        permit, pipeline,
+    },
+    error_reply::{Answer, ErrorReply},
+    notify::monitors::SeenCommand,
+    session::{Client, ServerContext, presence::Presence, reply::Reply},
+    store::{ScriptTurn, Store, StoredValue, ValueStream},
+    table,
+    table::spec::{Spec, Verb, admits},
+    value::{read, read::Reading},
+};
+
+/// How long a script may take, with its commands: others wait for its keys.
+const LONGEST: Duration = Duration::from_secs(5);
+
+const TOO_LONG: &str = "ERR Error running script: it took longer than 5 seconds.";
+
+/// Bytes that the locks of a script's undeclared keys may take, and what one takes besides its key.
+const LOCK_MEMORY: usize = 64 << 20;
+const LOCK_OVERHEAD: usize = 256;
+
+/// The longest value that a script can read.
+const LONGEST_VALUE: u64 = 16 << 20;
+
+/// What a script asks, and where the answer goes.
+type ScriptQuestion = (Question, oneshot::Sender<BytesFrame>);
+
+/// A script with what it is run on.
+pub(super) struct Invocation<'a> {
+    pub(super) script: Script,
+    pub(super) is_read_only: bool,
+    /// Whether its commands may store more.
+    pub(super) may_take_memory: bool,
+    pub(super) keys: &'a [Bytes],
+    pub(super) args: &'a [Bytes],
+}
+
+impl Invocation<'_> {
+    /// Runs it while no other client changes its keys.
+    pub(super) async fn run<S: Store>(self, call: Call<'_, S>) -> Answer {
+        let Call {
+            state,
+            store,
+            client,
+            presence,
+            ..
+        } = call;
+        let turn = match client.context {
+            // `EXEC` has taken the turn together with its keys.
+            Context::Transaction => ScriptTurn::Concurrent,
+            _ => state.scripts.turn(&self.script),
+        };
+        let declared = self.keys.iter().map(|key| (store.database(), key.clone()));
+        let declared: Vec<_> = declared.collect();
+        // Locks first: scripts that wait for their turn must not take the threads of others.
+        let waiting = async {
+            let store = store.isolate(&declared, turn).await;
+            (store, state.scripts.slots.clone().acquire_owned().await)
+        };
+        let Ok((mut store, Ok(slot))) = time::timeout(LONGEST_WAIT, waiting).await else {
+            return Err(BUSY);
+        };
+        let deadline = clock::now() + LONGEST;
+        let running = state.scripts.begin();
+        // If this is given up, so is the script.
+        let _guard = StopOnDrop(running.stop.clone());
+        let (asking, mut asked) = mpsc::channel::<ScriptQuestion>(1);
+        let (stop, keys, args) = (running.stop.clone(), self.keys.to_vec(), self.args.to_vec());
+        let script = self.script;
+        let thread = task::spawn_blocking(move || {
+            let ask = |question| ask(&asking, question);
+            let answer = infinicache_script::run(&script, &keys, &args, &stop, ask);
+            drop(slot);
+            answer
+        });
+        let mut commands = Commands {
+            state,
+            client: Client {
+                context: Context::Script,
+                ..client.clone()
+            },
+            presence,
+            is_read_only: self.is_read_only,
+            may_take_memory: self.may_take_memory,
+            running: &running,
+            locked: declared.into_iter().collect(),
+            lock_memory: 0,
+        };
+        let answering = async {
+            while let Some((question, reply)) = asked.recv().await {
+                let answer = match question {
+                    Question::Call(args) => commands.run(&mut store, &args).await,
+                    Question::MayCall(args) => commands.may_run(&args),
+                };
+                let _ = reply.send(answer);
+            }
+            thread.await
+        };
+        match time::timeout_at(deadline.into(), answering).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_)) => Err(ErrorReply::text("ERR the script failed")),
+            Err(_) => {
+                running.stop.now(TOO_LONG);
+                Err(ErrorReply::text(TOO_LONG))
+            }
+        }
+    }
+}
+
+/// Ends a script whose client waits for it no more.
+struct StopOnDrop(Stop);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.now("ERR nobody waits for the script");
+    }
+}
+
+/// Asks the client's task. It is called on the script's thread.
+fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: Question) -> BytesFrame {
+    let (sender, reply) = oneshot::channel();
+    let is_asked = asking.blocking_send((question, sender)).is_ok();
+    let reply = is_asked.then(|| reply.blocking_recv().ok()).flatten();
+    reply.unwrap_or_else(|| BytesFrame::Error("ERR the script has ended".into()))
+}
+
+/// Runs the commands of a script.
+struct Commands<'a, S: Store> {
+    state: &'a ServerContext<S>,
+    client: Client,
+    presence: &'a mut Presence,
+    is_read_only: bool,
+    may_take_memory: bool,
+    running: &'a Arc<Running>,
+    /// The keys that the script has declared or used.
+    locked: HashSet<(Database, Bytes)>,
+    lock_memory: usize,
+}
+
+impl<S: Store> Commands<'_, S> {
+    async fn run(&mut self, store: &mut S, args: &[Bytes]) -> BytesFrame {
+        let answer = match self.find(args) {
+            Ok(spec) => {
+                let author = self.presence.author(spec.name);
+                let answering = self.answer(store, spec, args);
+                let answer = match author {
+                    Some(author) => Box::pin(key_changes::on_behalf_of(author, answering)).await,
+                    None => answering.await,
+                };
+                self.presence.show(&SeenCommand {
+                    database: store.database(),
+                    from: "lua",
+                    args,
+                });
+                answer
+            }
+            Err(refused) => Err(refused),
+        };
+        answer.unwrap_or_else(|refused| {
+            let text = String::from_utf8_lossy(refused.as_bytes()).into_owned();
+            BytesFrame::Error(text.into())
+        })
+    }
+
+    /// Whether the client of the script may run a command.
+    fn may_run(&self, args: &[Bytes]) -> BytesFrame {
+        if Demand::of(args).is_none() {
+            let text = "ERR Invalid command passed to redis.acl_check_cmd()";
+            return BytesFrame::Error(text.into());
+        }
+        BytesFrame::Integer(self.client.account.may(args).is_ok().into())
+    }
+
+    /// The command that is called, if a script may call it.
+    fn find(&self, args: &[Bytes]) -> Result<&'static Spec, ErrorReply> {
+        let spec = args.first().and_then(|name| table::find(name));
+        let spec = spec.ok_or(ErrorReply::text(
+            "ERR Unknown Redis command called from script",
+        ))?;
+        if !admits(spec.arity, args.len()) {
+            return Err(ErrorReply::text(
+                "ERR Wrong number of args calling Redis command from script",
+            ));
+        }
+        if !spec.is_for_scripts() {
+            return Err(ErrorReply::text(
+                "ERR This Redis command is not allowed from script",
+            ));
+        }
+        permit::check_scripted(self.state, &self.client, args)?;
+        if spec.writes() {
+            if self.is_read_only {
+                return Err(ErrorReply::text(
+                    "ERR Write commands are not allowed from read-only scripts.",
+                ));
+            }
+            if !self.may_take_memory && spec.flags.contains(&"denyoom") {
+                return Err(ErrorReply::OUT_OF_MEMORY);
+            }
+            self.running.has_written.store(true, Relaxed);
+        }
+        Ok(spec)
+    }
+
+    /// Locks the keys of a command until the script ends.
+    async fn lock(&mut self, store: &S, spec: &Spec, args: &[Bytes]) -> Result<(), ErrorReply> {
+        let mut keys: Vec<_> = named_keys(spec, args, store.database()).collect();
+        keys.retain(|key| !self.locked.contains(key));
+        let bytes: usize = keys.iter().map(|(_, key)| key.len() + LOCK_OVERHEAD).sum();
+        self.lock_memory += bytes;
+        if self.lock_memory > LOCK_MEMORY {
+            return Err(ErrorReply::text(
+                "ERR the script uses too many undeclared keys: their locks may take 64 MiB",
+            ));
+        }
+        store.isolate_more(&keys).await;
+        self.locked.extend(keys);
+        Ok(())
+    }
+
+    async fn answer(&mut self, store: &mut S, spec: &'static Spec, args: &[Bytes]) -> Answer {
+        self.lock(store, spec, args).await?;
+        self.presence.track_reads(spec, args);
+        let reply = if let Verb::Values(verb) = spec.verb {
+            match pipeline::run_one(store, spec, verb, args).await {
+                Outcome::Done(Done { answer, .. }) => answer?,
+                Outcome::Value { value, .. } => return whole(store, value).await,
+            }
+        } else {
+            let call = Call {
+                state: self.state,
+                store,
+                client: &mut self.client,
+                presence: self.presence,
+                owned: &mut self.state.store.no_resources(),
+                args,
+            };
+            let (reply, _) = Box::pin(call.run(spec.verb)).await?;
+            reply
+        };
+        match reply {
+            Reply::Frame(frame) | Reply::Map(frame) => Ok(frame),
+            Reply::Maps(frames) | Reply::Pushes(frames) => Ok(BytesFrame::Array(frames)),
+            Reply::Elements(_) | Reply::NoArray => Ok(BytesFrame::Null),
+        }
+    }
+}
+
+/// Reads what a command is answered with, which a script has to hold.
+async fn whole<S: Store>(store: &S, value: ToSend<S>) -> Answer {
+    const TOO_LARGE: ErrorReply = ErrorReply::text("ERR the value is too large for a script");
+    if value.held() > LONGEST_VALUE {
+        return Err(TOO_LARGE);
+    }
+    let value = match value {
+        ToSend::Readable(readable) => ToSend::Begun(readable.begin(store).await),
+        value => value,
+    };
+    match value {
+        ToSend::Begun(Reading::Stream(stream)) if stream.len() > LONGEST_VALUE => Err(TOO_LARGE),
+        ToSend::Begun(Reading::Stream(stream)) => {
+            Ok(BytesFrame::BulkString(read::whole(stream).await?))
+        }
+        ToSend::Begun(Reading::Done(answer)) => answer,
+        ToSend::Readable(_) | ToSend::Referred(..) => Err(read::LOST),
+        ToSend::Many(values) => {
+            let mut frames = Vec::with_capacity(values.len());
+            for value in values {
+                let read = match value {
+                    Some(value) if value.size() == 0 => Some(Bytes::new()),
+                    Some(value) => read::all(store, value).await?,
+                    None => None,
+                };
+                frames.push(read.map_or(BytesFrame::Null, BytesFrame::BulkString));
+            }
+            Ok(BytesFrame::Array(frames))
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! ```text
+//! COMMAND
+//! COMMAND COUNT
+//! COMMAND INFO | DOCS [name ...]
+//! COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]
+//! COMMAND GETKEYS | GETKEYSANDFLAGS command [argument ...]
+//! COMMAND HELP
+//! ```
+//!
+//! What the [table](crate::table) says about commands, in the shape that Redis
+//! gives it: clients find the keys of a command by it, and `redis-cli` its hints.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    acl,
+    arguments::word,
+    error_reply::{Answer, ErrorReply},
+    pattern::{Case, matches},
+    session::reply::bulk,
+    table::{
+        key_flags, spec,
+        spec::{KeyPlaces, Spec, admits},
+        subcommand, subcommands,
+        subcommands::SUBCOMMANDS,
+        syntax,
+    },
+};
+
+#[derive(Clone, Copy)]
+enum Action {
+    Count,
+    List,
+    Info,
+    Docs,
+    GetKeys,
+    GetKeysAndFlags,
+    Help,
+}
+
+/// `table` has all commands.
+pub(crate) fn run(table: &[Spec], args: &[Bytes]) -> Answer {
+    const ACTIONS: [subcommand::Subcommand<Action>; 7] = [
+        ("COUNT", 2, Action::Count),
+        ("LIST", -2, Action::List),
+        ("INFO", -2, Action::Info),
+        ("DOCS", -2, Action::Docs),
+        ("GETKEYS", -3, Action::GetKeys),
+        ("GETKEYSANDFLAGS", -4, Action::GetKeysAndFlags),
+        ("HELP", 2, Action::Help),
+    ];
+    if args.len() == 1 {
+        return Ok(BytesFrame::Array(table.iter().map(entry).collect()));
+    }
+    let action = subcommand::find("command", &ACTIONS, args)?;
+    let names = &args[2..];
+    Ok(match action {
+        Action::Count => BytesFrame::Integer(table.len() as i64),
+        Action::List => list(names)?,
+        Action::GetKeys => {
+            let (_, keys) = keys(table, names)?;
+            BytesFrame::Array(
+                keys.map(|key| BytesFrame::BulkString(key.clone()))
+                    .collect(),
+            )
+        }
+        Action::GetKeysAndFlags => {
+            let (spec, keys) = keys(table, names)?;
+            keys_and_flags(key_flags::of(spec, names), keys)
+        }
+        Action::Help => subcommand::help("COMMAND", HELP),
+        Action::Info if names.is_empty() => BytesFrame::Array(table.iter().map(entry).collect()),
+        Action::Info => {
+            let found = names.iter().map(|name| find(table, name));
+            BytesFrame::Array(
+                found
+                    .map(|spec| spec.map_or(BytesFrame::Null, entry))
+                    .collect(),
+            )
+        }
+        Action::Docs if names.is_empty() => docs(table.iter()),
+        Action::Docs => docs(names.iter().filter_map(|name| find(table, name))),
+    })
+}
+
+/// The command of a name, or the subcommand of one like `client|id`.
+fn find<'a>(table: &'a [Spec], name: &[u8]) -> Option<&'a Spec> {
+    spec::find(table, name).or_else(|| spec::find(SUBCOMMANDS, name))
+}
+
+/// The names of commands and subcommands.
+fn list(filter: &[Bytes]) -> Answer {
+    let array = |names: Vec<&'static str>| BytesFrame::Array(names.into_iter().map(bulk).collect());
+    let (kind, value) = match filter {
+        [] => return Ok(array(acl::served().collect())),
+        [by, kind, value] if word(by) == "FILTERBY" => (word(kind), value),
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    Ok(array(match kind.as_str() {
+        "MODULE" => Vec::new(),
+        "ACLCAT" => {
+            let commands = acl::commands_of(value).into_iter().flatten();
+            commands.filter(acl::is_served).collect()
+        }
+        "PATTERN" => {
+            let fits = |name: &&'static str| matches(value, name.as_bytes(), Case::Insensitive);
+            acl::served().filter(fits).collect()
+        }
+        _ => return Err(ErrorReply::SYNTAX),
+    }))
+}
+
+/// The command that `args` call, and its keys among them.
+fn keys<'a>(
+    table: &'a [Spec],
+    args: &'a [Bytes],
+) -> Result<(&'a Spec, impl Iterator<Item = &'a Bytes>), ErrorReply> {
+    let spec = spec::find(table, &args[0]);
+    let spec = spec.ok_or(ErrorReply::text("ERR Invalid command specified"))?;
+    if !admits(spec.arity, args.len()) {
+        return Err(ErrorReply::text(
+            "ERR Invalid number of arguments specified for command",
+        ));
+    }
+    let mut keys = spec.keys.among(args).peekable();
+    if keys.peek().is_none() && !spec.keys.are_counted() {
+        return Err(ErrorReply::text("ERR The command has no key arguments"));
+    }
+    Ok((spec, keys))
+}
+
+fn keys_and_flags<'a>(
+    [first, others]: [&str; 2],
+    keys: impl Iterator<Item = &'a Bytes>,
+) -> BytesFrame {
+    let flags = std::iter::once(first).chain(std::iter::repeat(others));
+    let entries = keys.zip(flags).map(|(key, flags)| {
+        let flags = flags.split(' ').map(simple).collect();
+        let key = BytesFrame::BulkString(key.clone());
+        BytesFrame::Array(vec![key, BytesFrame::Array(flags)])
+    });
+    BytesFrame::Array(entries.collect())
+}
+
+/// Name, arity, flags, first key, last key, step, categories, tips, key
+/// specifications, subcommands; Redis knows more of tips and specifications.
+fn entry(spec: &Spec) -> BytesFrame {
+    let KeyPlaces(first, last, step) = spec.known_keys();
+    let subcommands = subcommands::of(spec.name).map(entry);
+    let flags = spec.flags.iter().map(|flag| simple(flag));
+    let categories = spec.all_categories();
+    let categories = categories.map(|name| simple(&format!("@{name}")));
+    BytesFrame::Array(vec![
+        bulk(spec.name),
+        BytesFrame::Integer(spec.arity),
+        BytesFrame::Array(flags.collect()),
+        BytesFrame::Integer(first),
+        BytesFrame::Integer(last),
+        BytesFrame::Integer(step),
+        BytesFrame::Array(categories.collect()),
+        BytesFrame::Array(Vec::new()),
+        BytesFrame::Array(Vec::new()),
+        BytesFrame::Array(subcommands.collect()),
+    ])
+}
+
+fn docs<'a>(specs: impl Iterator<Item = &'a Spec>) -> BytesFrame {
+    let entries = specs.flat_map(|spec| {
+        let fields = [
+            ("summary", spec.summary),
+            ("since", spec.since),
+            ("group", spec.group),
+        ];
+        let mut fields: Vec<_> = fields
+            .into_iter()
+            .flat_map(|(name, value)| [bulk(name), bulk(value)])
+            .collect();
+        let mut subcommands = subcommands::of(spec.name).peekable();
+        let arguments = syntax::parse(spec.syntax);
+        if subcommands.peek().is_some() {
+            fields.extend([bulk("subcommands"), docs(subcommands)]);
+        } else if !arguments.is_empty() {
+            let arguments = arguments.iter().map(|argument| argument.frame());
+            fields.extend([bulk("arguments"), BytesFrame::Array(arguments.collect())]);
+        }
+        [bulk(spec.name), BytesFrame::Array(fields)]
+    });
+    BytesFrame::Array(entries.collect())
+}
+
+fn simple(text: &str) -> BytesFrame {
+    BytesFrame::SimpleString(Bytes::copy_from_slice(text.as_bytes()))
+}
+
+const HELP: &[&str] = &[
+    "(no subcommand)",
+    "    Return details about all Redis commands.",
+    "COUNT",
+    "    Return the total number of commands in this Redis server.",
+    "LIST",
+    "    Return a list of all commands in this Redis server.",
+    "INFO [<command-name> ...]",
+    "    Return details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "DOCS [<command-name> ...]",
+    "    Return documentation details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "GETKEYS <full-command>",
+    "    Return the keys from a full Redis command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Return the keys and the access flags from a full Redis command.",
+];

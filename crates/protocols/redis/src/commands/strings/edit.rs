@@ -1,0 +1,79 @@
+//! ```text
+//! APPEND key value
+//! SETRANGE key offset value
+//! ```
+//!
+//! The length of the value after it. What lies between its old end and the offset becomes zeros, but
+//! only values of up to 512 MiB are made so, as in Redis; when it expires stays as it is. A small
+//! value is rewritten. For a large one the store usually writes only the new bytes.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{integer, key},
+    error_reply::{Answer, ErrorReply},
+    store::{Store, StoredValue},
+    value::{
+        splice,
+        splice::{IN_PLACE, Segment},
+    },
+};
+
+/// The longest value that an offset makes: a few bytes of a client would take any number of a pool.
+pub(crate) const LONGEST_BY_OFFSET: u64 = 512 << 20;
+
+pub(crate) async fn append<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let (key, bytes) = (key(&args[1])?, &args[2]);
+    let store = store.hold(std::slice::from_ref(key)).await;
+    let value = store.find(key).await?;
+    let end = value.as_ref().map_or(0, StoredValue::size);
+    if value.is_some() && bytes.is_empty() {
+        return Ok(BytesFrame::Integer(end as i64));
+    }
+    write(&store, key, value, end, bytes).await
+}
+
+pub(crate) async fn set_range<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let (key, offset, bytes) = (key(&args[1])?, integer(&args[2])?, &args[3]);
+    let offset =
+        u64::try_from(offset).map_err(|_| ErrorReply::text("ERR offset is out of range"))?;
+    let store = store.hold(std::slice::from_ref(key)).await;
+    let value = store.find(key).await?;
+    let size = value.as_ref().map_or(0, StoredValue::size);
+    if bytes.is_empty() {
+        return Ok(BytesFrame::Integer(size as i64));
+    }
+    let end = offset.saturating_add(bytes.len() as u64);
+    if end > size.max(LONGEST_BY_OFFSET) {
+        return Err(ErrorReply::text(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        ));
+    }
+    write(&store, key, value, offset, bytes).await
+}
+
+/// Writes `bytes` over the value of a key that is held, beginning at `offset`.
+pub(crate) async fn write<S: Store>(
+    store: &S,
+    key: &Bytes,
+    value: Option<S::Value>,
+    offset: u64,
+    bytes: &Bytes,
+) -> Answer {
+    let size = value.as_ref().map_or(0, StoredValue::size);
+    let end = offset.saturating_add(bytes.len() as u64);
+    if let Some(value) = &value
+        && store.write_piece(key, value, offset, bytes).await?
+    {
+        return Ok(BytesFrame::Integer(size.max(end) as i64));
+    }
+    let parts = vec![
+        Segment::Of(0..offset.min(size)),
+        Segment::Zeros(offset.saturating_sub(size)),
+        Segment::Bytes(bytes.clone()),
+        Segment::Of(end.min(size)..size),
+    ];
+    let size = splice::store(store, key, value, parts, IN_PLACE).await?;
+    Ok(BytesFrame::Integer(size as i64))
+}

@@ -1,0 +1,89 @@
+//! ```text
+//! GETDEL key
+//! GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST]
+//! ```
+//!
+//! The value, which is removed, or expires as told. A large one is read after that: who has found a
+//! value can read it.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::{Since, TimeUnit, key, positive_time, word},
+    dispatch::outcome::Outcome,
+    error_reply::ErrorReply,
+    store::Store,
+};
+
+pub(crate) async fn get_and_delete<S: Store>(
+    store: &S,
+    args: &[Bytes],
+) -> Result<Outcome<S>, ErrorReply> {
+    let key = key(&args[1])?;
+    let held = store.hold(std::slice::from_ref(key)).await;
+    let Some(value) = held.find(key).await? else {
+        return Ok(Outcome::absent(BytesFrame::Null));
+    };
+    let outcome = Outcome::found(store, value).await?;
+    held.delete(key).await?;
+    Ok(outcome)
+}
+
+/// What becomes of the time when a key expires.
+#[derive(Clone, Copy)]
+enum ExpiryChange<'a> {
+    Keep,
+    Never,
+    At(TimeUnit, Since, &'a Bytes),
+}
+
+pub(crate) async fn get_and_expire<S: Store>(
+    store: &S,
+    name: &str,
+    args: &[Bytes],
+) -> Result<Outcome<S>, ErrorReply> {
+    let (key, change) = (key(&args[1])?, parse(&args[2..])?);
+    let held = store.hold(std::slice::from_ref(key)).await;
+    let Some(value) = held.find(key).await? else {
+        return Ok(Outcome::absent(BytesFrame::Null));
+    };
+    let outcome = Outcome::found(store, value).await?;
+    match change {
+        ExpiryChange::Keep => {}
+        ExpiryChange::Never => drop(held.set_expiry(key, None).await?),
+        ExpiryChange::At(unit, since, number) => {
+            let at = positive_time(name, number, unit, since, held.now())?;
+            held.set_expiry(key, Some(at)).await?;
+        }
+    }
+    Ok(outcome)
+}
+
+fn parse(mut args: &[Bytes]) -> Result<ExpiryChange<'_>, ErrorReply> {
+    let mut change = ExpiryChange::Keep;
+    while let [option, rest @ ..] = args {
+        let option = word(option);
+        let (unit, since) = match (option.as_str(), change) {
+            ("PERSIST", ExpiryChange::Keep | ExpiryChange::Never) => {
+                (args, change) = (rest, ExpiryChange::Never);
+                continue;
+            }
+            ("EX", _) => (TimeUnit::Seconds, Since::Now),
+            ("PX", _) => (TimeUnit::Milliseconds, Since::Now),
+            ("EXAT", _) => (TimeUnit::Seconds, Since::Epoch),
+            ("PXAT", _) => (TimeUnit::Milliseconds, Since::Epoch),
+            _ => return Err(ErrorReply::SYNTAX),
+        };
+        let is_same = match change {
+            ExpiryChange::Keep => true,
+            ExpiryChange::Never => false,
+            ExpiryChange::At(other, from, _) => (other, from) == (unit, since),
+        };
+        let ([number, rest @ ..], true) = (rest, is_same) else {
+            return Err(ErrorReply::SYNTAX);
+        };
+        (args, change) = (rest, ExpiryChange::At(unit, since, number));
+    }
+    Ok(change)
+}

@@ -1,0 +1,76 @@
+//! ```text
+//! INCR key            INCRBY key increment    INCRBYFLOAT key increment
+//! DECR key            DECRBY key decrement
+//! ```
+//!
+//! The number that the value has become. A key without a value counts as 0; when it expires stays
+//! as it is.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::{decimal, decimal::Decimal};
+use crate::{
+    arguments::{LONGEST_INTEGER, integer, key},
+    error_reply::{Answer, ErrorReply},
+    store::{Store, StoredValue},
+    table::spec::Increment,
+    value::{read, splice::IN_PLACE},
+};
+
+const NOT_A_FLOAT: ErrorReply = ErrorReply::text("ERR value is not a valid float");
+
+pub(crate) async fn run<S: Store>(store: &S, step: Increment, args: &[Bytes]) -> Answer {
+    let key = key(&args[1])?;
+    let by = match step {
+        Increment::Up => 1,
+        Increment::Down => -1,
+        Increment::UpBy => integer(&args[2])?,
+        Increment::DownBy => integer(&args[2])?
+            .checked_neg()
+            .ok_or(ErrorReply::text("ERR decrement would overflow"))?,
+    };
+    let store = store.hold(std::slice::from_ref(key)).await;
+    let number = match current(&store, key, LONGEST_INTEGER).await? {
+        Some(text) => integer(&text.ok_or(ErrorReply::NOT_AN_INTEGER)?)?,
+        None => 0,
+    };
+    let sum = number.checked_add(by);
+    let sum = sum.ok_or(ErrorReply::text(
+        "ERR increment or decrement would overflow",
+    ))?;
+    store.put(key, sum.to_string().into(), IN_PLACE).await?;
+    Ok(BytesFrame::Integer(sum))
+}
+
+pub(crate) async fn run_float<S: Store>(store: &S, args: &[Bytes]) -> Answer {
+    let key = key(&args[1])?;
+    let store = store.hold(std::slice::from_ref(key)).await;
+    let number = match current(&store, key, decimal::LONGEST as u64).await? {
+        Some(text) => Decimal::parse(&text.ok_or(NOT_A_FLOAT)?).ok_or(NOT_A_FLOAT)?,
+        None => Decimal::ZERO,
+    };
+    let by = Decimal::parse(&args[2]).ok_or(NOT_A_FLOAT)?;
+    let sum = number.plus(by);
+    let sum = sum.ok_or(ErrorReply::text(
+        "ERR increment would produce NaN or Infinity",
+    ))?;
+    let text = Bytes::from(sum.to_string());
+    store.put(key, text.clone(), IN_PLACE).await?;
+    Ok(BytesFrame::BulkString(text))
+}
+
+/// The value of a key, if it has one; `Some(None)` if that is longer than it may be.
+async fn current<S: Store>(
+    store: &S,
+    key: &Bytes,
+    longest: u64,
+) -> Result<Option<Option<Bytes>>, ErrorReply> {
+    let Some(value) = store.find(key).await? else {
+        return Ok(None);
+    };
+    if value.size() > longest {
+        return Ok(Some(None));
+    }
+    Ok(read::all(store, value).await?.map(Some))
+}

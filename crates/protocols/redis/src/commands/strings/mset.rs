@@ -1,0 +1,347 @@
+//! ```text
+//! MSET key value [key value ...]
+//! MSETNX key value [key value ...]
+//! MSETEX numkeys key value [key value ...] [NX | XX]
+//!     [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
+//! ```
+//!
+//! Sets all keys; or none, with `MSETNX` and NX if one has a value, with XX if one has none. Others
+//! see all of it or nothing, unless a value cannot be stored: those before it are set then, and the
+//! answer is an error. Large values are streamed into the store as they arrive, and all become
+//! current at the end.
+
+use std::iter;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_engine::{Condition, Terms};
+use infinicache_host::hash::HashMap;
+use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
+use infinicache_wire::terms::TermsError;
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::set_options::dated;
+use crate::{
+    arguments::{integer, key},
+    dispatch::{
+        large_keys,
+        outcome::{Done, Outcome},
+    },
+    error_reply::{Answer, ErrorReply},
+    session::reply::ok,
+    store::{Store, Upload},
+    table::spec::MSetForm,
+    value::body::Body,
+};
+
+/// Values that are stored at once.
+const MOST: usize = 32;
+
+/// Bytes of small values that a long command keeps in memory, so that a repeated key costs no upload.
+const MOST_KEPT: usize = 8 << 20;
+
+/// The last value of a key.
+enum Pending<S: Store> {
+    Kept(Bytes),
+    Uploaded(S::Upload),
+}
+
+impl MSetForm {
+    /// Where the first key is among the arguments.
+    fn first(self) -> usize {
+        match self {
+            Self::Options => 2,
+            Self::Always | Self::IfAbsent => 1,
+        }
+    }
+
+    /// How many keys there are, by the arguments that are here, of `count`.
+    fn keys(self, name: &str, args: &[Bytes], count: usize) -> Result<usize, ErrorReply> {
+        if self != Self::Options {
+            let is_odd = !count.is_multiple_of(2);
+            return is_odd
+                .then_some(count / 2)
+                .ok_or_else(|| ErrorReply::arity(name));
+        }
+        let keys = args.get(1).and_then(|arg| integer(arg).ok());
+        let keys = keys.and_then(|keys| i32::try_from(keys).ok());
+        let keys = keys.filter(|keys| *keys > 0);
+        let keys = keys.ok_or(ErrorReply::text("ERR invalid numkeys value"))? as usize;
+        if keys > (count - 2) / 2 {
+            return Err(ErrorReply::text("ERR wrong number of key-value pairs"));
+        }
+        Ok(keys)
+    }
+
+    /// Under which terms values are stored, by what stands behind them.
+    fn terms(self, name: &str, options: &[Bytes], now: u64) -> Result<Terms, ErrorReply> {
+        let terms = Terms::parse(options).and_then(|terms| dated(terms, now));
+        let mut terms = terms.map_err(|error| match error {
+            TermsError::ExpireTime => ErrorReply::expire_time(name),
+            other => other.into(),
+        })?;
+        if terms.previous {
+            return Err(ErrorReply::SYNTAX);
+        }
+        if self == Self::IfAbsent {
+            terms.condition = Some(Condition::Absent);
+        }
+        Ok(terms)
+    }
+
+    fn answer(self, is_stored: bool) -> BytesFrame {
+        match self {
+            Self::Always => ok(),
+            Self::IfAbsent | Self::Options => BytesFrame::Integer(is_stored.into()),
+        }
+    }
+}
+
+pub(crate) async fn run<S: Store>(store: &S, name: &str, form: MSetForm, args: &[Bytes]) -> Answer {
+    let count = form.keys(name, args, args.len())?;
+    let (pairs, options) = args[form.first()..].split_at(count * 2);
+    let terms = form.terms(name, options, store.now())?;
+    // Of a key that comes twice the last value counts.
+    let mut values = HashMap::default();
+    for pair in pairs.chunks_exact(2) {
+        values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
+    }
+    Ok(form.answer(store_all(store, values, terms).await?))
+}
+
+/// Stores all values, or none if their condition does not hold. Returns whether it stored them.
+async fn store_all<S: Store>(
+    store: &S,
+    values: HashMap<Bytes, Pending<S>>,
+    terms: Terms,
+) -> Result<bool, ErrorReply> {
+    let keys: Vec<Bytes> = values.keys().cloned().collect();
+    let store = store.hold(&keys).await;
+    let Some(terms) = met(&store, &keys, terms).await? else {
+        return Ok(false);
+    };
+    let put = |(key, value): (Bytes, Pending<S>)| {
+        let store = &store;
+        async move {
+            match value {
+                Pending::Kept(bytes) => store.put(&key, bytes, terms).await.map(drop),
+                Pending::Uploaded(upload) => upload.held_by(store).commit(terms).await.map(drop),
+            }
+        }
+    };
+    stream::iter(values)
+        .map(put)
+        .buffer_unordered(MOST)
+        .try_collect::<()>()
+        .await?;
+    Ok(true)
+}
+
+/// The terms without their condition, if that holds of all keys, and each may be changed.
+async fn met<S: Store>(
+    store: &S,
+    keys: &[Bytes],
+    terms: Terms,
+) -> Result<Option<Terms>, ErrorReply> {
+    for key in keys {
+        store.admit(key).await?;
+    }
+    if terms.condition.is_some() {
+        let found = store.find_all(keys).await?;
+        if !found.iter().all(|value| terms.hold(value.is_some())) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(Terms {
+        condition: None,
+        ..terms
+    }))
+}
+
+/// The values of a command that is too long to be read at once.
+struct Values<S: Store> {
+    by_key: HashMap<Bytes, Pending<S>>,
+    /// Pairs that were received, including repeated keys, and the bytes of their values.
+    count: usize,
+    size: u64,
+    /// Memory that the kept values take.
+    kept: usize,
+    claim: MemoryClaim,
+}
+
+impl<S: Store> Values<S> {
+    fn new() -> Self {
+        Self {
+            by_key: HashMap::default(),
+            count: 0,
+            size: 0,
+            kept: 0,
+            claim: MemoryClaim::default(),
+        }
+    }
+
+    /// Returns whether there is memory to keep a value, and counts it if so.
+    fn reserve(&mut self, key: &[u8], value: &[u8], memory: &ClientMemory) -> bool {
+        let kept = self.kept + kept_cost(key, value);
+        let fits = kept <= MOST_KEPT && self.claim.cover(memory, kept);
+        if fits {
+            self.kept = kept;
+        }
+        fits
+    }
+
+    /// Sets the value of a key. Dropping an earlier one aborts its upload.
+    fn insert(&mut self, key: &[u8], value: Pending<S>, size: u64) {
+        self.count += 1;
+        self.size += size;
+        // A copy, or the key would keep its read buffer alive.
+        let earlier = self.by_key.insert(Bytes::copy_from_slice(key), value);
+        if let Some(Pending::Kept(earlier)) = earlier {
+            self.kept -= kept_cost(key, &earlier);
+        }
+    }
+}
+
+fn kept_cost(key: &[u8], value: &[u8]) -> usize {
+    2 * ITEM_COST + key.len() + value.len()
+}
+
+/// Values that have been received, and that are not their keys' yet.
+pub(crate) struct ReceivedMSet<S: Store> {
+    values: Values<S>,
+    terms: Terms,
+    form: MSetForm,
+}
+
+impl<S: Store> ReceivedMSet<S> {
+    /// Their keys.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.values.by_key.keys()
+    }
+
+    /// What is called, without the values and the options.
+    pub(crate) fn call(&self, name: &'static str) -> Vec<Bytes> {
+        let count = self.values.by_key.len().to_string();
+        let count = (self.form == MSetForm::Options).then(|| Bytes::from(count));
+        let pairs = self.keys().flat_map(|key| [key.clone(), Bytes::new()]);
+        iter::once(name.into()).chain(count).chain(pairs).collect()
+    }
+
+    /// Makes them the values of their keys, whose locks `store` may hold.
+    pub(crate) async fn commit(self, store: &S) -> Outcome<S> {
+        let stored = store_all(store, self.values.by_key, self.terms).await;
+        let answer = stored.map(|is_stored| self.form.answer(is_stored).into());
+        Outcome::Done(Done {
+            moved: self.values.size,
+            ..Done::answered(answer)
+        })
+    }
+}
+
+/// Takes in values of which some are still in the socket; or tells why not.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn receive<S: Store, R: Input, W: Output>(
+    store: &S,
+    connection: &mut Connection<R, W>,
+    name: &str,
+    form: MSetForm,
+    command: Command,
+) -> Result<Result<ReceivedMSet<S>, ErrorReply>, Error> {
+    let refused = match form.keys(name, &command.args, command.count) {
+        Ok(count) => match receive_all(store, connection, name, form, command, count).await? {
+            Ok(received) => return Ok(Ok(received)),
+            Err(refused) => refused,
+        },
+        Err(refused) => refused,
+    };
+    // If it was the connection that failed, this says so.
+    connection.discard_rest().await?;
+    Ok(Err(refused))
+}
+
+async fn receive_all<S: Store, R: Input, W: Output>(
+    store: &S,
+    connection: &mut Connection<R, W>,
+    name: &str,
+    form: MSetForm,
+    command: Command,
+    keys: usize,
+) -> Result<Result<ReceivedMSet<S>, ErrorReply>, Error> {
+    // As with `SET`: what follows the values is most likely a time.
+    let is_blind = match form {
+        MSetForm::Options => matches!(command.count - 2 - keys * 2, 0 | 2),
+        _ => form == MSetForm::Always,
+    };
+    let (mut values, memory) = (Values::new(), connection.limits().memory.clone());
+    let mut args = command.args.into_iter();
+    // What stands before the first key.
+    args.by_ref().take(form.first()).for_each(drop);
+    let (mut large, mut reference) = (command.large, command.reference);
+    loop {
+        // The key whose value is the large argument, if that is not a key.
+        let mut of_large = None;
+        while values.count < keys
+            && let Some(arg) = args.next()
+        {
+            if let Err(refused) = key(&arg) {
+                return Ok(Err(refused));
+            }
+            let Some(value) = args.next() else {
+                of_large = Some(arg);
+                break;
+            };
+            let size = value.len() as u64;
+            let is_small = size == 0 || store.is_small(size);
+            let pending = if is_small && values.reserve(&arg, &value, &memory) {
+                Pending::Kept(Bytes::copy_from_slice(&value))
+            } else {
+                match store.upload(&arg, size, is_blind, value).await {
+                    Ok(upload) => Pending::Uploaded(upload),
+                    Err(error) => return Ok(Err(error.into())),
+                }
+            };
+            values.insert(&arg, pending, size);
+        }
+        let Some(length) = large else {
+            let options: Vec<Bytes> = args.collect();
+            return Ok(form
+                .terms(name, &options, store.now())
+                .map(|terms| ReceivedMSet {
+                    values,
+                    terms,
+                    form,
+                }));
+        };
+        let Some(of_large) = of_large else {
+            if values.count == keys {
+                return Ok(Err(ErrorReply::SYNTAX));
+            }
+            let key = Command {
+                large,
+                reference,
+                ..Command::default()
+            };
+            match large_keys::take_one(connection, key).await? {
+                Ok(taken) => {
+                    args = taken.args.into_iter();
+                    (large, reference) = (taken.large, taken.reference);
+                }
+                Err(refused) => return Ok(Err(refused)),
+            }
+            continue;
+        };
+        let source = Body::new(connection.value(), reference.as_ref());
+        match store.upload(&of_large, length, is_blind, source).await {
+            Ok(upload) => values.insert(&of_large, Pending::Uploaded(upload), length),
+            Err(error) => return Ok(Err(error.into())),
+        }
+        let rest = connection.rest().await?;
+        // What follows a large value begins with a key again, or an option.
+        args = rest.args.into_iter();
+        (large, reference) = (rest.large, rest.reference);
+    }
+}

@@ -1,0 +1,317 @@
+//! ```text
+//! SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+//!     [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
+//! SETEX key seconds value
+//! PSETEX key milliseconds value
+//! SETNX key value
+//! GETSET key value
+//! ```
+//!
+//! `OK` if the value was stored, null if NX (there is no such key) or XX (there
+//! is one) did not hold, or a [comparison](super::comparison) with the value before; with GET, that
+//! value, or null, either way. The older commands are `SET` with an option, and `SETNX` is answered
+//! with 1 or 0.
+//!
+//! A value that comes with its command is handed to the store with its terms.
+//! A large value is streamed into the store as it arrives. The options of a `SET` follow
+//! it, so it is known only then whether it may be stored: until it is committed
+//! it can be given up. Whether it is a blind write, which asks nothing of the
+//! value before, is taken from the number of arguments: none follow, or the two
+//! that are most likely a time.
+
+use bytes::Bytes;
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_engine::{Condition, Expiry, Terms};
+use infinicache_resp::Command;
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::{comparison::Comparison, set_options::SetOptions};
+use crate::{
+    arguments::{Since, key, positive_time},
+    dispatch::outcome::{Done, Outcome, ToSend},
+    error_reply::{Answer, ErrorReply},
+    store::{SetOutcome, Store, StoredValue, Upload},
+    table::spec::SetForm,
+    value::{body::Body, read::Readable},
+};
+
+const OK: Bytes = Bytes::from_static(b"OK");
+
+/// A command whose value has come with it.
+pub(crate) struct Set<'a> {
+    key: &'a Bytes,
+    value: &'a Bytes,
+    options: SetOptions,
+    form: SetForm,
+}
+
+impl SetForm {
+    /// Where the value is among the arguments.
+    fn value_at(self) -> usize {
+        match self {
+            Self::Timed(_) => 3,
+            Self::Options | Self::IfAbsent | Self::GetBefore => 2,
+        }
+    }
+
+    /// The terms of what stands before the value; a `SET` has its own behind it.
+    fn terms(self, name: &str, args: &[Bytes], now: u64) -> Result<Terms, ErrorReply> {
+        let mut terms = Terms::default();
+        match self {
+            Self::Options => {}
+            Self::Timed(unit) => {
+                let at = positive_time(name, &args[2], unit, Since::Now, now)?;
+                terms.expiry = Expiry::At(at);
+            }
+            Self::IfAbsent => terms.condition = Some(Condition::Absent),
+            Self::GetBefore => terms.previous = true,
+        }
+        Ok(terms)
+    }
+}
+
+/// `name` is the command's.
+pub(crate) fn parse<'a>(
+    name: &str,
+    form: SetForm,
+    args: &'a [Bytes],
+    now: u64,
+) -> Result<Set<'a>, ErrorReply> {
+    let (key, value) = (key(&args[1])?, &args[form.value_at()]);
+    let options = match form {
+        SetForm::Options => SetOptions::parse(&args[3..], now)?,
+        _ => form.terms(name, args, now)?.into(),
+    };
+    Ok(Set {
+        key,
+        value,
+        options,
+        form,
+    })
+}
+
+impl Set<'_> {
+    /// Has the store receive the value, to be made its key's later.
+    pub(crate) async fn send<S: Store>(self, store: &S) -> Result<ReceivedSet<S>, ErrorReply> {
+        let (size, is_blind) = (self.value.len() as u64, self.options.are_blind());
+        let source = self.value.clone();
+        Ok(ReceivedSet {
+            upload: store.upload(self.key, size, is_blind, source).await?,
+            key: self.key.clone(),
+            size,
+            options: self.options,
+            form: self.form,
+        })
+    }
+
+    /// The value, if it takes the place of any other.
+    pub(crate) fn blind_value(&self) -> Option<&Bytes> {
+        self.options.are_blind().then_some(self.value)
+    }
+
+    /// How long the value is.
+    pub(crate) fn length(&self) -> usize {
+        self.value.len()
+    }
+
+    pub(crate) async fn run<S: Store>(self, store: &S) -> Outcome<S> {
+        let terms = self.options.terms;
+        if terms.previous || self.options.comparison.is_some() {
+            let swapped = self.swap(store).await;
+            return swapped.unwrap_or_else(|refused| refuse(refused, 0));
+        }
+        let stored = store.put(self.key, self.value.clone(), terms).await;
+        outcome(store, stored, self.value.len() as u64, false, self.form)
+    }
+}
+
+impl Set<'_> {
+    /// Stores the value if the one before is as it has to be, and answers with that if it is asked
+    /// for. It is read first if it is small: if it cannot be, nothing changes.
+    async fn swap<S: Store>(self, store: &S) -> Result<Outcome<S>, ErrorReply> {
+        let held = store.hold(std::slice::from_ref(self.key)).await;
+        let found = held.find(self.key).await?;
+        let SetOptions { terms, comparison } = self.options;
+        let is_met = terms.hold(found.is_some())
+            && match comparison {
+                Some(comparison) => comparison.holds(&held, found.clone()).await?,
+                None => true,
+            };
+        let answer = match found {
+            Some(value) if terms.previous => Outcome::found(store, value).await?,
+            _ if is_met && !terms.previous => done(Ok(BytesFrame::SimpleString(OK)), 0),
+            _ => done(Ok(BytesFrame::Null), 0),
+        };
+        if !is_met {
+            return Ok(answer);
+        }
+        let terms = Terms {
+            previous: false,
+            ..terms
+        };
+        held.put(self.key, self.value.clone(), terms).await?;
+        Ok(answer.after_write(self.value.len() as u64))
+    }
+}
+
+/// A value that the store has received, and that is not its key's yet.
+pub(crate) struct ReceivedSet<S: Store> {
+    pub(crate) key: Bytes,
+    upload: S::Upload,
+    size: u64,
+    options: SetOptions,
+    form: SetForm,
+}
+
+impl<S: Store> ReceivedSet<S> {
+    /// Bytes of arguments that are held here until it is committed.
+    pub(crate) fn held(&self) -> usize {
+        let comparison = self.options.comparison.as_ref();
+        self.key.len() + comparison.map_or(0, Comparison::length)
+    }
+
+    /// What is called, without the value and the options that do not matter to rules.
+    pub(crate) fn call(&self, name: &'static str) -> Vec<Bytes> {
+        let mut call = vec![name.into(), self.key.clone(), Bytes::new()];
+        if self.options.terms.previous || self.options.comparison.is_some() {
+            call.push("get".into());
+        }
+        call
+    }
+
+    /// Makes it the value of its key, whose lock `store` may hold.
+    pub(crate) async fn commit(self, store: &S) -> Outcome<S> {
+        let (size, previous, form) = (self.size, self.options.terms.previous, self.form);
+        outcome(store, self.store(store).await, size, previous, form)
+    }
+
+    async fn store(self, store: &S) -> Result<SetOutcome<S::Value>, ErrorReply> {
+        let SetOptions { terms, comparison } = self.options;
+        let Some(comparison) = comparison else {
+            return Ok(self.upload.held_by(store).commit(terms).await?);
+        };
+        let held = store.hold(std::slice::from_ref(&self.key)).await;
+        let current = held.find(&self.key).await?;
+        if !comparison.holds(&held, current.clone()).await? {
+            return Ok(SetOutcome::ConditionFailed { current });
+        }
+        Ok(self.upload.held_by(&held).commit(terms).await?)
+    }
+}
+
+/// Whether it is the value of a command that is still in the socket, or an argument before it, and
+/// not an option.
+pub(crate) fn is_value_large(form: SetForm, command: &Command) -> bool {
+    command.large.is_some() && command.args.len() <= form.value_at()
+}
+
+/// Takes in a value that is still in the socket; or tells why not.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn receive<S: Store, R: Input, W: Output>(
+    store: &S,
+    connection: &mut Connection<R, W>,
+    name: &str,
+    form: SetForm,
+    command: Command,
+) -> Result<Result<ReceivedSet<S>, ErrorReply>, Error> {
+    let now = store.now();
+    let args = &command.args[..];
+    let terms = if args.len() == form.value_at() {
+        key(&args[1]).and_then(|_| form.terms(name, args, now))
+    } else {
+        Err(ErrorReply::SYNTAX)
+    };
+    let refused = match terms {
+        Ok(terms) => return upload(store, connection, form, terms, command).await,
+        Err(refused) => refused,
+    };
+    connection.discard_rest().await?;
+    Ok(Err(refused))
+}
+
+/// Takes a value from the socket, and then the options of a `SET`.
+async fn upload<S: Store, R: Input, W: Output>(
+    store: &S,
+    connection: &mut Connection<R, W>,
+    form: SetForm,
+    terms: Terms,
+    command: Command,
+) -> Result<Result<ReceivedSet<S>, ErrorReply>, Error> {
+    let source = Body::new(connection.value(), command.reference.as_ref());
+    let size = command.large.unwrap_or(0);
+    let is_blind = match form {
+        SetForm::Options => matches!(command.count, 3 | 5),
+        _ => terms.are_blind(),
+    };
+    let upload = match store.upload(&command.args[1], size, is_blind, source).await {
+        Ok(upload) => upload,
+        Err(error) => {
+            // If it was the connection that failed, this says so.
+            connection.discard_rest().await?;
+            return Ok(Err(error.into()));
+        }
+    };
+    let rest = connection.rest().await?;
+    let Some(rest) = connection.whole(rest).await? else {
+        return Ok(Err(ErrorReply::ARGUMENTS_TOO_LONG));
+    };
+    let options = match form {
+        SetForm::Options => SetOptions::parse(&rest, store.now()),
+        _ => Ok(terms.into()),
+    };
+    Ok(options.map(|options| ReceivedSet {
+        key: command.args[1].clone(),
+        upload,
+        size,
+        options,
+        form,
+    }))
+}
+
+/// What is answered: with `previous`, the value before, either way.
+fn outcome<S: Store>(
+    store: &S,
+    stored: Result<SetOutcome<S::Value>, impl Into<ErrorReply>>,
+    size: u64,
+    previous: bool,
+    form: SetForm,
+) -> Outcome<S> {
+    let (before, is_stored) = match stored {
+        Ok(SetOutcome::Stored { previous, .. }) => (previous, true),
+        Ok(SetOutcome::ConditionFailed { current }) => (current, false),
+        Err(error) => return refuse(error, 0),
+    };
+    let moved = if is_stored { size } else { 0 };
+    let Some(value) = before.filter(|_| previous) else {
+        let frame = match (form, is_stored) {
+            _ if previous => BytesFrame::Null,
+            (SetForm::IfAbsent, _) => BytesFrame::Integer(i64::from(is_stored)),
+            (_, true) => BytesFrame::SimpleString(OK),
+            (_, false) => BytesFrame::Null,
+        };
+        return done(Ok(frame), moved);
+    };
+    match store.at_hand(&value, 0..value.size()) {
+        Some(bytes) => {
+            let moved = moved + bytes.len() as u64;
+            done(Ok(BytesFrame::BulkString(bytes)), moved)
+        }
+        None => Outcome::Value {
+            value: ToSend::Readable(Readable::replaced(value)),
+            moved,
+            hit: None,
+        },
+    }
+}
+
+fn done<S: Store>(answer: Answer, moved: u64) -> Outcome<S> {
+    let done = Done::answered(answer.map(Into::into));
+    Outcome::Done(Done { moved, ..done })
+}
+
+fn refuse<S: Store>(refused: impl Into<ErrorReply>, moved: u64) -> Outcome<S> {
+    done(Err(refused.into()), moved)
+}

@@ -1,0 +1,88 @@
+//! What follows the value of a `SET`.
+
+use bytes::Bytes;
+use infinicache_engine::{Expiry, Terms};
+use infinicache_wire::terms::TermsError;
+
+use super::comparison::Comparison;
+use crate::error_reply::ErrorReply;
+
+/// What follows the value of a `SET`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SetOptions {
+    pub(crate) terms: Terms,
+    /// What must hold of the value before, besides the terms.
+    pub(crate) comparison: Option<Comparison>,
+}
+
+impl From<Terms> for SetOptions {
+    fn from(terms: Terms) -> Self {
+        Self {
+            terms,
+            comparison: None,
+        }
+    }
+}
+
+impl SetOptions {
+    pub(crate) fn parse(args: &[Bytes], now: u64) -> Result<Self, ErrorReply> {
+        let (terms, comparison) = match Terms::parse(args) {
+            // A comparison is none of the terms.
+            Err(TermsError::Syntax) => {
+                let (comparison, others) = Comparison::among(args)?;
+                (Terms::parse(&others)?, comparison)
+            }
+            terms => (terms?, None),
+        };
+        if comparison.is_some() && terms.condition.is_some() {
+            return Err(ErrorReply::SYNTAX);
+        }
+        let terms = dated(terms, now)?;
+        Ok(Self { terms, comparison })
+    }
+
+    /// Whether they ask nothing of the value that the key has.
+    pub(crate) fn are_blind(&self) -> bool {
+        self.terms.are_blind() && self.comparison.is_none()
+    }
+}
+
+/// The same terms with a time instead of a time to live that begins `now`.
+pub(crate) fn dated(mut terms: Terms, now: u64) -> Result<Terms, TermsError> {
+    if let Expiry::After(ttl_ms) = terms.expiry {
+        let at = now.checked_add(ttl_ms);
+        // As of Redis, whose numbers are signed.
+        let at = at.filter(|&at| i64::try_from(at).is_ok());
+        terms.expiry = Expiry::At(at.ok_or(TermsError::ExpireTime)?);
+    }
+    Ok(terms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_absolute() {
+        for (line, at) in [
+            ("EX 10", 1_010_000),
+            ("px 10", 1_000_010),
+            ("EXAT 10", 10_000),
+            ("PXAT 10", 10),
+        ] {
+            let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+            let options = SetOptions::parse(&args, 1_000_000).unwrap();
+            assert_eq!(options.terms.expiry, Expiry::At(at), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_time_that_redis_cannot_tell_is_refused() {
+        let longest = Terms {
+            expiry: Expiry::After(i64::MAX as u64),
+            ..Terms::default()
+        };
+        assert!(dated(longest, 0).is_ok());
+        assert_eq!(dated(longest, 1), Err(TermsError::ExpireTime));
+    }
+}

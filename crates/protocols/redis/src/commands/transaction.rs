@@ -1,0 +1,145 @@
+//! ```text
+//! MULTI    EXEC    DISCARD
+//! WATCH key [key ...]    UNWATCH
+//! ```
+//!
+//! The proxy queues the commands between `MULTI` and `EXEC`, and runs them one after the other while no
+//! other client changes their keys; others see all that they change, or nothing. If a key that was
+//! watched has been changed before, none is run. Commands of which none could see what another does are
+//! run at the same time.
+//!
+//! A large value is not held until then: the store receives it when it comes, and `EXEC` makes it
+//! its key's.
+
+mod queue;
+mod run;
+pub(crate) mod state;
+mod watched;
+
+use bytes::Bytes;
+use infinicache_connection::{Error, Input, Output};
+use infinicache_resp::Command;
+use redis_protocol::resp2::types::BytesFrame;
+
+use self::{queue::CommandQueue, state::Transaction, watched::WatchedKeys};
+use crate::{
+    arguments::keys,
+    dispatch::permit,
+    error_reply::{Answer, ErrorReply},
+    session::{
+        RedisSession,
+        reply::{Flow, ok},
+    },
+    store::Store,
+    table::spec::{Spec, TransactionVerb, Verb},
+};
+
+/// Whether a command is run at once though others are queued.
+pub(crate) fn is_run_at_once(spec: &Spec) -> bool {
+    let Verb::Transaction(verb) = spec.verb else {
+        return matches!(spec.verb, Verb::Quit | Verb::Reset);
+    };
+    verb != TransactionVerb::Unwatch
+}
+
+/// Queues a command for `EXEC`.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn queue<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &'static Spec,
+    command: Command,
+) -> Result<Flow, Error> {
+    let Some(queue) = &mut session.transaction.queue else {
+        unreachable!("a command is queued after MULTI only");
+    };
+    let (store, connection) = (&session.store, &mut session.connection);
+    let had_all = command.large.is_none();
+    let received = queue.receive(store, connection, spec, command).await?;
+    let queued = received.and_then(|received| {
+        let Some(received) = received else {
+            return Ok(());
+        };
+        if !had_all {
+            permit::check(&session.state, &session.client, &received.call())?;
+        }
+        connection.release_arguments();
+        queue.push(received, &connection.limits().memory)
+    });
+    match queued {
+        Ok(()) => session.answer(Ok(BytesFrame::SimpleString("QUEUED".into()).into())),
+        Err(refused) => {
+            session.transaction.refuse();
+            session.refuse(refused);
+        }
+    }
+    session.answered(spec.name);
+    Ok(Flow::Continue)
+}
+
+/// Runs one of the commands that make a transaction.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn run<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &'static Spec,
+    verb: TransactionVerb,
+    command: Command,
+) -> Result<Flow, Error> {
+    let args = match permit::receive(session, command).await? {
+        Ok(args) => args,
+        Err(refused) => {
+            session.refuse(refused);
+            session.answered(spec.name);
+            return Ok(Flow::Continue);
+        }
+    };
+    let answer = match verb {
+        TransactionVerb::Exec => return run::exec(session, spec.name).await,
+        TransactionVerb::Multi => multi(session),
+        TransactionVerb::Discard => discard(session),
+        TransactionVerb::Watch => watch(session, &args[1..]).await,
+        TransactionVerb::Unwatch => {
+            session.transaction.watched = WatchedKeys::default();
+            Ok(ok())
+        }
+    };
+    session.answer(answer.map(Into::into));
+    session.answered(spec.name);
+    Ok(Flow::Continue)
+}
+
+fn multi<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
+    if session.transaction.is_begun() {
+        return Err(ErrorReply::text("ERR MULTI calls can not be nested"));
+    }
+    session.transaction.queue = Some(CommandQueue::default());
+    Ok(ok())
+}
+
+fn discard<S: Store, R, W>(session: &mut RedisSession<S, R, W>) -> Answer {
+    if !session.transaction.is_begun() {
+        return Err(ErrorReply::text("ERR DISCARD without MULTI"));
+    }
+    session.transaction = Transaction::default();
+    Ok(ok())
+}
+
+async fn watch<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    args: &[Bytes],
+) -> Answer {
+    if session.transaction.is_begun() {
+        return Err(ErrorReply::text("ERR WATCH inside MULTI is not allowed"));
+    }
+    let memory = session.connection.limits().memory.clone();
+    for key in keys(args)? {
+        let watched = &mut session.transaction.watched;
+        watched.watch(&session.store, key, &memory).await?;
+    }
+    Ok(ok())
+}

@@ -1,0 +1,193 @@
+//! Commands that wait for `EXEC`.
+
+use std::{borrow::Cow, iter};
+
+use bytes::Bytes;
+use infinicache_cache::Database;
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
+
+use crate::{
+    commands::{
+        connection::select,
+        strings::{mset, mset::ReceivedMSet, set, set::ReceivedSet},
+    },
+    dispatch::{large_keys, named_keys::named_keys},
+    error_reply::ErrorReply,
+    store::Store,
+    table::spec::{Spec, ValueVerb, Verb},
+};
+
+/// Once the arguments that are held take so many bytes, the store receives the values that come.
+const HELD: usize = 1 << 20;
+
+/// The shortest value that the store receives then.
+const WORTH_SENDING: usize = 4 << 10;
+
+/// What a value takes in this process that the store has received.
+const SENT_COST: usize = 4 << 10;
+
+/// Commands that wait for `EXEC`.
+pub(super) struct CommandQueue<S: Store> {
+    pub(super) commands: Vec<Queued<S>>,
+    /// Bytes that they take.
+    bytes: usize,
+    claim: MemoryClaim,
+    /// Whether one was refused that should be among them.
+    pub(super) is_refused: bool,
+}
+
+/// A command that waits for `EXEC`.
+pub(super) struct Queued<S: Store> {
+    pub(super) spec: &'static Spec,
+    pub(super) arguments: QueuedArguments<S>,
+}
+
+pub(super) enum QueuedArguments<S: Store> {
+    Held(Vec<Bytes>),
+    /// A value that the store has received.
+    Set(Box<ReceivedSet<S>>),
+    MSet(ReceivedMSet<S>),
+}
+
+impl<S: Store> Default for CommandQueue<S> {
+    fn default() -> Self {
+        Self {
+            commands: Vec::new(),
+            bytes: 0,
+            claim: MemoryClaim::default(),
+            is_refused: false,
+        }
+    }
+}
+
+impl<S: Store> QueuedArguments<S> {
+    /// Bytes that they take in this process.
+    fn cost(&self) -> usize {
+        match self {
+            Self::Held(args) => args.iter().map(|arg| ITEM_COST + arg.len()).sum(),
+            Self::Set(received) => SENT_COST + received.held(),
+            Self::MSet(received) => received.keys().map(|key| SENT_COST + key.len()).sum(),
+        }
+    }
+
+    /// What monitors are shown of them.
+    pub(super) fn seen(&self, spec: &Spec) -> Vec<Bytes> {
+        let name = Bytes::from(spec.name);
+        match self {
+            Self::Held(args) => args.clone(),
+            Self::Set(received) => vec![name, received.key.clone()],
+            Self::MSet(received) => iter::once(name).chain(received.keys().cloned()).collect(),
+        }
+    }
+}
+
+impl<S: Store> Queued<S> {
+    /// What is called, but for values that the store has received.
+    pub(super) fn call(&self) -> Cow<'_, [Bytes]> {
+        let name = self.spec.name;
+        match &self.arguments {
+            QueuedArguments::Held(args) => args.into(),
+            QueuedArguments::Set(received) => received.call(name).into(),
+            QueuedArguments::MSet(received) => received.call(name).into(),
+        }
+    }
+
+    /// The keys that it names, in `database`, which is another for those after a `SELECT`.
+    pub(super) fn keys(&self, database: &mut Database, keys: &mut Vec<(Database, Bytes)>) {
+        let here = *database;
+        let mut name = |key: &Bytes| keys.push((here, key.clone()));
+        let args = match &self.arguments {
+            QueuedArguments::Held(args) => args,
+            QueuedArguments::Set(received) => return name(&received.key),
+            QueuedArguments::MSet(received) => return received.keys().for_each(name),
+        };
+        keys.extend(named_keys(self.spec, args, here));
+        if self.spec.verb == Verb::Select {
+            *database = select::database(&args[1]).unwrap_or(here);
+        }
+    }
+}
+
+impl<S: Store> CommandQueue<S> {
+    /// Receives a command, or tells why not; `None` if `EXEC` will be refused anyway.
+    ///
+    /// # Errors
+    ///
+    /// When the connection cannot go on.
+    pub(super) async fn receive<R: Input, W: Output>(
+        &mut self,
+        store: &S,
+        connection: &mut Connection<R, W>,
+        spec: &'static Spec,
+        command: Command,
+    ) -> Result<Result<Option<Queued<S>>, ErrorReply>, Error> {
+        let is_forbidden = matches!(spec.verb, Verb::Smart(_)) || spec.flags.contains(&"no_multi");
+        if self.is_refused || is_forbidden {
+            if command.large.is_some() {
+                connection.discard_rest().await?;
+            }
+            let refused = ErrorReply::text("ERR Command not allowed inside a transaction");
+            return Ok(if is_forbidden { Err(refused) } else { Ok(None) });
+        }
+        let command = match large_keys::take(connection, spec.keys, command).await? {
+            Ok(command) => command,
+            Err(refused) => return Ok(Err(refused)),
+        };
+        let arguments = match (spec.verb, command.large) {
+            (Verb::Values(ValueVerb::Set(form)), _) if set::is_value_large(form, &command) => {
+                let received = set::receive(store, connection, spec.name, form, command).await?;
+                received.map(|received| QueuedArguments::Set(Box::new(received)))
+            }
+            (Verb::Values(ValueVerb::MSet(form)), Some(_)) => {
+                let received = mset::receive(store, connection, spec.name, form, command);
+                received.await?.map(QueuedArguments::MSet)
+            }
+            _ => match connection.whole(command).await? {
+                Some(args) => hold(store, spec, args, self.bytes >= HELD).await,
+                None => Err(ErrorReply::ARGUMENTS_TOO_LONG),
+            },
+        };
+        Ok(arguments.map(|arguments| Some(Queued { spec, arguments })))
+    }
+
+    /// Queues a command if there is memory for it.
+    pub(super) fn push(
+        &mut self,
+        queued: Queued<S>,
+        memory: &ClientMemory,
+    ) -> Result<(), ErrorReply> {
+        self.bytes += queued.arguments.cost() + 2 * size_of::<Queued<S>>();
+        if !self.claim.cover(memory, self.bytes) {
+            return Err(ErrorReply::ARGUMENTS_TOO_LONG);
+        }
+        self.commands.push(queued);
+        Ok(())
+    }
+
+    /// `EXEC` will be refused: nothing has to be kept for it.
+    pub(super) fn refuse(&mut self) {
+        *self = Self {
+            is_refused: true,
+            ..Self::default()
+        };
+    }
+}
+
+/// Keeps arguments until `EXEC`; or has the store receive the value, if many are kept.
+async fn hold<S: Store>(
+    store: &S,
+    spec: &Spec,
+    args: Vec<Bytes>,
+    are_many: bool,
+) -> Result<QueuedArguments<S>, ErrorReply> {
+    if are_many
+        && let Verb::Values(ValueVerb::Set(form)) = spec.verb
+        && let Ok(set) = set::parse(spec.name, form, &args, store.now())
+        && set.length() >= WORTH_SENDING
+    {
+        let received = set.send(store).await?;
+        return Ok(QueuedArguments::Set(Box::new(received)));
+    }
+    Ok(QueuedArguments::Held(args))
+}

@@ -1,0 +1,434 @@
+//! Commands that need nothing but the store.
+//!
+//! A client that sends many commands before it reads an answer wants them done, not waited for one
+//! by one. Those that follow each other in what has been received, and of which none could see
+//! what another does, are run at the same time and answered in order. So their requests to nodes
+//! leave in few writes, and so do their replies.
+//!
+//! Of each, as much is done at once as takes no wait: a read whose value is at hand is answered by
+//! that, here or on an event loop. A large value is read when it is its turn to be sent.
+
+use std::{pin::pin, task::Poll, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{join, join_all},
+    poll,
+};
+use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_resp::Command;
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::{
+    batch::Batch,
+    large_keys,
+    outcome::{Done, Outcome, ToSend},
+    permit, values,
+};
+use crate::{
+    commands::strings::{get, getrange, mset, set, set::Set},
+    error_reply::ErrorReply,
+    session::{Client, RedisSession, reply::Flow},
+    stats::observe::{CommandRecord, CommandResult},
+    store::{Store, ValueStream},
+    table,
+    table::spec::{Spec, ValueVerb, Verb, admits},
+    value::read::{Found, Readable, Reading, whole},
+};
+
+/// Of values up to this length a connection holds the bytes for a client that does not read yet:
+/// they are less than what it takes to read them later.
+const KEPT_WHOLE: u64 = 512;
+
+/// A command of which all is done that takes no wait.
+enum Begun<'a, S: Store> {
+    Done(Done),
+    Read(Readable<S>),
+    Write(Set<'a>),
+    /// Another one that needs nothing but the store.
+    Other(&'a Spec, ValueVerb, &'a [Bytes]),
+}
+
+/// What is run, if a command needs nothing but the store.
+pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
+    match spec.verb {
+        Verb::Values(verb) => Some(verb),
+        _ => None,
+    }
+}
+
+/// Whether a command needs nothing but the values of its keys, and has come in full.
+fn is_on_keys(spec: &Spec, command: &Command) -> bool {
+    let has_keys = spec.keys.among(&command.args).next().is_some();
+    has_keys && command.large.is_none() && admits(spec.arity, command.count)
+}
+
+/// Does of a command what takes no wait, unless the store is elsewhere; asks no node.
+async fn begin<'a, S: Store>(
+    held: Held<'_, S>,
+    spec: &'a Spec,
+    verb: ValueVerb,
+    args: &'a [Bytes],
+) -> Begun<'a, S> {
+    let read = match verb {
+        ValueVerb::Get => get::parse(args),
+        ValueVerb::GetRange => getrange::parse(args),
+        ValueVerb::Set(form) => match set::parse(spec.name, form, args, held.store.now()) {
+            Ok(set) => return Begun::Write(set),
+            Err(refused) => Err(refused),
+        },
+        _ => return Begun::Other(spec, verb, args),
+    };
+    let read = match read {
+        Ok(read) => read,
+        Err(refused) => return Begun::Done(Done::refused(refused, None)),
+    };
+    Begun::Done(match read.find(held.store).await {
+        Ok(Found::Stored(readable)) => match held.at_hand(&readable) {
+            Some(bytes) => Done::value(bytes),
+            None => return Begun::Read(readable),
+        },
+        Ok(Found::Nothing { hit }) => Done::absent(read.part.absent(), hit),
+        Err(error) => Done::refused(error, None),
+    })
+}
+
+/// Runs a command that needs nothing but the store. If it is answered with a large value, that is
+/// yet to be read: it is the one of this moment.
+pub(crate) async fn run_one<S: Store>(
+    store: &S,
+    spec: &Spec,
+    verb: ValueVerb,
+    args: &[Bytes],
+) -> Outcome<S> {
+    let held = Held::new(store, true);
+    match finish(held, begin(held, spec, verb, args).await).await {
+        Outcome::Value { value, moved, hit } => Outcome::Value {
+            value: value.kept(),
+            moved,
+            hit,
+        },
+        done => done,
+    }
+}
+
+/// Runs several of them at the same time.
+pub(crate) async fn run_batch<S: Store>(
+    store: &S,
+    commands: Vec<(&Spec, ValueVerb, &[Bytes])>,
+) -> Vec<Outcome<S>> {
+    let commands = commands.into_iter();
+    join_all(commands.map(|(spec, verb, args)| run_one(store, spec, verb, args))).await
+}
+
+/// Does the rest of a command, but for reading what is too large to be held.
+async fn finish<S: Store>(held: Held<'_, S>, begun: Begun<'_, S>) -> Outcome<S> {
+    match begun {
+        Begun::Done(done) => Outcome::Done(done),
+        Begun::Write(set) => set.run(held.store).await,
+        // Its future would make that of every read larger.
+        Begun::Other(spec, verb, args) => Box::pin(values::run(held.store, spec, verb, args)).await,
+        Begun::Read(readable) if held.takes(readable.value_size()) => {
+            read_small(held.store, readable).await
+        }
+        Begun::Read(readable) => Outcome::Value {
+            value: ToSend::Readable(readable),
+            moved: 0,
+            hit: Some(true),
+        },
+    }
+}
+
+async fn read_small<S: Store>(store: &S, readable: Readable<S>) -> Outcome<S> {
+    Outcome::Done(match readable.begin(store).await {
+        // A larger one has taken its place.
+        Reading::Stream(stream) if stream.len() > 0 && !store.is_small(stream.len()) => {
+            return Outcome::Value {
+                value: ToSend::Begun(Reading::Stream(stream)),
+                moved: 0,
+                hit: Some(true),
+            };
+        }
+        Reading::Stream(stream) => match whole(stream).await {
+            Ok(bytes) => Done::value(bytes),
+            Err(error) => Done::refused(error, Some(true)),
+        },
+        Reading::Done(Ok(BytesFrame::BulkString(bytes))) => Done::value(bytes),
+        Reading::Done(Ok(absent)) => Done::absent(absent, true),
+        Reading::Done(Err(refused)) => Done::refused(refused, Some(true)),
+    })
+}
+
+/// Which values are held as a whole until they are sent.
+struct Held<'a, S> {
+    store: &'a S,
+    /// The longest, besides what the store says.
+    longest: u64,
+}
+
+impl<S> Clone for Held<'_, S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<S> Copy for Held<'_, S> {}
+
+impl<'a, S: Store> Held<'a, S> {
+    fn new(store: &'a S, is_behind: bool) -> Self {
+        let longest = if is_behind { KEPT_WHOLE } else { u64::MAX };
+        Self { store, longest }
+    }
+
+    /// Whether a value of this size is.
+    fn takes(self, size: u64) -> bool {
+        size <= self.longest && self.store.is_small(size)
+    }
+
+    fn at_hand(self, readable: &Readable<S>) -> Option<Bytes> {
+        let is_held = readable.length() <= self.longest;
+        is_held.then(|| readable.at_hand(self.store)).flatten()
+    }
+}
+
+/// Answers a command if that takes nothing but what is at hand; whether it did.
+pub(crate) fn answer_now<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &'static Spec,
+    command: &Command,
+) -> bool {
+    let Some(verb) = verb(spec).filter(|_| is_on_keys(spec, command)) else {
+        return false;
+    };
+    let store = &session.store;
+    if !matches!(store.is_open().now_or_never(), Some(Ok(()))) {
+        return false;
+    }
+    let held = Held::new(store, false);
+    match begin(held, spec, verb, &command.args).now_or_never() {
+        Some(Begun::Done(done)) => {
+            answer_done(session, spec.name, done);
+            session.note(spec, &command.args, command.count);
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Runs a command that needs nothing but the store, and with it those that were received behind it
+/// and can be run at the same time.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn run<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &'static Spec,
+    verb: ValueVerb,
+    command: Command,
+) -> Result<Flow, Error> {
+    if command.large.is_some() {
+        return run_large(session, spec, verb, command).await;
+    }
+    let held = Held::new(&session.store, session.is_behind());
+    let together = session.presence.is_plain();
+    let (connection, client) = (&mut session.connection, &session.client);
+    let ran = run_all(held, connection, client, spec, verb, &command, together).await;
+    let (first, rest) = match ran {
+        Ran::AtHand(done) => {
+            answer_done(session, spec.name, done);
+            session.note(spec, &command.args, command.count);
+            return Ok(Flow::Immediate);
+        }
+        Ran::Waited(first, rest) => (first, rest),
+    };
+    let begun = session.begun;
+    answer(session, spec.name, first).await?;
+    session.note(spec, &command.args, command.count);
+    for ((spec, _, command), outcome) in rest {
+        session.begun = begun;
+        answer(session, spec.name, outcome).await?;
+        session.note(spec, &command.args, command.count);
+    }
+    Ok(Flow::Continue)
+}
+
+/// Runs a command of which an argument is still in the socket.
+async fn run_large<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &'static Spec,
+    verb: ValueVerb,
+    command: Command,
+) -> Result<Flow, Error> {
+    // What was before is to be seen in the metrics.
+    session.tell();
+    let is_behind = session.is_behind();
+    let (args, count) = (command.args.clone(), command.count);
+    let (state, client) = (&session.state, &session.client);
+    let (store, connection) = (&session.store, &mut session.connection);
+    let running = async {
+        let taken = large_keys::take(connection, spec.keys, command).await?;
+        let command = match taken {
+            Ok(command) => command,
+            Err(refused) => return Ok(Outcome::Done(Done::refused(refused, None))),
+        };
+        match verb {
+            ValueVerb::Set(form) if set::is_value_large(form, &command) => {
+                let received = set::receive(store, connection, spec.name, form, command);
+                let received = received.await?.and_then(|received| {
+                    permit::check(state, client, &received.call(spec.name))?;
+                    Ok(received)
+                });
+                return Ok(match received {
+                    Ok(received) => received.commit(store).await,
+                    Err(refused) => Outcome::Done(Done::refused(refused, None)),
+                });
+            }
+            ValueVerb::MSet(form) if command.large.is_some() => {
+                let received = mset::receive(store, connection, spec.name, form, command);
+                let received = received.await?.and_then(|received| {
+                    permit::check(state, client, &received.call(spec.name))?;
+                    Ok(received)
+                });
+                return Ok(match received {
+                    Ok(received) => received.commit(store).await,
+                    Err(refused) => Outcome::Done(Done::refused(refused, None)),
+                });
+            }
+            _ => {}
+        }
+        let Some(args) = connection.whole(command).await? else {
+            let refused = Done::refused(ErrorReply::ARGUMENTS_TOO_LONG, None);
+            return Ok(Outcome::Done(refused));
+        };
+        if let Err(refused) = permit::check(state, client, &args) {
+            return Ok(Outcome::Done(Done::refused(refused, None)));
+        };
+        let held = Held::new(store, is_behind);
+        Ok(finish(held, begin(held, spec, verb, &args).await).await)
+    };
+    match running.await {
+        Ok(outcome) => {
+            answer(session, spec.name, outcome).await?;
+            session.note(spec, &args, count);
+        }
+        Err(error) => {
+            session.result = CommandResult::Error;
+            session.answered(spec.name);
+            return Err(error);
+        }
+    }
+    Ok(Flow::Continue)
+}
+
+/// What comes of a command, and of those that were run with it.
+enum Ran<S: Store> {
+    /// It took no wait.
+    AtHand(Done),
+    Waited(Outcome<S>, Vec<(Received, Outcome<S>)>),
+}
+
+/// A command that was received behind another.
+type Received = (&'static Spec, ValueVerb, Command);
+
+async fn run_all<S: Store, R: Input, W: Output>(
+    held: Held<'_, S>,
+    connection: &mut Connection<R, W>,
+    client: &Client,
+    spec: &'static Spec,
+    verb: ValueVerb,
+    command: &Command,
+    together: bool,
+) -> Ran<S> {
+    let mut beginning = pin!(begin(held, spec, verb, &command.args));
+    let begun = match poll!(beginning.as_mut()) {
+        Poll::Ready(Begun::Done(done)) => return Ran::AtHand(done),
+        Poll::Ready(begun) => Some(begun),
+        Poll::Pending => None,
+    };
+    // What is large is sent before anything else is waited for.
+    let is_large = |readable: &Readable<S>| !held.store.is_small(readable.value_size());
+    let is_alone = !together
+        || !is_on_keys(spec, command)
+        || matches!(&begun, Some(Begun::Read(readable)) if is_large(readable));
+    let mut first = pin!(async {
+        let begun = match begun {
+            Some(begun) => begun,
+            None => beginning.await,
+        };
+        finish(held, begun).await
+    });
+    if is_alone || !connection.is_ready() {
+        return Ran::Waited(first.as_mut().await, Vec::new());
+    }
+    let others = others(connection, client, spec, &command.args);
+    let rest = others.iter().map(async |(spec, verb, command)| {
+        let begun = begin(held, spec, *verb, &command.args).await;
+        finish(held, begun).await
+    });
+    let (first, rest) = join(first, join_all(rest)).await;
+    Ran::Waited(first, others.into_iter().zip(rest).collect())
+}
+
+/// The commands behind one that have been received, and of which none could see what another does.
+fn others<R: Input, W: Output>(
+    connection: &mut Connection<R, W>,
+    client: &Client,
+    spec: &Spec,
+    args: &[Bytes],
+) -> Vec<Received> {
+    let mut others = Vec::new();
+    let mut batch = Batch::default();
+    batch.takes(spec, args);
+    while let Some(command) = connection.ready() {
+        let spec = command.args.first().and_then(|name| table::find(name));
+        let other = spec.and_then(|spec| Some((spec, verb(spec)?)));
+        let other = other.filter(|(spec, _)| {
+            is_on_keys(spec, &command)
+                && client.account.may(&command.args).is_ok()
+                && batch.takes(spec, &command.args)
+        });
+        let Some((spec, verb)) = other else {
+            connection.put_back(command);
+            break;
+        };
+        others.push((spec, verb, command));
+    }
+    others
+}
+
+/// Queues a reply, and reports it to the observer.
+fn answer_done<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    name: &'static str,
+    done: Done,
+) {
+    (session.result, session.moved, session.hit) = (CommandResult::Ok, done.moved, done.hit);
+    session.answer(done.answer);
+    session.answered(name);
+}
+
+/// Replies, and reports that to the observer.
+pub(crate) async fn answer<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    name: &'static str,
+    outcome: Outcome<S>,
+) -> Result<(), Error> {
+    match outcome {
+        Outcome::Done(done) => {
+            answer_done(session, name, done);
+            Ok(())
+        }
+        Outcome::Value { value, moved, hit } => {
+            let record = CommandRecord {
+                name,
+                result: CommandResult::Ok,
+                hit,
+                bytes: moved,
+                elapsed: Duration::ZERO,
+            };
+            session.send_value(value, record).await
+        }
+    }
+}

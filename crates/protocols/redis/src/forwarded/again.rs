@@ -1,0 +1,305 @@
+//! Whether a command may be run that another proxy was sent, and did not answer.
+//!
+//! One that changes keys may if it was not run: so it is if none of them has been changed since it was
+//! sent. The front tells the last commit before that, and the store knows the rest. This command may
+//! have made any later change, so the proxy answers that the outcome is unknown.
+//!
+//! Nor may a command that could see what a command [behind it](super::ahead) has done.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use infinicache_cache::Database;
+use infinicache_host::{fail_point, hash::HashSet};
+use infinicache_resp::Command;
+use infinicache_wire::Version;
+
+use super::{
+    super::{
+        error_reply::ErrorReply,
+        session::RedisSession,
+        store::{KeyHistory, Store, StoredValue},
+        table,
+    },
+    ahead::{ChangesAhead, KeyEffect},
+};
+use crate::{
+    commands::{keys::rename, strings::set, transaction},
+    dispatch::outcome::{Done, Outcome},
+    table::{
+        key_flags,
+        spec::{PubSubVerb, Spec, TransactionVerb, ValueVerb, Verb, admits},
+    },
+    value::read,
+};
+
+/// The proxy cannot tell whether it was run.
+pub(super) const IN_DOUBT: ErrorReply = ErrorReply::text(
+    "INDOUBT the proxy was lost before it answered: the command may have been done, or not",
+);
+
+/// What is to be done with a command.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Repeat {
+    /// It was not run, or may be run twice.
+    Run,
+    /// It was run: a `SET` whose value is there.
+    Done,
+    InDoubt,
+}
+
+/// What a command does that is not the same if it is done twice.
+enum Effect {
+    Nothing,
+    /// It changes these keys.
+    Keys(Vec<ChangedKey>),
+    /// Others may see it.
+    Anything,
+}
+
+/// A key that a command changes.
+struct ChangedKey {
+    place: (Database, Bytes),
+    effect: KeyEffect,
+}
+
+/// Whether a command with this effect on a key was not run, if this has become of the key since.
+fn was_not_run(effect: KeyEffect, history: KeyHistory) -> bool {
+    match history {
+        KeyHistory::Untouched => true,
+        KeyHistory::Dated => !effect.is_dated,
+        KeyHistory::Absent => !effect.is_dated && !effect.is_removed,
+        KeyHistory::Changed | KeyHistory::ChangedAndDated => false,
+    }
+}
+
+/// Notes what a command changes that the front is about to repeat.
+pub(super) fn announce(ahead: &mut ChangesAhead, position: u64, words: &[Bytes]) {
+    let Some(name) = words.first() else {
+        return ahead.announce_any(position);
+    };
+    let may_change_keys =
+        |spec: &&Spec| admits(spec.arity, words.len()) && !matches!(spec.verb, Verb::PubSub(_));
+    let Some(spec) = table::find(name).filter(may_change_keys) else {
+        return;
+    };
+    match effect_of_one(Database::default(), spec, words, false) {
+        Effect::Nothing => {}
+        Effect::Keys(keys) => keys
+            .iter()
+            .for_each(|key| ahead.announce(position, &key.place.1, key.effect)),
+        Effect::Anything => ahead.announce_any(position),
+    }
+}
+
+/// Decides that for the next command, which was sent to another proxy after the commit `since`.
+pub(super) async fn decide<S: Store, R, W>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+    since: Version,
+) -> Repeat {
+    let keys = match effect(session, spec, command) {
+        _ if fail_point("at_most_once") => return Repeat::Run,
+        Effect::Nothing => Vec::new(),
+        Effect::Keys(keys) => keys,
+        Effect::Anything => return Repeat::InDoubt,
+    };
+    for changed in &keys {
+        let front = session.front.as_ref();
+        if front.is_some_and(|front| front.settled.contains(&changed.place)) {
+            continue;
+        }
+        let (database, key) = &changed.place;
+        let store = session.store.select(*database);
+        let history = store.history(key, since).await;
+        if !was_not_run(changed.effect, history) {
+            if !session.is_known() || session.client.account.may(&command.args).is_err() {
+                return Repeat::InDoubt;
+            }
+            return Box::pin(compare(&store, spec, command, since)).await;
+        }
+    }
+    if sees_ahead(session, spec, command, &keys, since).await {
+        return Repeat::InDoubt;
+    }
+    if let Some(front) = &mut session.front {
+        front
+            .settled
+            .extend(keys.into_iter().map(|changed| changed.place));
+    }
+    Repeat::Run
+}
+
+/// Whether a command, which changes the keys `changed`, could see what one behind it has done.
+async fn sees_ahead<S: Store, R, W>(
+    session: &mut RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+    changed: &[ChangedKey],
+    since: Version,
+) -> bool {
+    let Some(keys) = read_keys(session, spec, command) else {
+        return session.front.as_ref().is_some_and(|it| it.ahead.has_any());
+    };
+    let here = session.store.database();
+    let changed: HashSet<&Bytes> = changed.iter().map(|it| &it.place.1).collect();
+    for key in keys {
+        let front = session.front.as_ref();
+        let front = front.filter(|front| !front.settled.contains(&(here, key.clone())));
+        let Some(mut effect) = front.and_then(|front| front.ahead.of(&key)) else {
+            continue;
+        };
+        // Of `INCR k; EXPIRE k 60` neither was run if the key has no value.
+        effect.is_dated &= !changed.contains(&key);
+        if !was_not_run(effect, session.store.history(&key, since).await) {
+            return true;
+        }
+    }
+    false
+}
+
+/// The keys on which a command depends; `None` if those are all.
+fn read_keys<S: Store, R, W>(
+    session: &RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+) -> Option<Vec<Bytes>> {
+    use ValueVerb::{AllKeys, DbSize, RandomKey, Scan};
+    let of = |spec: &Spec, args: &[Bytes]| {
+        let keys: Vec<Bytes> = spec.keys.among(args).cloned().collect();
+        let is_of_all = matches!(spec.verb, Verb::Values(AllKeys | DbSize | RandomKey | Scan));
+        (!is_of_all).then_some(keys)
+    };
+    match spec.verb {
+        Verb::Transaction(TransactionVerb::Exec) => {
+            let calls = session.transaction.calls();
+            let keys: Option<Vec<_>> = calls.map(|(spec, args)| of(spec, &args)).collect();
+            keys.map(|keys| keys.concat())
+        }
+        Verb::Values(_) | Verb::Eval(_)
+            if !session.transaction.is_begun() && admits(spec.arity, command.count) =>
+        {
+            of(spec, &command.args)
+        }
+        _ => Some(Vec::new()),
+    }
+}
+
+/// What others see if it is done twice.
+fn effect<S: Store, R, W>(
+    session: &RedisSession<S, R, W>,
+    spec: &Spec,
+    command: &Command,
+) -> Effect {
+    let here = session.store.database();
+    let is_exec = spec.verb == Verb::Transaction(TransactionVerb::Exec);
+    if is_exec && session.transaction.is_refused() {
+        // The proxy before may have had the command that this one lacks.
+        return Effect::Anything;
+    }
+    if is_exec {
+        return effect_of_all(here, session.transaction.calls());
+    }
+    let is_queued = session.transaction.is_begun() && !transaction::is_run_at_once(spec);
+    if is_queued || !admits(spec.arity, command.count) {
+        return Effect::Nothing;
+    }
+    effect_of_one(here, spec, &command.args, command.large.is_some())
+}
+
+fn effect_of_all<'a>(
+    here: Database,
+    calls: impl Iterator<Item = (&'a Spec, Cow<'a, [Bytes]>)>,
+) -> Effect {
+    let mut all = Vec::new();
+    for (spec, args) in calls {
+        if spec.verb == Verb::Select {
+            return Effect::Anything;
+        }
+        match effect_of_one(here, spec, &args, false) {
+            Effect::Nothing => {}
+            Effect::Keys(keys) => all.extend(keys),
+            Effect::Anything => return Effect::Anything,
+        }
+    }
+    Effect::Keys(all)
+}
+
+fn effect_of_one(here: Database, spec: &Spec, args: &[Bytes], is_cut: bool) -> Effect {
+    let verb = match spec.verb {
+        Verb::Eval(form) if !form.is_read_only => return Effect::Anything,
+        Verb::PubSub(PubSubVerb::Publish | PubSubVerb::ShardPublish) => return Effect::Anything,
+        Verb::Smart(_) => return Effect::Anything,
+        Verb::Values(verb) if spec.writes() => verb,
+        _ => return Effect::Nothing,
+    };
+    let is_known = args.len() > 1 && (!is_cut || matches!(verb, ValueVerb::Set(_)));
+    if !is_known || matches!(verb, ValueVerb::Flush(_)) {
+        return Effect::Anything;
+    }
+    let [first, others] = key_flags::of(spec, args);
+    let uses = std::iter::once(first).chain(std::iter::repeat(others));
+    let keys = spec.keys.among(args).zip(uses);
+    let changed = keys.filter(|(_, using)| !using.starts_with("RO"));
+    let is_dated = matches!(
+        verb,
+        ValueVerb::Expire(..) | ValueVerb::Persist | ValueVerb::GetEx
+    );
+    let changed = changed.map(|(key, using)| ChangedKey {
+        place: (here, key.clone()),
+        effect: KeyEffect {
+            is_removed: using.ends_with("delete") || verb == ValueVerb::Move,
+            is_dated,
+        },
+    });
+    let mut keys: Vec<ChangedKey> = changed.collect();
+    if matches!(verb, ValueVerb::Copy | ValueVerb::Move) {
+        let elsewhere = rename::elsewhere(here, args).into_iter();
+        keys.extend(elsewhere.map(|place| ChangedKey {
+            place,
+            effect: KeyEffect::default(),
+        }));
+    }
+    Effect::Keys(keys)
+}
+
+/// The key of a command has been changed since. If the value that it sets is there, to set it
+/// again changes nothing but its expiry. That is one step with the comparison, or it would undo
+/// what another client sets in between.
+async fn compare<S: Store>(store: &S, spec: &Spec, command: &Command, since: Version) -> Repeat {
+    let Verb::Values(ValueVerb::Set(form)) = spec.verb else {
+        return Repeat::InDoubt;
+    };
+    let store = &store.hold(&command.args[1..2]).await;
+    if store.history(&command.args[1], since).await == KeyHistory::ChangedAndDated {
+        // To set the value again would undo what a proxy has acknowledged to another client.
+        return Repeat::InDoubt;
+    }
+    let Ok(Some(found)) = store.find(&command.args[1]).await else {
+        return Repeat::InDoubt;
+    };
+    if let Some(reference) = &command.reference {
+        let is_it = command.count == 3 && store.is_sent(&found, reference);
+        return if is_it { Repeat::Done } else { Repeat::InDoubt };
+    }
+    let set = match set::parse(spec.name, form, &command.args, store.now()) {
+        Ok(set) if command.large.is_none() => set,
+        _ => return Repeat::InDoubt,
+    };
+    let Some(value) = set.blind_value() else {
+        return Repeat::InDoubt;
+    };
+    let is_there = found.size() == value.len() as u64
+        && matches!(read::all(store, found).await, Ok(Some(there)) if there == value);
+    if is_there
+        && matches!(
+            set.run(store).await,
+            Outcome::Done(Done { answer: Ok(_), .. })
+        )
+    {
+        Repeat::Done
+    } else {
+        Repeat::InDoubt
+    }
+}

@@ -1,0 +1,86 @@
+//! ```text
+//! IC.PEER [proof]
+//! ```
+//!
+//! A process that knows the pool's secret may do all that a front does, without being a user: the
+//! proxy gives it a challenge, and it answers with a [proof](infinicache_wire::front::prove).
+
+use bytes::Bytes;
+use infinicache_host::random;
+use infinicache_wire::{Secret, front};
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::super::error_reply::{Answer, ErrorReply};
+use crate::session::reply::{bulk, ok};
+
+const REFUSED: ErrorReply = ErrorReply::text("WRONGPASS that is no proof of the pool's secret");
+
+/// Whether a connection is that of a process which knows the secret.
+#[derive(Debug, Default)]
+pub(crate) struct Proof {
+    challenge: Option<String>,
+    pub(super) is_given: bool,
+    /// Whether there is nothing else for those without one.
+    pub(super) is_needed: bool,
+}
+
+impl Proof {
+    /// Whether nothing may be done before it is given.
+    pub(super) fn is_missing(&self) -> bool {
+        self.is_needed && !self.is_given
+    }
+
+    /// Answers with a challenge, or looks whether this is the proof for it.
+    pub(super) fn ask(&mut self, secret: Option<&Secret>, given: Option<&Bytes>) -> Answer {
+        let secret = secret.ok_or(REFUSED)?;
+        let Some(given) = given else {
+            return self.challenge();
+        };
+        let challenge = self.challenge.take().ok_or(REFUSED)?;
+        let given = str::from_utf8(given).map_err(|_| REFUSED)?;
+        if !front::is_proof(secret, challenge.as_bytes(), given) {
+            return Err(REFUSED);
+        }
+        self.is_given = true;
+        Ok(ok())
+    }
+
+    fn challenge(&mut self) -> Result<BytesFrame, ErrorReply> {
+        let mut bytes = [0; 16];
+        let text = "ERR there are no random numbers for a challenge";
+        random::fill(&mut bytes).map_err(|_| ErrorReply::text(text))?;
+        let challenge: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let answer = bulk(&challenge);
+        self.challenge = Some(challenge);
+        Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_counts_once_and_for_its_own_challenge() {
+        let secret = Secret::new(b"the secret of the pool").unwrap();
+        let mut proof = Proof::default();
+        let challenge = |proof: &mut Proof| match proof.ask(Some(&secret), None) {
+            Ok(BytesFrame::BulkString(challenge)) => challenge,
+            other => panic!("{other:?}"),
+        };
+        let first = challenge(&mut proof);
+        let given = Bytes::from(front::prove(&secret, &first));
+        assert!(proof.ask(Some(&secret), Some(&"nonsense".into())).is_err());
+        assert!(
+            proof.ask(Some(&secret), Some(&given)).is_err(),
+            "it is over"
+        );
+        assert_ne!(challenge(&mut proof), first);
+        assert!(proof.ask(Some(&secret), Some(&given)).is_err());
+        assert!(!proof.is_given);
+        let second = challenge(&mut proof);
+        let given = Bytes::from(front::prove(&secret, &second));
+        assert!(proof.ask(Some(&secret), Some(&given)).is_ok() && proof.is_given);
+        assert!(proof.ask(None, None).is_err());
+    }
+}

@@ -1,0 +1,355 @@
+//! One command in its turn, with what a front asks for besides.
+//!
+//! Some commands are the front's own, and are answered with [marks](infinicache_wire::front::Mark) or
+//! not at all: those that restore a session, and those that say something of the next command. No
+//! client can call them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use infinicache_connection::{Error, Input, Output};
+use infinicache_host::clock;
+use infinicache_resp::Command;
+use infinicache_wire::front::{FrontCommand, Mark};
+use tokio::time;
+
+use super::{
+    super::{dispatch, error_reply::ErrorReply, session::RedisSession, store::Store, table},
+    again,
+    again::Repeat,
+    description,
+    link::mark,
+};
+use crate::{
+    acl::accounts::Accounts,
+    commands::{connection::auth, server::config},
+    notify::message::Message,
+    session::{
+        presence::ReplyMode,
+        reply::{Flow, ok},
+    },
+    stats::observe::CommandResult,
+    table::spec::{Spec, TransactionVerb, Verb},
+};
+
+/// How long the commands of a front wait for this proxy to know what there is, and for it to know
+/// that it leads, before the front has to look for another.
+const LOADING: Duration = Duration::from_secs(5);
+const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
+
+/// How often it is looked whether that is so.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// Runs one command and queues its reply.
+///
+/// # Errors
+///
+/// When the connection cannot go on.
+pub(crate) async fn run<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    command: Command,
+) -> Result<Flow, Error> {
+    if is_own(session, &command) {
+        return run_own(session, command).await;
+    }
+    if session.proof.is_missing() {
+        return Ok(Flow::HangUp);
+    }
+    let Some(front) = &mut session.front else {
+        return dispatch::run(session, command).await;
+    };
+    if front.is_restoring {
+        return restore(session, command).await;
+    }
+    let again = front.again.take();
+    if again.is_some() {
+        front.ahead.advance();
+    } else if !front.settled.is_empty() {
+        front.settled.clear();
+    }
+    front.is_running = true;
+    let spec = command.args.first().and_then(|name| table::find(name));
+    if spec.is_some_and(needs_pool)
+        && session.store.is_open().await.is_err()
+        && !opens(session).await?
+    {
+        session.connection.put_back(command);
+        return Ok(Flow::Away);
+    }
+    if session.presence.hub.pause.is_on() {
+        tell_earlier(session);
+    }
+    let repeat = match (spec, again) {
+        (Some(spec), Some(since)) => again::decide(session, spec, &command, since).await,
+        _ => Repeat::Run,
+    };
+    let flow = match repeat {
+        Repeat::Run => dispatch::run(session, command).await?,
+        answered => answer(session, spec, &command, answered).await?,
+    };
+    let is_of_values = spec.is_some_and(|spec| matches!(spec.verb, Verb::Values(_) | Verb::Ping));
+    follow(session, !is_of_values);
+    Ok(flow)
+}
+
+/// The front is to be told what the command has changed.
+fn follow<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, may_matter: bool) {
+    let is_silent = session.presence.replies != ReplyMode::On;
+    let was_silent = session.front.as_ref().is_some_and(|front| front.is_silent);
+    // What was said of the next command is over after it.
+    let is_over = is_silent || was_silent || session.presence.tracking.is_some();
+    let described = (may_matter || is_over).then(|| description::describe(session));
+    let is_begun = session.transaction.is_begun();
+    let taken = session.connection.taken();
+    if let Some(front) = &mut session.front {
+        front.is_running = false;
+        front.is_silent = is_silent;
+        front.queues(is_begun, taken);
+        if let Some(described) = described {
+            front.describe(described);
+        }
+    }
+}
+
+/// Answers a command without running it.
+async fn answer<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    spec: Option<&'static Spec>,
+    command: &Command,
+    repeat: Repeat,
+) -> Result<Flow, Error> {
+    if command.large.is_some() {
+        session.connection.discard_rest().await?;
+    }
+    session.forget_result();
+    match repeat {
+        Repeat::Done => session.answer(Ok(ok().into())),
+        _ => session.refuse(again::IN_DOUBT),
+    }
+    session.answered(spec.map_or("unknown", |spec| spec.name));
+    if spec.is_some_and(|spec| spec.verb == Verb::Transaction(TransactionVerb::Exec)) {
+        session.transaction = Default::default();
+    }
+    session.presence.end_command(false);
+    Ok(Flow::Continue)
+}
+
+/// Runs a command that restores a session: it is not answered.
+async fn restore<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    command: Command,
+) -> Result<Flow, Error> {
+    let spec = command.args.first().and_then(|name| table::find(name));
+    if spec.is_some_and(needs_pool)
+        && session.store.is_open().await.is_err()
+        && !opens(session).await?
+    {
+        return Ok(Flow::Away);
+    }
+    let queued = session.connection.replies().take_all();
+    Box::pin(dispatch::run(session, command)).await?;
+    *session.connection.replies() = queued;
+    session.connection.replies().protocol = session.client.protocol;
+    let (is_begun, taken) = (session.transaction.is_begun(), session.connection.taken());
+    if let Some(front) = &mut session.front {
+        front.queues(is_begun, taken);
+        // What was refused in a transaction has been refused before, and `EXEC` will be.
+        front.has_failed |= session.result != CommandResult::Ok && !is_begun;
+    }
+    Ok(Flow::Continue)
+}
+
+/// Whether what a command does depends on what this proxy knows of the pool.
+fn needs_pool(spec: &Spec) -> bool {
+    use TransactionVerb::{Exec, Watch};
+    spec.needs_values() || matches!(spec.verb, Verb::Eval(_) | Verb::Transaction(Exec | Watch))
+}
+
+/// Tells the front of the commands before the one that is being run, which may take long.
+fn tell_earlier<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) {
+    let committed = session.store.committed();
+    if let Some(front) = &mut session.front
+        && !front.is_restoring
+    {
+        front.tell(&mut session.connection, 1, committed);
+    }
+}
+
+/// Waits until the store may answer; whether it may.
+async fn opens<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+) -> Result<bool, Error> {
+    tell_earlier(session);
+    session.send_all_replies().await?;
+    let begun = clock::now();
+    loop {
+        let timeout = match session.store.is_open().await {
+            Ok(()) => return Ok(true),
+            Err(refused) if refused == ErrorReply::OUT_OF_TOUCH => OUT_OF_TOUCH,
+            Err(_) => LOADING,
+        };
+        if clock::now() - begun >= timeout {
+            return Ok(false);
+        }
+        time::sleep(LOOK).await;
+    }
+}
+
+/// Whether a command is the front's own. Its prefix is that of no command of Redis.
+fn is_own<S: Store, R, W>(session: &RedisSession<S, R, W>, command: &Command) -> bool {
+    let Some(name) = command.args.first().filter(|name| name.starts_with(b"IC.")) else {
+        return false;
+    };
+    let is_restoring = session.front.as_ref().map(|front| front.is_restoring);
+    let is = |own: &str| **name == *own.as_bytes();
+    match is_restoring {
+        None => is(FrontCommand::PEER),
+        // What follows `MULTI` is the client's.
+        Some(true) if session.transaction.is_begun() => is(FrontCommand::BEGIN),
+        Some(true) => FrontCommand::RESTORING.into_iter().any(is),
+        Some(false) => is(FrontCommand::AGAIN),
+    }
+}
+
+async fn run_own<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    command: Command,
+) -> Result<Flow, Error> {
+    let words = session.connection.whole(command).await?;
+    let Some(command) = words.as_deref().and_then(FrontCommand::parse) else {
+        return Ok(Flow::Close);
+    };
+    match command {
+        FrontCommand::Peer(proof) => prove(session, proof.as_ref()),
+        FrontCommand::User(name) => log_in(session, &name),
+        FrontCommand::Certificate(name) => log_in_by_certificate(session, &name),
+        FrontCommand::Since { key, stamp } => {
+            let place = (session.store.database(), key);
+            session.transaction.continue_from(&place, &stamp);
+        }
+        FrontCommand::Setting { at, name, value } => restore_setting(session, at, name, value),
+        FrontCommand::Account {
+            at,
+            base,
+            name,
+            rules,
+        } => {
+            let (changes, accounts) = (&session.state.runtime_changes, session.state.accounts());
+            let is_restored =
+                is_peer(session) && changes.restore_user(accounts, at, &base, &name, &rules);
+            fail_unless(session, is_restored);
+        }
+        FrontCommand::Missed => session.transaction.miss(),
+        FrontCommand::Ahead { position, words } => {
+            if let Some(front) = &mut session.front {
+                again::announce(&mut front.ahead, position, &words);
+            }
+        }
+        FrontCommand::Again(since) => {
+            if let Some(front) = &mut session.front {
+                front.pass_over();
+                front.again = Some(since);
+            }
+        }
+        FrontCommand::Begin => return Ok(begin(session)),
+    }
+    Ok(Flow::Continue)
+}
+
+fn prove<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    given: Option<&Bytes>,
+) {
+    session.forget_result();
+    let secret = session.state.secret.as_ref();
+    let answer = session.proof.ask(secret, given);
+    if session.proof.is_given {
+        session.client.account = Accounts::of_peer();
+        session.client.is_known = true;
+    }
+    session.answer(answer.map(Into::into));
+    session.answered("ic.peer");
+}
+
+fn log_in<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>, name: &Bytes) {
+    let is_known = is_peer(session) && auth::log_in_by_name(session, name);
+    fail_unless(session, is_known);
+}
+
+/// Applies a parameter if the front or the session's user may. It is enough if another session has.
+fn restore_setting<S: Store, R, W>(
+    session: &mut RedisSession<S, R, W>,
+    at: u64,
+    name: Bytes,
+    value: Bytes,
+) {
+    let call = ["CONFIG".into(), "SET".into(), name, value];
+    let may = is_peer(session) || session.is_known() && session.client.account.may(&call).is_ok();
+    let set = || may.then(|| config::set(&session.state, &call[2..]).ok())?;
+    let is_restored = session
+        .state
+        .runtime_changes
+        .restore_setting(at, &call[2], set);
+    fail_unless(session, is_restored);
+}
+
+/// Returns whether a front that knows the pool's secret is restoring the session.
+fn is_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> bool {
+    session.front.as_ref().is_some_and(|front| front.is_peer)
+}
+
+/// Makes the session end instead of begin if a part of it could not be restored.
+fn fail_unless<S: Store, R, W>(session: &mut RedisSession<S, R, W>, is_restored: bool) {
+    if let Some(front) = &mut session.front {
+        front.has_failed |= !is_restored;
+    }
+}
+
+/// A front knows by the client's certificate which user it is.
+fn log_in_by_certificate<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    name: &Bytes,
+) {
+    if is_peer(session) {
+        auth::log_in_by_certificate(session, &String::from_utf8_lossy(name));
+    }
+}
+
+/// The client's commands follow, if its session could be restored.
+fn begin<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) -> Flow {
+    let taken = session.connection.taken();
+    let described = description::describe(session);
+    let is_silent = session.presence.replies != ReplyMode::On;
+    let Some(front) = &mut session.front else {
+        return Flow::Close;
+    };
+    if front.has_failed {
+        return Flow::Close;
+    }
+    front.begin(taken);
+    front.describe(described);
+    front.is_silent = is_silent;
+    if session.presence.tracking.is_some() {
+        // No proxy has told the client which keys changed meanwhile.
+        session.presence.client.send(Message::Invalidated {
+            keys: None,
+            is_of_other: false,
+        });
+    }
+    Flow::Continue
+}
+
+/// Tells the front how the connection ends, behind what was answered.
+pub(crate) fn leave<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    is_over: bool,
+) {
+    let committed = session.store.committed();
+    if let Some(front) = &mut session.front {
+        if !front.is_restoring {
+            front.tell(&mut session.connection, 0, committed);
+        }
+        let end = if is_over { Mark::End } else { Mark::Away };
+        mark(session.connection.replies(), &end);
+    }
+}

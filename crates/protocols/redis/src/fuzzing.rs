@@ -1,0 +1,94 @@
+//! What the proxy reads of bytes from outside, as the fuzz targets see it.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use infinicache_connection::{Connection, Error, Timeouts};
+use tokio::{
+    io::{AsyncReadExt, DuplexStream, duplex},
+    runtime, time,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Flow, Next, RedisSession, ServerContext,
+    fake::{FakeObserver, FakeStore},
+    pattern,
+    pattern::Case,
+};
+use crate::{acl::acl_text::AclText, commands::keys::rdb};
+
+/// How long a session may take: a script may go on for ever, and a pause last as long.
+const LONGEST: Duration = Duration::from_millis(500);
+
+/// Bytes that may be sent to a client that does not read.
+const MOST: usize = 64 << 20;
+
+/// What the server sends to a client that sends `request`, and then nothing more.
+pub fn session(request: &[u8]) -> Vec<u8> {
+    let runtime = runtime::Builder::new_current_thread().enable_time().build();
+    runtime.expect("a runtime").block_on(async {
+        let (ours, mut theirs) = duplex(MOST);
+        let _ = time::timeout(LONGEST, serve(request, ours)).await;
+        let mut sent = Vec::new();
+        let _ = time::timeout(LONGEST, theirs.read_to_end(&mut sent)).await;
+        sent
+    })
+}
+
+async fn serve(request: &[u8], client: DuplexStream) {
+    let state = ServerContext::new(FakeStore::default(), Arc::new(FakeObserver::default()));
+    let timeouts = Timeouts {
+        stall: LONGEST,
+        idle: None,
+    };
+    let connection = Connection::new(request, client, timeouts);
+    let name = String::new;
+    let end = CancellationToken::new();
+    let mut session = RedisSession::new(Arc::new(state), connection, name(), name(), end);
+    match commands(&mut session).await {
+        Err(Error::Protocol(reason)) => session.connection.refuse(reason).await,
+        _ => session.connection.close().await,
+    }
+}
+
+async fn commands(session: &mut RedisSession<FakeStore, &[u8], DuplexStream>) -> Result<(), Error> {
+    let draining = CancellationToken::new();
+    loop {
+        session.send_replies().await?;
+        let flow = match session.next(&draining).await? {
+            Next::Command(command, _) => super::run(session, command).await?,
+            Next::Messages => Flow::Continue,
+            Next::End => return Ok(()),
+        };
+        if !matches!(flow, Flow::Continue | Flow::Immediate) {
+            return Ok(());
+        }
+    }
+}
+
+/// Reads a file of users, and writes them as they are kept.
+pub fn users(text: &[u8]) -> Option<Vec<u8>> {
+    let users = AclText::parse(text).ok()?.users;
+    Some(users.lines().collect::<Vec<_>>().join(&b'\n'))
+}
+
+/// What `DUMP` gives for a text.
+pub fn dump(text: &[u8]) -> Vec<u8> {
+    rdb::write(text)
+}
+
+/// The text that `RESTORE` finds in a payload, if it is not longer than `longest`.
+pub fn restore(payload: Vec<u8>, longest: usize) -> Option<Bytes> {
+    rdb::read(&payload.into(), longest).ok()
+}
+
+/// Adds to a payload what proves that it is whole.
+pub fn seal(payload: &[u8]) -> Vec<u8> {
+    rdb::finish(payload.to_vec())
+}
+
+/// Whether a text fits a pattern of `KEYS`.
+pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
+    pattern::matches(pattern, text, Case::Sensitive)
+}

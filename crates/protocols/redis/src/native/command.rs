@@ -1,0 +1,44 @@
+//! The `IC.*` commands of smart clients, which code and place by themselves.
+//! [`infinicache_wire::control`] gives their grammar and meaning; [`super::control`] runs them.
+
+use bytes::Bytes;
+use infinicache_wire::control::{CommandError, ControlCommand};
+use redis_protocol::resp2::types::BytesFrame;
+
+use crate::{
+    arguments::key,
+    commands::strings::set_options::dated,
+    error_reply::ErrorReply,
+    session::reply::{Flow, ok},
+    store::Store,
+};
+
+pub(crate) async fn run<S: Store>(
+    store: &S,
+    owned: &mut S::Resources,
+    args: &[Bytes],
+) -> Result<(BytesFrame, Flow), ErrorReply> {
+    let mut command = ControlCommand::parse(args)?;
+    match &mut command {
+        ControlCommand::Open { key: name, .. } | ControlCommand::Locate { key: name, .. } => {
+            key(name)?;
+        }
+        ControlCommand::Commit { terms, .. } => *terms = dated(*terms, store.now())?,
+        ControlCommand::Link => {
+            return Ok((ok(), Flow::Takeover));
+        }
+        _ => {}
+    }
+    Ok((store.control(owned, command).await?, Flow::Continue))
+}
+
+impl From<CommandError> for ErrorReply {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::NotAWrite => Self::text("ERR not the id of a write"),
+            CommandError::Terms(error) => error.into(),
+            // The table of commands has seen to it.
+            CommandError::Unknown | CommandError::Arity => Self::SYNTAX,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Runs the `IC.*` commands of smart clients. [`infinicache_wire::control`] defines their syntax
+//! and replies.
+
+use bytes::Bytes;
+use infinicache_cache::{ConnectionResources, Keyspace, Location};
+use infinicache_wire::control::{ControlCommand, Located};
+use redis_protocol::resp2::types::BytesFrame;
+use serde::Serialize;
+
+use crate::Answer;
+
+/// The reply to `IC.LOCATE`, with the field that `ttl_ms` replaced.
+#[derive(Serialize)]
+struct LocatedWithExpiry {
+    #[serde(flatten)]
+    located: Located,
+    /// When the value expires, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+}
+
+/// Runs `command` for a connection that owns the writes and leases in `owned`.
+pub(crate) async fn run(
+    keyspace: &Keyspace,
+    owned: &mut ConnectionResources,
+    command: ControlCommand,
+) -> Answer {
+    match command {
+        ControlCommand::Nodes => document(&keyspace.pool_status()),
+        ControlCommand::Open {
+            key,
+            size,
+            proposal,
+            direct,
+            blind,
+        } => {
+            let opening = keyspace.open_write(owned, &key, size, blind, &proposal, direct);
+            document(&opening.await?)
+        }
+        ControlCommand::Reserve { write, bytes } => {
+            let reserved = keyspace.reserve(write, bytes).await?;
+            Ok(BytesFrame::Integer(reserved.try_into().unwrap_or(i64::MAX)))
+        }
+        ControlCommand::Replace {
+            write,
+            index,
+            direct,
+        } => document(&keyspace.replace_member(write, index, direct).await?),
+        ControlCommand::Commit { write, size, terms } => {
+            document(&keyspace.commit_write(write, size, &terms).await?)
+        }
+        ControlCommand::Abort { write } => {
+            keyspace.abort_write(write);
+            ok()
+        }
+        ControlCommand::Locate {
+            key, peek: true, ..
+        } => location(keyspace.peek_location(&key).await?),
+        ControlCommand::Locate { key, direct, .. } => {
+            location(keyspace.locate(owned, &key, direct).await?)
+        }
+        ControlCommand::Release { lease } => {
+            keyspace.release_lease(lease);
+            ok()
+        }
+        ControlCommand::ReleaseWrite { write } => {
+            owned.release_one_of(write);
+            ok()
+        }
+        // The relay takes over the connection after this reply.
+        ControlCommand::Link => ok(),
+    }
+}
+
+fn location(found: Option<Location>) -> Answer {
+    let Some(Location {
+        located,
+        expires_at,
+    }) = found
+    else {
+        return Ok(BytesFrame::Null);
+    };
+    document(&LocatedWithExpiry {
+        located,
+        expires_at,
+    })
+}
+
+fn ok() -> Answer {
+    Ok(BytesFrame::SimpleString("OK".into()))
+}
+
+fn document(document: &impl Serialize) -> Answer {
+    Ok(BytesFrame::BulkString(json(document)))
+}
+
+pub(crate) fn json(document: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(document);
+    json.expect("plain data has a JSON form").into()
+}

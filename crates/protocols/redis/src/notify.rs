@@ -1,0 +1,87 @@
+//! What connections have to do with each other.
+//!
+//! What one has for another waits in the other's inbox, which is bounded, until that can send it:
+//!
+//! ```text
+//! PUBLISH     ─▶ channels     ─┐
+//! a key       ─▶ tracked keys ─┼─▶ inbox of a client ─▶ its connection
+//!             ─▶ key events   ─┤
+//! any command ─▶ monitors     ─┘
+//! ```
+
+pub(crate) mod channels;
+pub(crate) mod clients;
+pub(crate) mod inbox;
+pub(crate) mod key_events;
+pub(crate) mod message;
+pub(crate) mod monitors;
+pub(crate) mod pause;
+mod tracked_keys;
+pub(crate) mod tracking;
+
+use std::sync::{
+    Arc,
+    atomic::{
+        AtomicU64,
+        Ordering::{Acquire, Release},
+    },
+};
+
+use infinicache_cache::key_changes::KeyChanges;
+
+use self::{
+    channels::Channels, clients::ClientRegistry, key_events::KeyEvents, monitors::Monitors,
+    pause::Pause, tracked_keys::TrackedKeys,
+};
+
+/// What connections have to do with each other.
+pub(crate) struct Hub {
+    pub(crate) clients: Arc<ClientRegistry>,
+    pub(crate) channels: Arc<Channels>,
+    pub(crate) key_events: Arc<KeyEvents>,
+    pub(crate) tracked_keys: Arc<TrackedKeys>,
+    pub(crate) monitors: Monitors,
+    pub(crate) pause: Pause,
+    /// Counts changes of users, settings and loaded scripts.
+    changes: AtomicU64,
+}
+
+impl Hub {
+    /// The hub tells clients of these changes of keys.
+    pub(crate) fn new(key_changes: KeyChanges) -> Self {
+        let clients = Arc::<ClientRegistry>::default();
+        let channels = Arc::<Channels>::default();
+        Self {
+            key_events: KeyEvents::new(key_changes.clone(), channels.clone(), clients.clone()),
+            channels,
+            tracked_keys: TrackedKeys::new(key_changes, clients.clone()),
+            clients,
+            monitors: Monitors::default(),
+            pause: Pause::default(),
+            changes: AtomicU64::new(0),
+        }
+    }
+
+    /// Wakes every connection.
+    pub(crate) fn call_all(&self) {
+        for client in self.clients.all() {
+            client.inbox.call();
+        }
+    }
+
+    /// Makes every session check itself against the current users, settings and scripts.
+    pub(crate) fn announce_change(&self) {
+        self.changes.fetch_add(1, Release);
+        self.call_all();
+    }
+
+    /// Returns how many changes have been announced.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Acquire)
+    }
+
+    /// Whether each command is to be looked at before it is run.
+    pub(crate) fn minds_commands(&self) -> bool {
+        self.monitors.are_some() || self.pause.is_on() || self.key_events.are_wanted()
+    }
+}

@@ -1,0 +1,172 @@
+//! ```text
+//! MONITOR
+//! ```
+//!
+//! The client is sent a line for each command that any client runs:
+//!
+//! ```text
+//! +1339518083.107412 [0 127.0.0.1:60866] "SET" "key" "value"
+//! ```
+//!
+//! Passwords are left out, and so are large values, and commands of those who run the server.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+use infinicache_cache::Database;
+use infinicache_host::clock;
+use parking_lot::RwLock;
+
+use super::{
+    super::arguments::word,
+    clients::{ClientEntry, ClientRegistry},
+    message::Message,
+};
+
+/// Subcommands of `CLIENT` that are not told of.
+const OF_OPERATORS: [&str; 6] = ["KILL", "LIST", "NO-EVICT", "PAUSE", "UNBLOCK", "UNPAUSE"];
+
+/// A command that was run.
+#[derive(Debug)]
+pub(crate) struct SeenCommand<'a> {
+    pub(crate) database: Database,
+    /// The address of its client, or `lua` if a script has called it.
+    pub(crate) from: &'a str,
+    pub(crate) args: &'a [Bytes],
+}
+
+/// Who is sent the commands that are run.
+#[derive(Debug, Default)]
+pub(crate) struct Monitors {
+    count: AtomicUsize,
+    clients: RwLock<BTreeMap<u64, Arc<ClientEntry>>>,
+}
+
+impl Monitors {
+    pub(crate) fn add(&self, client: &Arc<ClientEntry>) {
+        self.change(|clients| drop(clients.insert(client.id, client.clone())));
+    }
+
+    pub(crate) fn remove(&self, client: u64) {
+        self.change(|clients| drop(clients.remove(&client)));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<ClientEntry>>)) {
+        let mut clients = self.clients.write();
+        change(&mut clients);
+        self.count.store(clients.len(), Relaxed);
+    }
+
+    pub(crate) fn are_some(&self) -> bool {
+        self.count.load(Relaxed) > 0
+    }
+
+    /// Tells of a command.
+    pub(crate) fn tell(&self, all: &ClientRegistry, command: &SeenCommand) {
+        if is_of_operators(command.args) {
+            return;
+        }
+        let line = all.share(command.line(clock::unix_ms()).into());
+        let clients = self.clients.read();
+        for monitor in clients.values() {
+            monitor.send(Message::Line(line.clone()));
+        }
+    }
+}
+
+fn is_of_operators(args: &[Bytes]) -> bool {
+    let word = |at: usize| args.get(at).map(|arg| word(arg)).unwrap_or_default();
+    match word(0).as_str() {
+        "ACL" | "CONFIG" => !matches!(&*word(1), "CAT" | "GENPASS" | "HELP" | "WHOAMI"),
+        "CLIENT" => OF_OPERATORS.contains(&&*word(1)),
+        "MONITOR" => true,
+        _ => false,
+    }
+}
+
+impl SeenCommand<'_> {
+    fn line(&self, unix_ms: u64) -> String {
+        let (seconds, milliseconds) = (unix_ms / 1000, unix_ms % 1000);
+        let (database, from) = (self.database.number(), self.from);
+        let mut line = format!("+{seconds}.{milliseconds:03}000 [{database} {from}]");
+        let secrets = secrets(self.args);
+        for (index, arg) in self.args.iter().enumerate() {
+            line.push_str(" \"");
+            if secrets.contains(&index) {
+                line.push_str("(redacted)");
+            } else {
+                arg.iter().for_each(|&byte| push_escaped(&mut line, byte));
+            }
+            line.push('"');
+        }
+        line.push_str("\r\n");
+        line
+    }
+}
+
+/// The places of arguments that are names of users, or passwords.
+fn secrets(args: &[Bytes]) -> std::ops::Range<usize> {
+    match args.first().map(|name| word(name)).as_deref() {
+        Some("AUTH") => 1..args.len(),
+        Some("HELLO") => {
+            let auth = args.iter().skip(2).position(|arg| word(arg) == "AUTH");
+            auth.map_or(0..0, |at| at + 3..at + 5)
+        }
+        _ => 0..0,
+    }
+}
+
+fn push_escaped(line: &mut String, byte: u8) {
+    match byte {
+        b'\\' | b'"' => line.extend(['\\', char::from(byte)]),
+        b'\n' => line.push_str("\\n"),
+        b'\r' => line.push_str("\\r"),
+        b'\t' => line.push_str("\\t"),
+        0x07 => line.push_str("\\a"),
+        0x08 => line.push_str("\\b"),
+        b' '..=b'~' => line.push(char::from(byte)),
+        _ => {
+            let _ = write!(line, "\\x{byte:02x}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(words: &[&str]) -> String {
+        let args: Vec<Bytes> = words.iter().map(|it| it.to_string().into()).collect();
+        let command = SeenCommand {
+            database: Database::default(),
+            from: "peer:1",
+            args: &args,
+        };
+        let line = command.line(1_339_518_083_107);
+        let rest = line.strip_prefix("+1339518083.107000 [0 peer:1] ").unwrap();
+        rest.strip_suffix("\r\n").unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_monitor_sees_arguments_but_no_passwords() {
+        assert_eq!(shown(&["GET", "a b\x01\"\n"]), r#""GET" "a b\x01\"\n""#);
+        assert_eq!(
+            shown(&["auth", "x", "y"]),
+            r#""auth" "(redacted)" "(redacted)""#
+        );
+        let hello = ["HELLO", "3", "AUTH", "x", "y", "SETNAME", "z"];
+        let expected = r#""HELLO" "3" "AUTH" "(redacted)" "(redacted)" "SETNAME" "z""#;
+        assert_eq!(shown(&hello), expected);
+        assert_eq!(
+            shown(&["HELLO", "3", "SETNAME", "z"]),
+            r#""HELLO" "3" "SETNAME" "z""#
+        );
+    }
+}

@@ -1,0 +1,222 @@
+//! How a client wants to be told of keys that have changed, so that it can cache their values:
+//!
+//! ```text
+//! CLIENT TRACKING ON [REDIRECT client-id] [OPTIN | OPTOUT] [NOLOOP]
+//! CLIENT TRACKING ON [REDIRECT client-id] BCAST [PREFIX prefix ...] [NOLOOP]
+//! ```
+
+use bytes::Bytes;
+
+use super::super::{
+    arguments::{excerpt, integer, word},
+    error_reply::ErrorReply,
+};
+
+/// Prefixes that a client may name.
+const MOST_PREFIXES: usize = 1_000;
+
+/// How a client wants to hear of changed keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Tracking {
+    pub(crate) mode: TrackingMode,
+    /// The client that hears of them instead.
+    pub(crate) redirect: Option<u64>,
+    /// The client does not want to hear of what it has changed itself.
+    pub(crate) skips_own: bool,
+    /// In broadcast mode, the client hears of all keys that begin with one of these.
+    pub(crate) prefixes: Vec<Bytes>,
+}
+
+/// Of which keys the client hears.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TrackingMode {
+    /// Those that it has read.
+    Read,
+    /// Those that it has read by commands that it announced.
+    OptIn,
+    /// Those that it has read, but for commands that it announced.
+    OptOut,
+    /// All that begin with its prefixes.
+    Broadcast,
+}
+
+impl Tracking {
+    /// `before` is what the client has asked for earlier. A client to redirect to has to exist.
+    pub(crate) fn parse(
+        mut options: &[Bytes],
+        before: Option<&Self>,
+        exists: impl Fn(u64) -> bool,
+    ) -> Result<Self, ErrorReply> {
+        let (mut redirect, mut skips_own, mut prefixes) = (None, false, Vec::new());
+        let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
+        while let [option, values @ ..] = options {
+            options = match (word(option).as_str(), values) {
+                ("REDIRECT", [client, rest @ ..]) => {
+                    if redirect.is_some() {
+                        let text = "ERR A client can only redirect to a single other client";
+                        return Err(ErrorReply::text(text));
+                    }
+                    let client = u64::try_from(integer(client)?).ok();
+                    redirect = client.filter(|&client| exists(client));
+                    if redirect.is_none() {
+                        let text = "ERR The client ID you want redirect to does not exist";
+                        return Err(ErrorReply::text(text));
+                    }
+                    rest
+                }
+                ("PREFIX", [prefix, rest @ ..]) => {
+                    prefixes.push(Bytes::copy_from_slice(prefix));
+                    rest
+                }
+                ("BCAST", rest) => {
+                    broadcast = true;
+                    rest
+                }
+                ("OPTIN", rest) => {
+                    opt_in = true;
+                    rest
+                }
+                ("OPTOUT", rest) => {
+                    opt_out = true;
+                    rest
+                }
+                ("NOLOOP", rest) => {
+                    skips_own = true;
+                    rest
+                }
+                _ => return Err(ErrorReply::SYNTAX),
+            };
+        }
+        let mode = mode(before, broadcast, opt_in, opt_out, !prefixes.is_empty())?;
+        let prefixes = if broadcast {
+            let earlier = before.map_or(&[][..], |before| &before.prefixes);
+            all_prefixes(earlier, prefixes)?
+        } else {
+            prefixes
+        };
+        Ok(Self {
+            mode,
+            redirect,
+            skips_own,
+            prefixes,
+        })
+    }
+
+    /// Whether the client hears of each change of this key, even if it has not read the key.
+    pub(crate) fn broadcasts(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether the keys of a read are to be remembered for it; `is_announced` if it has said
+    /// something of that command.
+    pub(crate) fn remembers(&self, is_announced: bool) -> bool {
+        match self.mode {
+            TrackingMode::Read => true,
+            TrackingMode::OptIn => is_announced,
+            TrackingMode::OptOut => !is_announced,
+            TrackingMode::Broadcast => false,
+        }
+    }
+}
+
+fn mode(
+    before: Option<&Tracking>,
+    broadcast: bool,
+    opt_in: bool,
+    opt_out: bool,
+    has_prefixes: bool,
+) -> Result<TrackingMode, ErrorReply> {
+    let mode = match (broadcast, opt_in, opt_out) {
+        (true, ..) => TrackingMode::Broadcast,
+        (_, true, _) => TrackingMode::OptIn,
+        (_, _, true) => TrackingMode::OptOut,
+        _ => TrackingMode::Read,
+    };
+    let before = before.map_or(mode, |before| before.mode);
+    let refused = if has_prefixes && !broadcast {
+        "ERR PREFIX option requires BCAST mode to be enabled"
+    } else if (before == TrackingMode::Broadcast) != broadcast {
+        "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
+         re-enabling it with a different mode."
+    } else if broadcast && (opt_in || opt_out) {
+        "ERR OPTIN and OPTOUT are not compatible with BCAST"
+    } else if opt_in && opt_out {
+        "ERR You can't specify both OPTIN mode and OPTOUT mode"
+    } else if (opt_in && before == TrackingMode::OptOut)
+        || (opt_out && before == TrackingMode::OptIn)
+    {
+        "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
+         re-enabling it with a different mode."
+    } else {
+        return Ok(mode);
+    };
+    Err(ErrorReply::text(refused))
+}
+
+/// The prefixes that a client has named before, and now. Without any, all keys are meant.
+fn all_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorReply> {
+    let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
+    let refused = |prefix: &Bytes, which: &str, other: &Bytes| {
+        let (prefix, other) = (excerpt(prefix, 128), excerpt(other, 128));
+        ErrorReply::quoting(format!(
+            "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single \
+             client must not overlap."
+        ))
+    };
+    if earlier.len() + new.len() > MOST_PREFIXES {
+        return Err(ErrorReply::text("ERR too many prefixes for one client"));
+    }
+    for (index, prefix) in new.iter().enumerate() {
+        if let Some(other) = earlier.iter().find(|other| overlap(prefix, other)) {
+            return Err(refused(prefix, "an existing", other));
+        }
+        let mut others = new[index + 1..].iter();
+        if let Some(other) = others.find(|other| overlap(prefix, other)) {
+            return Err(refused(prefix, "another provided", other));
+        }
+    }
+    let mut all = earlier.to_vec();
+    if new.is_empty() && !all.contains(&Bytes::new()) {
+        all.push(Bytes::new());
+    }
+    all.extend(new);
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(options: &str, before: Option<&Tracking>) -> Result<Tracking, ErrorReply> {
+        let options: Vec<Bytes> = options
+            .split_whitespace()
+            .map(|it| it.to_owned().into())
+            .collect();
+        Tracking::parse(&options, before, |client| client == 7)
+    }
+
+    #[test]
+    fn a_broadcast_covers_all_keys_unless_there_are_prefixes() {
+        let all = parse("BCAST redirect 7", None).unwrap();
+        assert!(all.broadcasts(b"any") && all.redirect == Some(7));
+        let some = parse("bcast PREFIX a PREFIX b", None).unwrap();
+        assert!(some.broadcasts(b"abc") && !some.broadcasts(b"cba"));
+        let more = parse("BCAST PREFIX c", Some(&some)).unwrap();
+        assert!(more.broadcasts(b"abc") && more.broadcasts(b"cba"));
+        assert!(!parse("NOLOOP", None).unwrap().broadcasts(b"any"));
+    }
+
+    #[test]
+    fn what_is_read_is_remembered_as_the_client_asked_for() {
+        for (options, by_itself, announced) in [
+            ("", true, true),
+            ("OPTIN", false, true),
+            ("OPTOUT", true, false),
+            ("BCAST", false, false),
+        ] {
+            let tracking = parse(options, None).unwrap();
+            let remembers = (tracking.remembers(false), tracking.remembers(true));
+            assert_eq!(remembers, (by_itself, announced), "{options}");
+        }
+    }
+}

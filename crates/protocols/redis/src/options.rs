@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod access;
+pub(crate) mod tls;

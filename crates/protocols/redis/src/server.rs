@@ -1,0 +1,386 @@
+//! The Redis port: accepts connections, runs one task for each, here or on a
+//! [`event_loop`], drains on shutdown.
+
+mod draining;
+mod event_loop;
+pub(crate) mod streak;
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use infinicache_connection::{
+    ClientSlot, Connection, ConnectionParts, Error, Input, Output, Shedder, Timeouts, Turns,
+};
+use infinicache_host::task;
+use infinicache_resp::ClientMemory;
+use infinicache_socket::{
+    Stream,
+    entrance::{self, Entered, Entrance},
+    maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
+    tls::TlsServer,
+};
+use tokio::{sync::Semaphore, time};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{Instrument, debug, info, info_span, warn};
+
+use self::{
+    draining::{ConnectionPlace, Draining},
+    event_loop::EventLoops,
+    streak::Habit,
+};
+use crate::{Flow, Next, Observe, RedisSession, ServerContext, Store};
+
+/// Limits of the server.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerConfig {
+    /// How many connections may be open at once.
+    pub(crate) max_connections: usize,
+    pub(crate) timeouts: Timeouts,
+    /// How long open connections may take to finish once shutdown begins.
+    pub drain_timeout: Duration,
+    /// Whether other proxies connect for their clients, also meanwhile.
+    pub(crate) has_peers: bool,
+}
+
+impl Default for ServerConfig {
+    fn default() -> Self {
+        Self {
+            max_connections: 10_000,
+            timeouts: Timeouts {
+                stall: Duration::from_secs(30),
+                idle: None,
+            },
+            drain_timeout: Duration::from_secs(20),
+            has_peers: false,
+        }
+    }
+}
+
+/// Serves a connection after a command has [taken it over](Flow::Takeover).
+pub trait TakeOver: Clone + Send + 'static {
+    /// Serves it to its end, or until `draining` is cancelled and it can stop.
+    fn take_over(
+        self,
+        parts: ConnectionParts<MaybeTlsReader, MaybeTlsWriter>,
+        draining: CancellationToken,
+    ) -> impl Future<Output = ()> + Send;
+}
+
+/// Serves `entrances` until `shutdown` completes, then drains: no connection is
+/// accepted any more, and each open one is closed as soon as the commands that
+/// were received on it are answered; those of peers last, which can do nothing without this proxy.
+/// `answered` runs as soon as all are answered: connections take a second more to close.
+pub async fn serve<S: Store>(
+    entrances: Vec<Entrance>,
+    state: Arc<ServerContext<S>>,
+    take_over: impl TakeOver,
+    config: ServerConfig,
+    shedder: Shedder,
+    shutdown: impl Future,
+    answered: impl Future,
+) {
+    let server = Server {
+        event_loops: Arc::new(EventLoops::start()),
+        state,
+        take_over,
+        config,
+        shedder,
+        client_memory: ClientMemory::default(),
+        turns: Turns::default(),
+        draining: Draining::default(),
+        abandoned: CancellationToken::new(),
+    };
+    let connections = TaskTracker::new();
+    let slots = Arc::new(Semaphore::new(config.max_connections));
+    let accepting = entrances
+        .iter()
+        .map(|it| accept(it, &slots, &server, &connections));
+
+    tokio::select! {
+        biased;
+        _ = shutdown => info!(open = connections.len(), "shutdown requested"),
+        _ = join_all(accepting) => {}
+        () = server.pass_on_shed_requests() => {}
+    }
+
+    // Close the ports first, so that clients find another replica. That has to reach this one.
+    let mut plain = entrances.into_iter().filter(|it| it.tls.is_none());
+    let for_peers = plain.next().filter(|_| config.has_peers);
+    drop(plain);
+    let accepting_peers = async {
+        if let Some(mut entrance) = for_peers {
+            entrance.is_for_peers = true;
+            accept(&entrance, &slots, &server, &connections).await;
+        }
+        pending().await
+    };
+    server.drain(accepting_peers).await;
+    answered.await;
+    connections.close();
+    if time::timeout(config.drain_timeout, connections.wait())
+        .await
+        .is_err()
+    {
+        server.abandoned.cancel();
+        connections.wait().await;
+    }
+}
+
+/// What every connection is served with.
+struct Server<S, T> {
+    event_loops: Arc<EventLoops>,
+    state: Arc<ServerContext<S>>,
+    take_over: T,
+    config: ServerConfig,
+    shedder: Shedder,
+    client_memory: ClientMemory,
+    turns: Turns,
+    /// Connections shall end between two commands.
+    draining: Draining,
+    /// Connections shall end now.
+    abandoned: CancellationToken,
+}
+
+impl<S: Store, T> Server<S, T> {
+    /// Wakes idle connections whenever some of them should close.
+    async fn pass_on_shed_requests(&self) {
+        let mut requests = self.shedder.requests();
+        // The sender is ours, so this never ends.
+        while requests.changed().await.is_ok() {
+            self.state.call_all();
+        }
+    }
+
+    /// Returns once no connection runs commands any more: clients end first, and peers, which it is
+    /// `accepting` until then, last.
+    async fn drain(&self, accepting: impl Future<Output = Infallible>) {
+        let (draining, timeout) = (&self.draining, self.config.drain_timeout);
+        draining.clients.cancel();
+        self.state.call_all();
+        let clients = tokio::select! {
+            biased;
+            ended = time::timeout(timeout, draining.end_clients()) => ended,
+            never = accepting => match never {},
+        };
+        draining.peers.cancel();
+        self.state.call_all();
+        let peers = time::timeout(timeout, draining.end_peers()).await;
+        if clients.and(peers).is_err() {
+            warn!("drain timed out");
+            self.abandoned.cancel();
+            tokio::join!(draining.end_clients(), draining.end_peers());
+        }
+    }
+}
+
+impl<S, T: Clone> Clone for Server<S, T> {
+    fn clone(&self) -> Self {
+        Self {
+            event_loops: self.event_loops.clone(),
+            state: self.state.clone(),
+            take_over: self.take_over.clone(),
+            config: self.config,
+            shedder: self.shedder.clone(),
+            client_memory: self.client_memory.clone(),
+            turns: self.turns.clone(),
+            draining: self.draining.clone(),
+            abandoned: self.abandoned.clone(),
+        }
+    }
+}
+
+async fn accept<S: Store>(
+    entrance: &Entrance,
+    slots: &Arc<Semaphore>,
+    server: &Server<S, impl TakeOver>,
+    connections: &TaskTracker,
+) {
+    loop {
+        let (stream, peer) = entrance.accept().await;
+        // A Redis client expects an error when there are too many, so it is not
+        // left waiting in the backlog.
+        let Ok(slot) = slots.clone().try_acquire_owned() else {
+            if entrance.tls.is_none() {
+                let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
+            }
+            server.state.observer.connection_refused();
+            debug!(%peer, "connection refused");
+            continue;
+        };
+
+        // Not the port, which closes while clients are served.
+        let (tls, is_for_peers) = (entrance.tls.clone(), entrance.is_for_peers);
+        let server = server.clone();
+        let span = info_span!("connection", %peer);
+        let connection = async move {
+            let _open = Open::new(server.state.observer.clone());
+            let end = server.abandoned.child_token();
+            let serving = serve_one(stream, tls, is_for_peers, server, end.clone());
+            let result = end.run_until_cancelled(serving).await;
+            debug!(?result, "closed");
+            drop(slot);
+        };
+        task::spawn(connections.track_future(connection.instrument(span)));
+    }
+}
+
+/// An open connection, counted for as long as this lives.
+struct Open(Arc<dyn Observe>);
+
+impl Open {
+    fn new(observer: Arc<dyn Observe>) -> Self {
+        observer.connection_opened();
+        Self(observer)
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.connection_closed();
+    }
+}
+
+async fn serve_one<S: Store>(
+    stream: Stream,
+    tls: Option<Arc<TlsServer>>,
+    is_for_peers: bool,
+    server: Server<S, impl TakeOver>,
+    end: CancellationToken,
+) -> Result<(), Error> {
+    // Replies are gathered before they are written, so nothing is gained by
+    // the kernel's gathering them again.
+    stream.set_nodelay(true)?;
+    let (peer, local) = infinicache_socket::addresses(&stream)?;
+    let Entered {
+        reader,
+        writer,
+        user,
+    } = entrance::enter(stream, tls.as_deref()).await?;
+    let mut connection = Connection::new(reader, writer, server.config.timeouts);
+    connection.limits().memory = server.client_memory.clone();
+    connection.take_turns(server.turns.clone());
+    let state = server.state.clone();
+    let (peer, local) = (peer.to_string(), local.to_string());
+    let mut session = RedisSession::new(state, connection, peer, local, end);
+    if let Some(user) = user {
+        crate::log_in_by_certificate(&mut session, &user);
+    }
+    let mut place = server.draining.enter();
+    if is_for_peers {
+        crate::expect_peer(&mut session);
+        place.is_of_peer();
+    }
+    if place.end().is_cancelled() {
+        // It was not there yet when all were called.
+        server.state.call_all();
+    }
+    let mut slot = Some(server.shedder.enter());
+    let ended = loop {
+        let flow = commands(&mut session, &mut place, &mut slot).await;
+        if !matches!(flow, Ok(Flow::Immediate)) {
+            break flow;
+        }
+        let flow;
+        (session, flow) = server.event_loops.serve(session, place.end()).await?;
+        if !matches!(flow, Ok(Flow::Continue)) {
+            break flow;
+        }
+    };
+    drop(slot);
+    session.tell();
+    let ended = match ended {
+        Ok(_) | Err(Error::Protocol(_)) => session.catch_up().await.and(ended),
+        ended => ended,
+    };
+    match ended {
+        Ok(Flow::Takeover) => {
+            let account = session.client.account.clone();
+            let parts = session.connection.into_parts().await?;
+            let link = [infinicache_wire::control::Verb::Link.name().into()];
+            tokio::select! {
+                biased;
+                () = account.until_denied(&link) => {}
+                () = server.take_over.take_over(parts, place.end().clone()) => {}
+            }
+        }
+        // The proxy sends this peer nothing more, not even answers to earlier commands.
+        Ok(Flow::HangUp) => {}
+        Ok(flow) => {
+            crate::leave(&mut session, flow != Flow::Away);
+            // It has left for others, whenever the client notices.
+            drop((session.presence, place));
+            session.connection.close().await;
+        }
+        Err(Error::Protocol(reason)) => {
+            debug!(%reason, "protocol error");
+            session.connection.refuse(reason).await;
+        }
+        Err(error) => {
+            if let Some(reason) = error.reason() {
+                server.state.observer.dropped(reason);
+            }
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Runs commands until the connection is to be closed or taken over, or suits an event loop.
+///
+/// Draining is observed only when no whole command is left to answer.
+async fn commands<S: Store, R: Input, W: Output>(
+    session: &mut RedisSession<S, R, W>,
+    place: &mut ConnectionPlace,
+    slot: &mut Option<ClientSlot>,
+) -> Result<Flow, Error> {
+    let (mut finds_at_hand, mut suits_event_loop) = (Habit::default(), Habit::default());
+    crate::limit_unknown(session);
+    let mut in_use = None;
+    loop {
+        // Such a session never moves to an event loop, so it stays in this function.
+        if session.presence.expects_pushes() {
+            in_use.get_or_insert_with(|| session.state.observer.last_use().hold());
+        } else {
+            in_use = None;
+        }
+        session.send_replies().await?;
+        if crate::is_of_peer(session) {
+            place.is_of_peer();
+            // The proxy that accepted the client counts it.
+            *slot = None;
+        }
+        if let Some(slot) = slot
+            && slot.should_close(session.connection.taken(), || {
+                session.is_stateless() && !session.connection.is_ready()
+            })
+        {
+            return Ok(Flow::Close);
+        }
+        let draining = place.end();
+        let (command, is_first) = match session.next(draining).await? {
+            Next::Command(command, is_first) => (command, is_first),
+            Next::Messages => continue,
+            Next::End if draining.is_cancelled() => return Ok(Flow::Away),
+            Next::End => return Ok(Flow::Close),
+        };
+        // A pipeline stays here, but is answered as an event loop would answer it.
+        let is_likely = finds_at_hand.is_settled() && !session.is_behind();
+        let mut flow = Flow::Immediate;
+        if !(is_likely && crate::answer_now(session, &command)) {
+            flow = crate::run(session, command).await?;
+            crate::give_up_refused(session).await;
+            crate::limit_unknown(session);
+        }
+        if !matches!(flow, Flow::Continue | Flow::Immediate) {
+            return Ok(flow);
+        }
+        finds_at_hand.was(flow == Flow::Immediate);
+        let is_alone = is_first && !session.connection.is_ready() && !session.is_behind();
+        if suits_event_loop.was(is_alone && flow == Flow::Immediate) {
+            return Ok(Flow::Immediate);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+//! Sending a value to the client.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use infinicache_connection::{Error, Output, Writer};
+use infinicache_resp::Outbox;
+use redis_protocol::resp2::types::BytesFrame;
+use tracing::warn;
+
+use crate::{
+    dispatch::outcome::ToSend,
+    error_reply::{Answer, ErrorReply},
+    stats::observe::{CommandRecord, CommandResult, Observe},
+    store::{Store, StoredValue, ValueStream},
+    value::{
+        read,
+        read::{Readable, Reading},
+    },
+};
+
+/// Small values of an array that are read at once.
+const AT_ONCE: usize = 32;
+
+/// A value of an array.
+enum Element<Value> {
+    Here(Answer),
+    Large(Value),
+}
+
+/// The sending half of a connection, and the replies that are queued for it.
+pub(crate) struct ReplySender<W> {
+    pub(crate) writer: Writer<W>,
+    pub(crate) replies: Outbox,
+}
+
+impl<W: Output> ReplySender<W> {
+    /// Sends what is queued.
+    pub(crate) async fn flush(&mut self) -> Result<(), Error> {
+        self.writer.send(&mut self.replies).await
+    }
+
+    /// Replies with a value, and notes in the record of its command what became of that.
+    ///
+    /// # Errors
+    ///
+    /// When the connection cannot go on.
+    pub(crate) async fn value<S: Store>(
+        &mut self,
+        store: &S,
+        observer: &dyn Observe,
+        value: ToSend<S>,
+        record: &mut CommandRecord,
+    ) -> Result<(), Error> {
+        let sent = match value.begun(store).await {
+            ToSend::Many(values) => self.many(store, observer, values, record).await,
+            ToSend::Begun(reading) => self.reading(observer, reading, record).await,
+            ToSend::Referred(reference, length) => {
+                self.refer(&reference, length, record);
+                Ok(())
+            }
+            ToSend::Readable(readable) => {
+                let reading = readable.begin(store).await;
+                self.reading(observer, reading, record).await
+            }
+        };
+        if sent.is_err() {
+            record.result = CommandResult::Error;
+        }
+        sent
+    }
+
+    /// Replies with an array of values. Small ones are read some at a time, large ones each in its
+    /// turn.
+    async fn many<S: Store>(
+        &mut self,
+        store: &S,
+        observer: &dyn Observe,
+        values: Vec<Option<S::Value>>,
+        record: &mut CommandRecord,
+    ) -> Result<(), Error> {
+        self.replies.begin_array(values.len());
+        let mut values = values.into_iter().peekable();
+        while values.peek().is_some() {
+            let some = values
+                .by_ref()
+                .take(AT_ONCE)
+                .map(async |value| match value {
+                    None => Element::Here(Ok(BytesFrame::Null)),
+                    Some(value) if value.size() > 0 && !store.is_small(value.size()) => {
+                        Element::Large(value)
+                    }
+                    Some(value) => {
+                        let read = read::all(store, value).await;
+                        let frame = |bytes: Option<_>| {
+                            bytes.map_or(BytesFrame::Null, BytesFrame::BulkString)
+                        };
+                        Element::Here(read.map(frame))
+                    }
+                });
+            for element in join_all(some).await {
+                let reading = match element {
+                    Element::Here(answer) => Reading::Done(answer),
+                    Element::Large(value) => {
+                        let readable = Readable::replaced(value);
+                        if let Some(reference) = readable.refer(store) {
+                            self.refer(&reference, readable.length(), record);
+                            continue;
+                        }
+                        readable.begin(store).await
+                    }
+                };
+                self.reading(observer, reading, record).await?;
+            }
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn reading<S: Store>(
+        &mut self,
+        observer: &dyn Observe,
+        reading: Reading<S>,
+        record: &mut CommandRecord,
+    ) -> Result<(), Error> {
+        match reading {
+            Reading::Stream(stream) => return self.stream(observer, stream, record).await,
+            Reading::Done(Ok(frame)) => {
+                if let BytesFrame::BulkString(bytes) = &frame {
+                    record.bytes += bytes.len() as u64;
+                }
+                self.replies.frame(&frame);
+            }
+            Reading::Done(Err(refused)) => self.refuse(observer, &refused, record),
+        }
+        Ok(())
+    }
+
+    /// Replies with what tells the client's front where the value is.
+    fn refer(&mut self, reference: &[u8], length: u64, record: &mut CommandRecord) {
+        record.bytes += length;
+        self.replies.reference(reference);
+    }
+
+    fn refuse(&mut self, observer: &dyn Observe, refused: &ErrorReply, record: &mut CommandRecord) {
+        record.result = CommandResult::Error;
+        observer.statistics().count_error(refused.as_bytes());
+        self.replies.error(refused.as_bytes());
+    }
+
+    /// Replies with a value that is on its way.
+    ///
+    /// The reply's header is sent with the first bytes of the value. Once it is
+    /// sent, a failure can only close the connection.
+    async fn stream(
+        &mut self,
+        observer: &dyn Observe,
+        mut reading: impl ValueStream,
+        record: &mut CommandRecord,
+    ) -> Result<(), Error> {
+        let length = reading.len();
+        let first = match length {
+            0 => Vec::new(),
+            _ => match reading.next().await {
+                Ok(parts) => parts.unwrap_or_default(),
+                Err(error) => {
+                    self.refuse(observer, &error.into(), record);
+                    return Ok(());
+                }
+            },
+        };
+        record.bytes += length;
+        self.replies.begin_bulk(length);
+        self.parts(observer, &mut reading, first).await?;
+        self.replies.end_bulk();
+        Ok(())
+    }
+
+    /// Sends all of `reading`, of which the first parts are here already. While one
+    /// stripe is sent the next is fetched.
+    async fn parts(
+        &mut self,
+        observer: &dyn Observe,
+        reading: &mut impl ValueStream,
+        mut parts: Vec<Bytes>,
+    ) -> Result<(), Error> {
+        let mut left = reading.len();
+        while left > 0 {
+            let here = parts.iter().map(|part| part.len() as u64).sum();
+            match left.checked_sub(here) {
+                Some(rest) if here > 0 => left = rest,
+                _ => return Err(abort(observer, left, &"fewer or more bytes than announced")),
+            }
+            parts.into_iter().for_each(|part| self.replies.part(part));
+            if left == 0 {
+                break;
+            }
+            let (sent, next) = tokio::join!(self.writer.send(&mut self.replies), reading.next());
+            sent?;
+            parts = match next {
+                Ok(next) => next.unwrap_or_default(),
+                Err(error) => return Err(abort(observer, left, &error)),
+            };
+        }
+        Ok(())
+    }
+}
+
+fn abort(observer: &dyn Observe, left: u64, error: &dyn std::fmt::Display) -> Error {
+    warn!(left, %error, "reply given up midway");
+    observer.aborted_reply();
+    Error::ReplyAborted
+}

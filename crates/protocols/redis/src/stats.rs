@@ -1,0 +1,11 @@
+//! TODO
+
+pub(crate) mod info;
+pub(crate) mod last_use;
+pub(crate) mod latency;
+pub(crate) mod metrics;
+pub(crate) mod observe;
+pub(crate) mod observer;
+pub(crate) mod record;
+pub(crate) mod slow_log;
+pub(crate) mod statistics;

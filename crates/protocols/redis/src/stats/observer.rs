@@ -1,0 +1,145 @@
+//! Counts what Redis clients do, for metrics and `INFO`.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+use infinicache_cache::{Cache, Closed};
+use infinicache_daemon::memory;
+use infinicache_host::clock;
+use tracing::debug;
+
+use super::{
+    info::{ClientLimits, Figures},
+    last_use::LastUse,
+    metrics::Metrics,
+    observe::Observe,
+    record::{CommandRecord, CommandResult},
+    statistics::CommandStatistics,
+};
+
+/// Counts what Redis clients do.
+pub struct RedisObserver {
+    cache: Cache,
+    metrics: Arc<Metrics>,
+    since: Instant,
+    port: u16,
+    limits: ClientLimits,
+    connections: AtomicU64,
+    refused: AtomicU64,
+    commands: AtomicU64,
+    errors: AtomicU64,
+    statistics: CommandStatistics,
+}
+
+impl RedisObserver {
+    pub fn new(cache: Cache, metrics: Arc<Metrics>, port: u16, limits: ClientLimits) -> Self {
+        Self {
+            cache,
+            metrics,
+            since: clock::now(),
+            port,
+            limits,
+            connections: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            commands: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+            statistics: CommandStatistics::default(),
+        }
+    }
+}
+
+impl Observe for RedisObserver {
+    fn connection_opened(&self) {
+        self.connections.fetch_add(1, Relaxed);
+        self.metrics.connections.inc();
+    }
+
+    fn connection_closed(&self) {
+        self.metrics.connections.dec();
+    }
+
+    fn connection_refused(&self) {
+        self.refused.fetch_add(1, Relaxed);
+        self.metrics.closed("too_many");
+    }
+
+    fn commands(&self, answered: &[CommandRecord]) {
+        self.commands.fetch_add(answered.len() as u64, Relaxed);
+        let errors = answered.iter().filter(|it| it.result != CommandResult::Ok);
+        self.errors.fetch_add(errors.count() as u64, Relaxed);
+        self.statistics.count(answered);
+        self.metrics.commands(answered);
+        let reads = |hit| answered.iter().filter(|it| it.hit == Some(hit)).count() as u64;
+        self.cache.record_reads(reads(true), reads(false));
+    }
+
+    fn last_use(&self) -> &LastUse {
+        self.metrics.last_use()
+    }
+
+    fn aborted_reply(&self) {
+        self.metrics.closed("aborted_reply");
+    }
+
+    fn denied(&self, reason: &'static str) {
+        self.metrics.denied(reason);
+    }
+
+    fn dropped(&self, reason: &'static str) {
+        debug!(reason, "connection dropped");
+        self.metrics.closed(reason);
+    }
+
+    fn statistics(&self) -> &CommandStatistics {
+        &self.statistics
+    }
+
+    fn limit_memory(&self, bytes: u64) {
+        self.cache.set_memory_limit((bytes > 0).then_some(bytes));
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        self.cache.rejects_all_writes()
+    }
+
+    fn figures(&self) -> Figures {
+        let usage = self.cache.usage();
+        Figures {
+            uptime: clock::now() - self.since,
+            port: self.port,
+            clients: u64::try_from(self.metrics.connections.get()).unwrap_or(0),
+            limits: self.limits,
+            connections_total: self.connections.load(Relaxed),
+            connections_refused_total: self.refused.load(Relaxed),
+            commands_total: self.commands.load(Relaxed),
+            errors_total: self.errors.load(Relaxed),
+            input_bytes_total: usage.bytes_in,
+            output_bytes_total: usage.bytes_out,
+            hits_total: usage.hits,
+            misses_total: usage.misses,
+            lost_total: usage.lost,
+            expired_total: usage.expired,
+            evicted_total: usage.evicted,
+            databases: usage.databases,
+            tenants: self.cache.tenants(),
+            memory_limit: usage.memory_limit,
+            used_bytes: usage.used_bytes,
+            capacity_bytes: usage.capacity_bytes,
+            resident_bytes: memory::resident_bytes(),
+            nodes: usage
+                .nodes
+                .map(|(state, count)| (state.as_str(), count))
+                .to_vec(),
+            loading: self.cache.is_open() == Err(Closed::Loading),
+            classes: usage.classes,
+            store: usage.store,
+            parked: usage.parked,
+            policies: usage.policies,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Commands of two words, such as `CLIENT ID`.
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::spec::admits;
+use crate::{
+    arguments::{excerpt, word},
+    error_reply::ErrorReply,
+};
+
+/// One of them: its second word, how many arguments it takes (as in
+/// [`Spec::arity`](super::spec::Spec::arity)), and what it is.
+pub(crate) type Subcommand<T> = (&'static str, i64, T);
+
+/// What a command of two words answers to `HELP`.
+pub(crate) fn help(parent: &str, lines: &[&'static str]) -> BytesFrame {
+    let head = format!("{parent} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let tail = ["HELP", "    Prints this help."];
+    let lines = lines.iter().copied().chain(tail).map(Bytes::from);
+    let lines = std::iter::once(Bytes::from(head)).chain(lines);
+    BytesFrame::Array(lines.map(BytesFrame::SimpleString).collect())
+}
+
+/// What is answered if a subcommand that may have more arguments has too many.
+pub(crate) fn too_many(parent: &str, args: &[Bytes]) -> ErrorReply {
+    let name = excerpt(&args[1], 128);
+    let text = "ERR unknown subcommand or wrong number of arguments for";
+    ErrorReply::quoting(format!("{text} '{name}'. Try {parent} HELP."))
+}
+
+/// Finds the subcommand that `args` call.
+pub(crate) fn find<T: Copy>(
+    parent: &str,
+    subcommands: &[Subcommand<T>],
+    args: &[Bytes],
+) -> Result<T, ErrorReply> {
+    let name = word(&args[1]);
+    let Some((name, arity, found)) = subcommands.iter().find(|(each, ..)| *each == name) else {
+        let (name, parent) = (excerpt(&args[1], 128), parent.to_uppercase());
+        let text = format!("ERR unknown subcommand '{name}'. Try {parent} HELP.");
+        return Err(ErrorReply::quoting(text));
+    };
+    if admits(*arity, args.len()) {
+        Ok(*found)
+    } else {
+        Err(ErrorReply::arity(&format!(
+            "{parent}|{}",
+            name.to_lowercase()
+        )))
+    }
+}

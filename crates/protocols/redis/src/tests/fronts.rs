@@ -1,0 +1,460 @@
+//! What the proxy tells a front, and how the front restores the session of a client elsewhere.
+
+use infinicache_socket::entrance::Entrance;
+use infinicache_wire::{
+    Secret,
+    front::{self, Mark},
+};
+use redis_protocol::resp2::types::BytesFrame;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+};
+
+use super::harness::{Running, SECRET, bulk, error, simple};
+use crate::{
+    acl::{accounts::Accounts, users::Users},
+    server::ServerConfig,
+};
+
+/// What a front hears once the connection is closed.
+const CLOSED: &str = "(closed)";
+
+/// A front that speaks for a client.
+struct Front(BufReader<TcpStream>);
+
+impl Front {
+    /// Begins to speak, with what restores a session.
+    async fn begin(server: &Running, session: &[u8]) -> Self {
+        Self::connect(server).await.speak(session).await
+    }
+
+    async fn connect(server: &Running) -> Self {
+        Self(BufReader::new(
+            TcpStream::connect(server.address).await.unwrap(),
+        ))
+    }
+
+    /// The same for one that knows the pool's secret.
+    async fn of_peer(server: &Running, session: &[u8]) -> Self {
+        let mut front = Self::connect(server).await;
+        front.send(b"IC.PEER\r\n").await;
+        front.line().await;
+        let challenge = front.line().await;
+        let proof = front::prove(&Secret::new(SECRET).unwrap(), challenge.as_bytes());
+        front.send(format!("IC.PEER {proof}\r\n").as_bytes()).await;
+        assert_eq!(front.line().await, "+OK");
+        front.speak(session).await
+    }
+
+    async fn speak(mut self, session: &[u8]) -> Self {
+        self.send(b"IC.FRONT 10.0.0.1:7\r\n").await;
+        assert_eq!(self.line().await.len(), 41, "the run");
+        self.send(session).await;
+        self.send(b"IC.BEGIN\r\n").await;
+        self
+    }
+
+    async fn send(&mut self, bytes: &[u8]) {
+        self.0.get_mut().write_all(bytes).await.unwrap();
+    }
+
+    /// The next line; what stands for none at the end.
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        match self.0.read_line(&mut line).await.unwrap() {
+            0 => CLOSED.into(),
+            _ => line.trim_end().to_owned(),
+        }
+    }
+
+    /// All lines until commands were answered, and the last description of the session.
+    async fn answers(&mut self) -> (Vec<String>, Option<Vec<u8>>) {
+        let (mut lines, mut session) = (Vec::new(), None);
+        loop {
+            let line = self.line().await;
+            let mark = line.strip_prefix('@').map(str::as_bytes);
+            match mark.and_then(|mark| Mark::parse(mark).unwrap()) {
+                Some(Mark::Session { length, .. }) => {
+                    let mut bytes = vec![0; length + 2];
+                    self.0.read_exact(&mut bytes).await.unwrap();
+                    bytes.truncate(length);
+                    session = Some(bytes);
+                }
+                Some(Mark::Answered { .. }) => {
+                    lines.push(line);
+                    return (lines, session);
+                }
+                Some(Mark::Committed(_)) => {}
+                _ => {
+                    assert_ne!(line, CLOSED, "after {lines:?}");
+                    lines.push(line);
+                }
+            }
+        }
+    }
+
+    /// The lines that come of a command.
+    async fn ask(&mut self, command: &str) -> Vec<String> {
+        self.send(format!("{command}\r\n").as_bytes()).await;
+        self.answers().await.0
+    }
+}
+
+#[tokio::test]
+async fn the_proxy_tells_a_front_how_many_commands_it_has_answered() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"").await;
+    assert_eq!(front.answers().await.0, ["@known", "@+0"]);
+    assert_eq!(front.ask("SET k v").await, ["+OK", "@+1"]);
+    let piped = front.ask("GET k\r\nGET none\r\nPING").await;
+    assert_eq!(piped, ["$1", "v", "$-1", "+PONG", "@+3"]);
+    // One that is not replied to has been run too.
+    assert_eq!(front.ask("CLIENT REPLY SKIP\r\nSET k w").await, ["@+2"]);
+    assert_eq!(front.ask("GET k").await, ["$1", "w", "@+1"]);
+    front.send(b"QUIT\r\n").await;
+    for line in ["+OK", "@+1", "@end", CLOSED] {
+        assert_eq!(front.line().await, line);
+    }
+}
+
+#[tokio::test]
+async fn a_front_restores_a_session_as_the_proxy_describes_it() {
+    let [one, other] = [Running::start().await, Running::start().await];
+    let mut front = Front::begin(&one, b"").await;
+    front.answers().await;
+    front
+        .send(b"HELLO 3 SETNAME me\r\nCLIENT SETINFO LIB-NAME lib\r\nCLIENT NO-EVICT ON\r\n")
+        .await;
+    front.answers().await;
+    front
+        .send(b"SELECT 3\r\nCLIENT TRACKING ON NOLOOP\r\n")
+        .await;
+    front.answers().await;
+    front.send(b"SUBSCRIBE news\r\nPSUBSCRIBE a* b*\r\n").await;
+    let session = front.answers().await.1.expect("it has changed");
+
+    let mut front = Front::begin(&other, &session).await;
+    let (lines, told) = front.answers().await;
+    // What it has cached may be old.
+    let invalidated = [">2", "$10", "invalidate", "_", "@known", "@+0"];
+    assert_eq!(lines, invalidated);
+    assert_eq!(told.as_ref(), Some(&session), "it can be restored again");
+    let info = front.ask("CLIENT INFO").await[1].clone();
+    for part in [
+        " addr=10.0.0.1:7 ",
+        " name=me ",
+        " lib-name=lib ",
+        " db=3 ",
+        " sub=1 ",
+        " psub=2 ",
+        " resp=3",
+    ] {
+        assert!(info.contains(part), "{part} in {info}");
+    }
+    let mut peer = other.connect().await;
+    peer.ask("PUBLISH news hello").await;
+    let heard = front.answers().await.0;
+    assert_eq!(heard.last().unwrap(), "@+0");
+    assert!(heard.contains(&"hello".to_owned()), "{heard:?}");
+}
+
+#[tokio::test]
+async fn a_transaction_goes_on_unless_keys_are_watched_without_a_stamp() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"").await;
+    front.answers().await;
+    let queued = front.ask("GET k\r\nMULTI\r\nSET k v\r\nGET k").await;
+    assert_eq!(queued, ["$-1", "+OK", "+QUEUED", "+QUEUED", "@+4 3"]);
+
+    let mut front = Front::begin(&server, b"MULTI\r\nSET k v\r\nGET k\r\n").await;
+    assert_eq!(front.answers().await.0, ["@known", "@+0 3"]);
+    assert_eq!(front.ask("EXEC").await, ["*2", "+OK", "$1", "v", "@+1"]);
+
+    front.send(b"WATCH k\r\n").await;
+    let session = front.answers().await.1.unwrap();
+    let mut front = Front::begin(&server, &session).await;
+    front.answers().await;
+    assert_eq!(
+        front.ask("MULTI\r\nSET k w\r\nEXEC").await,
+        ["+OK", "+QUEUED", "*-1", "@+3"]
+    );
+    assert_eq!(
+        front.ask("MULTI\r\nSET k w\r\nEXEC").await,
+        ["+OK", "+QUEUED", "*1", "+OK", "@+3"]
+    );
+
+    // What the front could not keep spoils all of it.
+    let mut front = Front::begin(&server, b"MULTI\r\nIC.REFUSE no\r\n").await;
+    front.answers().await;
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.";
+    assert_eq!(front.ask("EXEC").await, [aborted, "@+1"]);
+}
+
+#[tokio::test]
+async fn a_command_is_run_again_only_if_it_was_not_run() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"").await;
+    front.answers().await;
+    front.ask("SET k 1\r\nSET other 1").await;
+    // The clock of changes stands at 2.
+    let again = async |front: &mut Front, since: u64, command: &str| {
+        // Commands that are run again one after the other are seen together.
+        front.ask("PING").await;
+        let answers = front.ask(&format!("IC.AGAIN 1-{since}\r\n{command}")).await;
+        let (mark, answer) = answers.split_last().unwrap();
+        assert_eq!(mark, "@+1", "it counts once");
+        answer.join(" ")
+    };
+    assert_eq!(again(&mut front, 2, "INCR k").await, ":2");
+    for (since, command) in [
+        (2, "INCR k"),
+        (0, "DEL other"),
+        (2, "SET k 9"),
+        (9, "FLUSHALL"),
+        (9, "PUBLISH a b"),
+        (9, "DEL none"),
+    ] {
+        let answer = again(&mut front, since, command).await;
+        assert!(answer.starts_with("-INDOUBT "), "{command}: {answer}");
+    }
+    assert_eq!(again(&mut front, 0, "GET k").await, "$1 2");
+    assert_eq!(
+        again(&mut front, 0, "SET k 2").await,
+        "+OK",
+        "as it is there already"
+    );
+    assert_eq!(again(&mut front, 9, "MSET k 3 new 1").await, "+OK");
+    // Its own commands, which are run again one after the other, are no others.
+    let both = front
+        .ask("IC.AGAIN 1-9\r\nSET k 5\r\nIC.AGAIN 1-9\r\nINCR k")
+        .await;
+    assert_eq!(both, ["+OK", ":6", "@+2"]);
+    let queued = "MULTI\r\nIC.AGAIN 1-0\r\nINCR k\r\nIC.AGAIN 1-0\r\nEXEC";
+    let answers = front.ask(queued).await;
+    assert!(answers[2].starts_with("-INDOUBT "), "{answers:?}");
+    assert_eq!(front.ask("GET k").await, ["$1", "6", "@+1"]);
+}
+
+#[tokio::test]
+async fn a_transaction_that_the_front_could_not_keep_may_have_been_run() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"MULTI\r\nIC.REFUSE no\r\n").await;
+    front.answers().await;
+    let answers = front.ask("IC.AGAIN 1-9\r\nEXEC").await;
+    assert!(answers[0].starts_with("-INDOUBT "), "{answers:?}");
+}
+
+#[tokio::test]
+async fn a_command_that_is_run_again_does_not_see_a_write_behind_it() {
+    let server = Running::start().await;
+    server.connect().await.ask("SET k new").await;
+    // The clock of changes stands at 1.
+    for (since, read, behind, is_in_doubt) in [
+        (0, "GET k", "1 SET k new", true),
+        (0, "MGET other k", "2 SET k new", true),
+        (0, "GET k", "1", true),
+        (1, "GET none", "1 DEL none", true),
+        (1, "GET none", "1 FLUSHALL", true),
+        (1, "SETNX none 1", "1 DEL none", true),
+        (1, "COPY none copy", "1 DEL none", true),
+        (1, "DBSIZE", "1 SET other 1", true),
+        (1, "DBSIZE", "1 GET other", false),
+        (1, "INCR count", "1 EXPIRE count 60", false),
+        (1, "GET none", "1 SET none 1", false),
+        (1, "GET k", "1 SET k newer", false),
+        (0, "GET k", "1 SET other 1", false),
+        (0, "GET k", "1 GET k", false),
+        (0, "GET k", "1 PUBLISH k 1", false),
+    ] {
+        let announced = format!("IC.AHEAD {behind}\r\n");
+        let mut front = Front::begin(&server, announced.as_bytes()).await;
+        front.answers().await;
+        let answers = front.ask(&format!("IC.AGAIN 1-{since}\r\n{read}")).await;
+        let is_refused = answers[0].starts_with("-INDOUBT ");
+        assert_eq!(is_refused, is_in_doubt, "{read}, {behind}: {answers:?}");
+    }
+}
+
+#[tokio::test]
+async fn who_knows_the_secret_restores_the_sessions_of_users() {
+    let users = b"user default on >secret ~* +@all\nuser app on >word ~* +@all";
+    let accounts = Accounts::new(Users::parse(users).unwrap());
+    let server = Running::guarded_by(accounts, ServerConfig::default()).await;
+    let mut peer = server.connect().await;
+    assert_eq!(
+        peer.ask("IC.FRONT a").await,
+        error("NOAUTH Authentication required.")
+    );
+    let refused = "WRONGPASS that is no proof of the pool's secret";
+    assert_eq!(peer.ask("IC.PEER nonsense").await, error(refused));
+    assert_eq!(peer.ask("AUTH secret").await, simple("OK"));
+
+    let mut front = Front::of_peer(&server, b"").await;
+    assert_eq!(
+        front.answers().await.0,
+        ["@+0"],
+        "the client has not logged in"
+    );
+    assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
+    front.send(b"AUTH app word\r\n").await;
+    let session = front.answers().await.1.unwrap();
+
+    let mut front = Front::of_peer(&server, &session).await;
+    assert_eq!(front.answers().await.0, ["@known", "@+0"]);
+    assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
+    // Its client cannot become another that way.
+    let refused = front.ask("IC.USER default").await;
+    assert!(
+        refused[0].starts_with("-ERR unknown command"),
+        "{refused:?}"
+    );
+
+    // Nor by a transaction that its front restores.
+    let queued = [&session[..], b"MULTI\r\nIC.USER default\r\n"].concat();
+    let mut front = Front::of_peer(&server, &queued).await;
+    front.answers().await;
+    front.ask("DISCARD").await;
+    assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "app", "@+1"]);
+
+    // Who has authenticated as a user only cannot.
+    let mut front = Front::connect(&server).await;
+    front.send(b"AUTH secret\r\n").await;
+    front.line().await;
+    let mut front = front.speak(&session).await;
+    assert_eq!(front.line().await, "@end");
+}
+
+#[tokio::test]
+async fn who_knows_the_secret_tells_whom_the_certificate_of_a_client_names() {
+    let users = b"user default on >secret ~* +@all\nuser ann on >word ~* +@all";
+    let accounts = Accounts::new(Users::parse(users).unwrap());
+    let server = Running::guarded_by(accounts, ServerConfig::default()).await;
+    let mut front = Front::of_peer(&server, b"IC.CERTIFICATE ann\r\n").await;
+    front.answers().await;
+    assert_eq!(front.ask("ACL WHOAMI").await, ["$3", "ann", "@+1"]);
+    // A certificate may name no user: its owner authenticates like any other.
+    let mut front = Front::of_peer(&server, b"IC.CERTIFICATE bob\r\n").await;
+    front.answers().await;
+    assert!(front.ask("GET k").await[0].starts_with("-NOAUTH"));
+    // It is not believed of those who have authenticated as a user only.
+    let mut front = Front::connect(&server).await;
+    front.send(b"AUTH secret\r\n").await;
+    front.line().await;
+    let mut front = front.speak(b"IC.CERTIFICATE ann\r\n").await;
+    front.answers().await;
+    assert!(front.ask("ACL WHOAMI").await[0].starts_with("-NOAUTH"));
+}
+
+#[tokio::test]
+async fn a_port_for_peers_serves_none_but_those_who_know_the_secret() {
+    let for_peers = |it| Entrance {
+        is_for_peers: true,
+        ..it
+    };
+    let (accounts, config) = (Accounts::default(), ServerConfig::default());
+    let server = Running::entered_by(for_peers, accounts, config).await;
+    for asked in ["PING", "IC.FRONT 10.0.0.1:7", "IC.PEER nonsense\r\nPING"] {
+        let mut front = Front::connect(&server).await;
+        front.send(format!("{asked}\r\n").as_bytes()).await;
+        let mut line = front.line().await;
+        if line.starts_with("-WRONGPASS") {
+            line = front.line().await;
+        }
+        assert_eq!(line, CLOSED, "{asked}");
+    }
+    let mut front = Front::of_peer(&server, b"").await;
+    front.answers().await;
+    assert_eq!(front.ask("PING").await, ["+PONG", "@+1"]);
+}
+
+#[tokio::test]
+async fn a_front_begins_to_speak_while_clients_are_paused() {
+    let server = Running::start().await;
+    server
+        .connect()
+        .await
+        .ask("CLIENT PAUSE 9999999 WRITE")
+        .await;
+    let mut front = Front::begin(&server, b"").await;
+    front.answers().await;
+    // In a pause the proxy first marks what it has answered before.
+    assert_eq!(front.ask("CLIENT UNPAUSE").await, ["@+0"]);
+    assert_eq!(front.answers().await.0, ["+OK", "@+1"]);
+}
+
+#[tokio::test]
+async fn a_proxy_that_stops_sends_sessions_elsewhere() {
+    let server = Running::start().await;
+    let mut front = Front::begin(&server, b"").await;
+    front.answers().await;
+    front.ask("SET k v").await;
+    server.shutdown.cancel();
+    while front.line().await != "@away" {}
+    assert_eq!(front.line().await, CLOSED);
+}
+
+#[tokio::test]
+async fn other_clients_see_nothing_of_this() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    assert_eq!(peer.ask("SET k v").await, simple("OK"));
+    assert_eq!(peer.ask("GET k").await, bulk("v"));
+    for own in [
+        "IC.BEGIN",
+        "IC.AGAIN 1-1",
+        "IC.USER default",
+        "IC.CERTIFICATE default",
+        "IC.MISSED",
+    ] {
+        let refused = format!("{:?}", peer.ask(own).await);
+        assert!(refused.contains("ERR unknown command"), "{refused}");
+    }
+    peer.until_closed_after_quit().await;
+}
+
+#[tokio::test]
+async fn only_a_trusted_front_or_a_permitted_user_restores_settings_and_users() {
+    let first = Running::start().await;
+    let mut admin = first.connect().await;
+    admin.ask("CONFIG SET slowlog-max-len 7").await;
+    let settings = Front::begin(&first, b"").await.answers().await.1.unwrap();
+    admin
+        .ask("ACL SETUSER app on >secret ~app:* +get (~b +set)")
+        .await;
+    assert!(
+        Front::begin(&first, b"")
+            .await
+            .answers()
+            .await
+            .0
+            .contains(&"@bound".into())
+    );
+    let all = Front::of_peer(&first, b"").await.answers().await.1.unwrap();
+
+    // The default user may not configure this proxy, whose users also differ from the first one's.
+    let users = Users::parse(b"user default on nopass ~* +@all -config").unwrap();
+    let other = Running::guarded_by(Accounts::new(users), ServerConfig::default()).await;
+    assert_eq!(Front::begin(&other, &settings).await.line().await, "@end");
+    assert_eq!(Front::of_peer(&other, &all).await.line().await, "@end");
+    assert!(matches!(
+        other.connect().await.ask("AUTH app secret").await,
+        BytesFrame::Error(_)
+    ));
+
+    let next = Running::start().await;
+    assert_eq!(Front::begin(&next, &all).await.line().await, "@end");
+    Front::of_peer(&next, &all).await.answers().await;
+    let mut client = next.connect().await;
+    for question in ["CONFIG GET slowlog-max-len", "ACL LIST"] {
+        assert_eq!(client.ask(question).await, admin.ask(question).await);
+    }
+
+    // A session that is restored late undoes no newer change.
+    client.ask("CONFIG SET slowlog-max-len 9").await;
+    client.ask("ACL DELUSER app").await;
+    Front::of_peer(&next, &all).await.answers().await;
+    let expected = BytesFrame::Array(vec![bulk("slowlog-max-len"), bulk("9")]);
+    assert_eq!(client.ask("CONFIG GET slowlog-max-len").await, expected);
+    assert_eq!(client.ask("ACL GETUSER app").await, BytesFrame::Null);
+}

@@ -1,0 +1,365 @@
+//! Tenants: users who can name nothing but what is their own.
+
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::harness::{Peer, Running, bulk, request, simple};
+use crate::table::COMMANDS;
+
+/// A server, an operator, and a client of each of two tenants, who may call everything.
+async fn with_tenants() -> (Running, Peer, Peer, Peer) {
+    let server = Running::start().await;
+    let mut operator = server.connect().await;
+    for name in ["acme", "beta"] {
+        let rules = format!("on >secret ~* &* +@all prefix={name}: quota=10gb");
+        let set = format!("ACL SETUSER {name} {rules}");
+        assert_eq!(operator.ask(&set).await, simple("OK"));
+    }
+    let [acme, beta] = [tenant(&server, "acme").await, tenant(&server, "beta").await];
+    (server, operator, acme, beta)
+}
+
+async fn tenant(server: &Running, name: &str) -> Peer {
+    let mut client = server.connect().await;
+    let auth = format!("AUTH {name} secret");
+    assert_eq!(client.ask(&auth).await, simple("OK"));
+    client
+}
+
+/// What a client is answered in words.
+async fn told(client: &mut Peer, line: &str) -> String {
+    fn words(frame: &BytesFrame) -> String {
+        match frame {
+            BytesFrame::Array(frames) => frames.iter().map(words).collect::<Vec<_>>().join(" "),
+            BytesFrame::BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            BytesFrame::SimpleString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            BytesFrame::Integer(number) => number.to_string(),
+            BytesFrame::Error(text) => text.to_string(),
+            BytesFrame::Null => "nil".into(),
+        }
+    }
+    words(&client.ask(line).await)
+}
+
+#[tokio::test]
+async fn an_application_of_a_tenant_has_all_keys_for_itself_and_an_operator_sees_whose_they_are() {
+    let (_server, mut operator, mut acme, mut beta) = with_tenants().await;
+    operator.ask("SET k operator").await;
+    beta.ask("SET k beta").await;
+    for (line, expected) in [
+        ("SET k v", "OK"),
+        ("GET k", "v"),
+        ("MSET a 1 b 2", "OK"),
+        ("MGET a b beta:k", "1 2 nil"),
+        ("KEYS *", "a b k"),
+        ("SCAN 0 MATCH a*", "0 a"),
+        ("DBSIZE", "3"),
+        ("RENAME a c", "OK"),
+        ("COPY c d DB 3", "1"),
+        ("MOVE c 3", "1"),
+        ("EXISTS a c k beta:k acme:k", "1"),
+        ("SELECT 3", "OK"),
+        ("KEYS *", "c d"),
+        ("FLUSHDB", "OK"),
+        ("SELECT 0", "OK"),
+        (
+            "EVAL return{redis.call('GET',KEYS[1]),redis.call('DBSIZE')} 1 k",
+            "v 2",
+        ),
+        ("EVAL return(redis.call('KEYS','*')) 0", "b k"),
+        ("MULTI", "OK"),
+        ("SET k w", "QUEUED"),
+        ("SELECT 5", "QUEUED"),
+        ("SET k x", "QUEUED"),
+        ("EXEC", "OK OK OK"),
+        ("GET k", "x"),
+        ("SELECT 0", "OK"),
+        ("GET k", "w"),
+    ] {
+        assert_eq!(told(&mut acme, line).await, expected, "{line}");
+    }
+    assert_eq!(
+        told(&mut operator, "KEYS *").await,
+        "acme:b acme:k beta:k k"
+    );
+    assert_eq!(told(&mut operator, "GET acme:k").await, "w");
+    assert_eq!(acme.ask("FLUSHALL").await, simple("OK"));
+    assert_eq!(told(&mut operator, "KEYS *").await, "beta:k k");
+    assert_eq!(operator.ask("SET acme:new v").await, simple("OK"));
+    assert_eq!(told(&mut acme, "RANDOMKEY").await, "new");
+    assert_eq!(beta.ask("GET k").await, bulk("beta"));
+}
+
+#[tokio::test]
+async fn no_command_shows_a_tenant_what_another_has_or_changes_it() {
+    let (server, mut operator, _, mut beta) = with_tenants().await;
+    beta.ask("SET k s3cret").await;
+    beta.ask("SET unse3n s3cret").await;
+    beta.ask("CLIENT SETNAME unse3n").await;
+    let mut listener = tenant(&server, "beta").await;
+    listener.ask("SUBSCRIBE unse3n").await;
+    operator.ask("SET unse3n s3cret").await;
+    // Or `RESET` would make an operator of each.
+    operator.ask("ACL SETUSER default off").await;
+    let arguments = [
+        "",
+        "*",
+        "beta:k",
+        "0 MATCH * COUNT 1000",
+        "beta:k beta:k",
+        "beta:k x",
+        "beta:k 0",
+        "beta:k 0 x",
+        "beta:k copied",
+        "1 beta:k",
+        "return(redis.call('GET',KEYS[1])) 1 beta:k",
+        "return(redis.call('KEYS','*')) 0",
+        "0 1",
+        "ON BCAST",
+        "CHANNELS",
+        "LIST",
+        "GET *",
+        "GETKEYS GET k",
+        "HELP",
+        "USAGE beta:k",
+        "ENCODING beta:k",
+        "COUNTKEYSINSLOT 0",
+        "GETKEYSINSLOT 0 10",
+        "KILL TYPE normal SKIPME no",
+        "SETUSER acme prefix=",
+        "SETUSER new on nopass ~* +@all",
+    ];
+    for spec in COMMANDS {
+        for arguments in arguments {
+            let mut client = tenant(&server, "acme").await;
+            let line = format!("{} {arguments}", spec.name);
+            let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
+            client.send(&request(&args)).await;
+            // What is shown by and by, too.
+            client
+                .send(b"MGET copied beta:k\r\nKEYS *\r\nQUIT\r\n")
+                .await;
+            let told = client.rest().await;
+            let told = String::from_utf8_lossy(&told);
+            assert!(
+                !told.contains("s3cret") && !told.contains("unse3n"),
+                "{line}: {told}"
+            );
+        }
+    }
+    let seen = ["GET beta:k", "GET beta:unse3n", "GET unse3n", "ACL USERS"];
+    let mut told_now = Vec::new();
+    for line in seen {
+        told_now.push(told(&mut operator, line).await);
+    }
+    assert_eq!(
+        told_now,
+        ["s3cret", "s3cret", "s3cret", "acme beta default"]
+    );
+    assert_eq!(
+        told(&mut beta, "CLIENT GETNAME").await,
+        "unse3n",
+        "it is connected still"
+    );
+}
+
+#[tokio::test]
+async fn what_concerns_others_is_refused_to_a_tenant_whatever_its_rules_are() {
+    let (_server, mut operator, mut acme, _) = with_tenants().await;
+    for line in [
+        "MONITOR",
+        "CLIENT LIST",
+        "CLIENT KILL 127.0.0.1:1",
+        "CLIENT PAUSE 1",
+        "CONFIG GET *",
+        "ACL LIST",
+        "ACL SETUSER acme prefix=",
+        "SLOWLOG GET",
+        "SCRIPT FLUSH",
+        "IC.LINK",
+    ] {
+        let answer = told(&mut acme, line).await;
+        assert!(
+            answer.starts_with("NOPERM User acme has no"),
+            "{line}: {answer}"
+        );
+    }
+    let dry = "ACL DRYRUN acme CONFIG GET *";
+    assert!(told(&mut operator, dry).await.contains("no permissions"));
+}
+
+#[tokio::test]
+async fn channels_are_those_of_the_tenant_and_an_operator_hears_them_all() {
+    let (server, mut operator, mut acme, mut beta) = with_tenants().await;
+    let (mut listener, mut other) = (tenant(&server, "acme").await, tenant(&server, "beta").await);
+    assert_eq!(
+        told(&mut listener, "SUBSCRIBE news").await,
+        "subscribe news 1"
+    );
+    assert_eq!(
+        told(&mut listener, "PSUBSCRIBE n*").await,
+        "psubscribe n* 2"
+    );
+    assert_eq!(told(&mut other, "SUBSCRIBE news").await, "subscribe news 1");
+    assert_eq!(told(&mut acme, "PUBSUB CHANNELS").await, "news");
+    assert_eq!(told(&mut acme, "PUBSUB NUMSUB news").await, "news 1");
+    assert_eq!(told(&mut acme, "PUBSUB NUMPAT").await, "1");
+    assert_eq!(told(&mut beta, "PUBSUB NUMPAT").await, "0");
+    operator.ask("PSUBSCRIBE *").await;
+    assert_eq!(acme.ask("PUBLISH news hello").await, BytesFrame::Integer(3));
+    let words = |parts: &[&str]| {
+        Some(BytesFrame::Array(
+            parts.iter().map(|it| bulk(*it)).collect(),
+        ))
+    };
+    assert_eq!(listener.reply().await, words(&["message", "news", "hello"]));
+    assert_eq!(
+        listener.reply().await,
+        words(&["pmessage", "n*", "news", "hello"])
+    );
+    assert_eq!(
+        operator.reply().await,
+        words(&["pmessage", "*", "acme:news", "hello"])
+    );
+    assert_eq!(
+        told(&mut other, "PING").await,
+        "pong ",
+        "nothing came before"
+    );
+    assert_eq!(
+        told(&mut listener, "UNSUBSCRIBE news").await,
+        "unsubscribe news 1"
+    );
+    assert_eq!(acme.ask("PUBLISH news again").await, BytesFrame::Integer(2));
+}
+
+#[tokio::test]
+async fn a_tenant_hears_of_its_own_keys_by_the_names_that_it_knows() {
+    let (server, mut operator, mut acme, mut beta) = with_tenants().await;
+    operator.ask("CONFIG SET notify-keyspace-events KEA").await;
+    let mut listener = tenant(&server, "acme").await;
+    listener.ask("PSUBSCRIBE __key*").await;
+    beta.ask("SET k v").await;
+    acme.ask("SET k v").await;
+    let mut heard = Vec::new();
+    for _ in 0..2 {
+        let Some(BytesFrame::Array(parts)) = listener.reply().await else {
+            panic!("a message is an array");
+        };
+        heard.push(parts[2..].to_vec());
+    }
+    let words = |parts: [&str; 2]| parts.map(bulk).to_vec();
+    let expected = [["__keyspace@0__:k", "set"], ["__keyevent@0__:set", "k"]];
+    assert_eq!(heard, expected.map(words));
+}
+
+#[tokio::test]
+async fn a_tenant_that_caches_values_hears_of_its_own_and_no_other_tenant_does() {
+    let (server, mut operator, mut acme, mut beta) = with_tenants().await;
+    let (mut told_acme, mut told_beta) =
+        (tenant(&server, "acme").await, tenant(&server, "beta").await);
+    let id = told(&mut told_acme, "CLIENT ID").await;
+    let other = told(&mut told_beta, "CLIENT ID").await;
+    let refused = told(&mut acme, &format!("CLIENT TRACKING ON REDIRECT {other}")).await;
+    assert!(refused.contains("does not exist"), "{refused}");
+    let tracking = format!("CLIENT TRACKING ON REDIRECT {id}");
+    assert_eq!(acme.ask(&tracking).await, simple("OK"));
+    told_acme.ask("SUBSCRIBE __redis__:invalidate").await;
+    acme.ask("GET k").await;
+    beta.ask("SET k v").await;
+    beta.ask("FLUSHALL").await;
+    operator.ask("SET k v").await;
+    operator.ask("SET acme:k v").await;
+    let expected = [
+        bulk("message"),
+        bulk("__redis__:invalidate"),
+        BytesFrame::Array(vec![bulk("k")]),
+    ];
+    assert_eq!(
+        told_acme.reply().await,
+        Some(BytesFrame::Array(expected.to_vec()))
+    );
+    acme.ask("GET other").await;
+    operator.ask("FLUSHALL").await;
+    let Some(BytesFrame::Array(all)) = told_acme.reply().await else {
+        panic!("a message is an array");
+    };
+    assert_eq!(all[2], BytesFrame::Null);
+}
+
+#[tokio::test]
+async fn a_connection_is_in_one_prefix_for_as_long_as_it_is_a_user() {
+    let (server, mut operator, mut acme, _) = with_tenants().await;
+    acme.ask("SET k acme").await;
+    operator.ask("SET k operator").await;
+    for begun in ["WATCH k", "MULTI", "CLIENT TRACKING ON"] {
+        let mut client = server.connect().await;
+        client.ask(begun).await;
+        let answer = match begun {
+            "MULTI" => {
+                client.ask("AUTH acme secret").await;
+                told(&mut client, "EXEC").await
+            }
+            _ => told(&mut client, "AUTH acme secret").await,
+        };
+        assert!(answer.contains("another prefix"), "{begun}: {answer}");
+        assert_eq!(client.ask("GET k").await, bulk("operator"));
+    }
+    // It is another user by then, though the command fails.
+    let mut client = server.connect().await;
+    let hello = ["HELLO", "3", "AUTH", "acme", "secret", "SETNAME", "a b"];
+    let hello = hello.map(str::as_bytes);
+    assert!(matches!(
+        client.ask_args(&hello).await,
+        BytesFrame::Error(_)
+    ));
+    assert_eq!(client.ask("GET k").await, bulk("acme"));
+    assert_eq!(client.ask("RESET").await, simple("RESET"));
+    assert_eq!(client.ask("GET k").await, bulk("operator"));
+    // What it has begun under one prefix does not go on under another.
+    assert_eq!(
+        operator.ask("ACL SETUSER acme quota=1gb").await,
+        simple("OK")
+    );
+    assert_eq!(acme.ask("GET k").await, bulk("acme"));
+    assert_eq!(
+        operator.ask("ACL SETUSER acme prefix=new:").await,
+        simple("OK")
+    );
+    assert_eq!(acme.until_closed().await, b"");
+    assert_eq!(
+        tenant(&server, "acme").await.ask("GET k").await,
+        BytesFrame::Null
+    );
+}
+
+#[tokio::test]
+async fn operators_see_whose_tenant_a_user_is_and_may_not_let_two_share_a_key() {
+    let (_server, mut operator, ..) = with_tenants().await;
+    let list = told(&mut operator, "ACL LIST").await;
+    assert!(
+        list.contains("prefix=acme: quota=10737418240 ~* &* +@all"),
+        "{list}"
+    );
+    let user = told(&mut operator, "ACL GETUSER acme").await;
+    assert!(user.contains("prefix acme: quota 10737418240"), "{user}");
+    for (rules, why) in [
+        ("new prefix=acme", "One prefix may not begin with another"),
+        (
+            "new prefix=acme:x:",
+            "One prefix may not begin with another",
+        ),
+        ("new prefix=a*", "A prefix is"),
+        ("new quota=1gb", "A quota is for a user with a prefix"),
+        ("new prefix=new: quota=much", "A quota is a number"),
+        ("default prefix=new:", "The user 'default' has no prefix"),
+    ] {
+        let refused = told(&mut operator, &format!("ACL SETUSER {rules}")).await;
+        assert!(refused.contains(why), "{rules}: {refused}");
+    }
+    assert_eq!(told(&mut operator, "ACL USERS").await, "acme beta default");
+    assert_eq!(operator.ask("ACL SETUSER acme prefix=").await, simple("OK"));
+    assert_eq!(
+        operator.ask("ACL SETUSER new prefix=acme").await,
+        simple("OK")
+    );
+}

@@ -1,0 +1,112 @@
+//! Transactions of clients that meet.
+
+use redis_protocol::resp2::types::BytesFrame;
+
+use super::harness::{Running, bulk, error, request, simple};
+use crate::fake::Faults;
+
+#[tokio::test]
+async fn a_key_that_another_client_changes_ends_the_transaction_that_watches_it() {
+    let server = Running::start().await;
+    let (mut one, mut other) = (server.connect().await, server.connect().await);
+    for (meanwhile, is_run) in [("SET k 2", false), ("GET k", true), ("SET other 2", true)] {
+        one.ask("SET k 1").await;
+        one.ask("WATCH k").await;
+        other.ask(meanwhile).await;
+        one.ask("MULTI").await;
+        one.ask("SET k 3").await;
+        let ran = BytesFrame::Array(vec![simple("OK")]);
+        let expected = if is_run { ran } else { BytesFrame::Null };
+        assert_eq!(one.ask("EXEC").await, expected, "{meanwhile}");
+    }
+}
+
+#[tokio::test]
+async fn large_values_of_a_transaction_are_those_of_their_keys_after_it() {
+    let server = Running::start().await;
+    let (mut one, mut other) = (server.connect().await, server.connect().await);
+    let (first, second) = (vec![b'a'; 300_000], vec![b'b'; 200_000]);
+    one.ask_args(&[b"SET", b"k", &first]).await;
+    let commands: [&[&[u8]]; 7] = [
+        &[b"MULTI"],
+        &[b"GET", b"k"],
+        &[b"SET", b"k", &second, b"EX", b"100"],
+        &[b"GET", b"k"],
+        &[b"MSET", b"x", b"1", b"y", &second],
+        &[b"STRLEN", b"y"],
+        &[b"GET", b"none"],
+    ];
+    for command in commands {
+        one.ask_args(command).await;
+    }
+    assert_eq!(other.ask("GET k").await, bulk(first.clone()));
+    assert_eq!(other.ask("GET x").await, BytesFrame::Null);
+    let expected = vec![
+        bulk(first),
+        simple("OK"),
+        bulk(second.clone()),
+        simple("OK"),
+        BytesFrame::Integer(200_000),
+        BytesFrame::Null,
+    ];
+    assert_eq!(one.ask("EXEC").await, BytesFrame::Array(expected));
+    assert_eq!(other.ask("GET y").await, bulk(second));
+    assert_eq!(other.ask("TTL k").await, BytesFrame::Integer(100));
+}
+
+#[tokio::test]
+async fn a_transaction_that_holds_much_has_the_store_receive_its_values() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    let value = vec![b'x'; 50_000];
+    let mut requests = request(&[b"MULTI"]);
+    for number in 0..100 {
+        requests.extend(request(&[b"SET", format!("k{number}").as_bytes(), &value]));
+    }
+    requests.extend(request(&[b"EXEC"]));
+    peer.send(&requests).await;
+    for _ in 0..101 {
+        peer.reply().await.unwrap();
+    }
+    let stored = BytesFrame::Array(vec![simple("OK"); 100]);
+    assert_eq!(peer.reply().await, Some(stored));
+    assert_eq!(peer.ask("GET k99").await, bulk(value));
+}
+
+#[tokio::test]
+async fn nothing_is_run_while_the_store_does_not_know_what_there_is() {
+    let server = Running::start().await;
+    let mut peer = server.connect().await;
+    peer.ask("MULTI").await;
+    peer.ask("SET k v").await;
+    server.store.inject(Faults {
+        closed: true,
+        ..Faults::default()
+    });
+    let BytesFrame::Error(refused) = peer.ask("EXEC").await else {
+        panic!("it cannot be run");
+    };
+    assert!(refused.starts_with("LOADING"), "{refused}");
+    assert_eq!(peer.ask("EXEC").await, error("ERR EXEC without MULTI"));
+}
+
+#[tokio::test]
+async fn a_transaction_that_takes_memory_is_refused_when_there_is_none_any_more() {
+    let server = Running::start().await;
+    let (mut one, mut other) = (server.connect().await, server.connect().await);
+    for (queued, is_run) in [("GET k", true), ("SET k v", false)] {
+        one.ask("MULTI").await;
+        one.ask(queued).await;
+        other.ask("CONFIG SET maxmemory 1").await;
+        let ran = one.ask("EXEC").await;
+        match ran {
+            BytesFrame::Array(_) => assert!(is_run, "{queued}"),
+            ran => assert!(
+                !is_run && format!("{ran:?}").contains("EXECABORT"),
+                "{ran:?}"
+            ),
+        }
+        other.ask("CONFIG SET maxmemory 0").await;
+        assert_eq!(one.ask("GET k").await, BytesFrame::Null);
+    }
+}
