@@ -44,8 +44,8 @@ const AT_ONCE: usize = 16;
 ///
 /// ```
 /// # infinicache_local::run(async |address| {
-/// # let client = crate::Client::connect([address]).await?;
-/// use crate::CacheStore;
+/// # let client = infinicache_client::Client::connect([address]).await?;
+/// use infinicache_client::CacheStore;
 /// use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 ///
 /// let store = CacheStore::new(client.clone());

@@ -94,13 +94,13 @@ impl Download {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("greeting", "hello").await?;
     /// let download = client.open("greeting").await?;
     /// let version = download.metadata().version;
     /// assert_eq!(download.bytes().await?, "hello");
     /// # assert_eq!(version, client.stat("greeting").await?.version);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors

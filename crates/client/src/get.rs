@@ -35,7 +35,7 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// # client.put("greeting", "hello").await?;
     /// match client.get("greeting").await {
     ///     Ok(value) => println!("{} bytes", value.len()),
@@ -43,7 +43,7 @@ impl Client {
     ///     Err(error) => return Err(error),
     /// }
     /// # assert_eq!(client.get("greeting").await?, "hello");
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -57,11 +57,11 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("greeting", "hello").await?;
     /// assert_eq!(client.get_range("greeting", 1..3).await?, "el");
     /// assert_eq!(client.get_range("greeting", 3..).await?, "lo");
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -82,7 +82,7 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("model", vec![7; 3 << 20]).await?;
     /// let mut download = client.open("model").await?;
     /// let mut copy = tokio::fs::File::from_std(tempfile());

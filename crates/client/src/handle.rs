@@ -45,12 +45,12 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("greeting", "hello").await?;
     /// let metadata = client.stat("greeting").await?;
     /// assert_eq!(metadata.size, 5);
     /// assert_eq!(metadata.expires_at, None);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -79,11 +79,11 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("greeting", "hello").await?;
     /// assert!(client.delete("greeting").await?);
     /// assert!(!client.delete("greeting").await?);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -97,7 +97,7 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// use std::time::Duration;
     ///
     /// client.put("session", "...").await?;
@@ -106,7 +106,7 @@ impl Client {
     ///
     /// client.persist("session").await?;
     /// assert!(client.stat("session").await?.expires_at.is_none());
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors

@@ -29,11 +29,11 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("a", "1").await?;
     /// client.put("b", "2").await?;
     /// assert_eq!(client.delete_many(["a", "b", "c"]).await?, 2);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -61,12 +61,12 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("a", "123").await?;
     /// let found = client.stat_many(["a", "b"]).await?;
     /// assert!(found[0].as_ref().is_ok_and(|metadata| metadata.size == 3));
     /// assert!(found[1].as_ref().is_err_and(|error| error.is_miss()));
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -116,7 +116,7 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("user:1", "Ada").await?;
     /// client.put("other", "...").await?;
     ///
@@ -124,7 +124,7 @@ impl Client {
     /// while let Some(key) = keys.try_next().await? {
     ///     assert_eq!(key, "user:1");
     /// }
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> KeyStream {
         let walk = Walk {

@@ -15,14 +15,14 @@ const LONGEST_TTL: u64 = i64::MAX as u64 / 2;
 /// ```
 /// # infinicache_local::run(async |address| {
 /// use std::time::Duration;
-/// use crate::ClientOptions;
+/// use infinicache_client::ClientOptions;
 ///
 /// let client = ClientOptions::default()
 ///     .deadline(Duration::from_secs(10))
 ///     .connect([address])
 ///     .await?;
 /// # client.put("key", "value").await?;
-/// # Ok::<_, crate::Error>(()) }).unwrap();
+/// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {

@@ -20,11 +20,11 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// client.put("greeting", "hello").await?;
     /// client.put("model", vec![7; 10 << 20]).await?;
     /// # assert_eq!(client.stat("model").await?.size, 10 << 20);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Guarantees
@@ -49,7 +49,7 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// use infinicache_client::{ErrorKind, PutOptions};
     /// use std::time::Duration;
     ///
@@ -57,7 +57,7 @@ impl Client {
     /// client.put_with("lock", "me", lock).await?;
     /// let refused = client.put_with("lock", "you", lock).await.unwrap_err();
     /// assert_eq!(refused.kind(), ErrorKind::PreconditionFailed);
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
@@ -77,8 +77,8 @@ impl Client {
     /// Makes what `reader` gives the value of `key`, without holding more than a few stripes of it.
     ///
     /// ```no_run
-    /// # async fn run(client: crate::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use crate::PutOptions;
+    /// # async fn run(client: infinicache_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use infinicache_client::PutOptions;
     ///
     /// let model = tokio::fs::File::open("model.safetensors").await?;
     /// client.put_reader("model", model, PutOptions::default()).await?;
@@ -103,14 +103,14 @@ impl Client {
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
-    /// # let client = crate::Client::connect([address]).await?;
+    /// # let client = infinicache_client::Client::connect([address]).await?;
     /// use futures_util::{StreamExt, stream};
-    /// use crate::PutOptions;
+    /// use infinicache_client::PutOptions;
     ///
     /// let pieces = stream::iter(["hello, ", "world"]).map(Ok::<_, std::io::Error>);
     /// client.put_stream("greeting", pieces, PutOptions::default()).await?;
     /// assert_eq!(client.get("greeting").await?, "hello, world");
-    /// # Ok::<_, crate::Error>(()) }).unwrap();
+    /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     ///
     /// # Errors
