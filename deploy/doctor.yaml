@@ -1,8 +1,8 @@
-# `infinicache doctor` from within: it sees whether wakes reach the nodes, and are refused without the
-# secret. `kubectl -n infinicache logs infinicache-doctor` tells what it found.
+# Runs `infinicache doctor` inside the cluster, where it can check that wakes reach the nodes and are
+# rejected without the secret. Read the results with `kubectl -n infinicache logs infinicache-doctor`.
 #
-# It may look at what is in its namespace and needs looking at, and at no Secret. What it may not see
-# it says: `infinicache doctor` with an administrator's kubeconfig sees the rest.
+# The pod can read only the resources that it checks in its own namespace, and no Secrets. It reports
+# the checks that it had to skip; run `infinicache doctor` with an administrator's kubeconfig for those.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -26,11 +26,11 @@ rules:
   - apiGroups: [serving.knative.dev]
     resources: [services]
     verbs: [list]
-  # Why a pod does not run.
+  # To explain why a pod is not running.
   - apiGroups: [""]
     resources: [pods, events]
     verbs: [list]
-  # The proxy, its configuration, and the Service that nodes dial.
+  # The proxy, its configuration, and the Service that nodes connect to.
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [infinicache]
@@ -46,7 +46,7 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     verbs: [list]
-  # Whether the proxy may do what it has to.
+  # To check the proxy's permissions.
   - apiGroups: [authorization.k8s.io]
     resources: [localsubjectaccessreviews]
     verbs: [create]

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: infinicache
-description: The operator of infinicache, an in-memory cache for large objects
+description: Kubernetes operator for infinicache, an in-memory cache for large objects
 type: application
 version: 0.2.0
 appVersion: 0.2.0

@@ -1,9 +1,9 @@
-# The proxy's configuration: each entry is a variable of `infinicache-proxy --help`.
-# It is read when the proxy starts: `kubectl rollout restart deployment infinicache` after a change.
+# Proxy configuration. Each entry is an environment variable listed by `infinicache-proxy --help`.
+# It is read at startup, so run `kubectl rollout restart deployment infinicache` after a change.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  # [::] is IPv4 and IPv6, whichever the pod has.
+  # [::] listens on IPv4 and IPv6, whichever the pod has.
   name: infinicache
   namespace: infinicache
   labels:
@@ -17,20 +17,20 @@ data:
   INFINICACHE_SECRET_FILE: /etc/infinicache/secret/pool-secret
   INFINICACHE_DATA: "10"
   INFINICACHE_PARITY: "2"
-  # The nodes' window (`infinicache manifests --idle-window`): nodes with data are woken within it.
+  # Must match `infinicache manifests --idle-window`. Nodes that hold data are woken within it.
   INFINICACHE_NODE_IDLE_WINDOW: 60s
-  # What a node of 1 GiB holds, until it has told.
+  # Capacity of a 1 GiB node, assumed until the node reports its own.
   INFINICACHE_NODE_MEMORY: 868MiB
   INFINICACHE_BUFFER_BYTES: 512MiB
-  # A new proxy wakes all nodes to hear what they hold; on a busy host pods take a while to start.
+  # A new leader wakes all nodes to list their chunks, and pods start slowly on a busy host.
   INFINICACHE_RECOVERY_DEADLINE: 60s
-  # Pods that start all at once on one host take their time.
+  # Pods are slow to start when many start concurrently on one host.
   INFINICACHE_WAKE_DEADLINE: 15s
   # Clients need a password if the Secret has the key `password` (docs/access.md). The first variable
-  # keeps a pod of an earlier release closed too. The file is optional only while both are the same
-  # text, and the `./` keeps a path that you set yourself required.
+  # also protects pods of an earlier release. The file is optional only while both values are
+  # identical; the `./` ensures that a path that you set yourself differs, and so is required.
   INFINICACHE_PASSWORD_FILE: /etc/infinicache/secret/./password
   INFINICACHE_OPTIONAL_PASSWORD_FILE: /etc/infinicache/secret/./password
-  # The proxy itself reports what goes wrong with the API.
+  # The proxy logs Kubernetes API errors itself.
   INFINICACHE_LOG: info,kube_client=off
   INFINICACHE_LOG_FORMAT: json

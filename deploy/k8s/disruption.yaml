@@ -1,5 +1,5 @@
-# How many pods may be evicted at once when hosts are drained.
-# The next node may go once the replacement is ready, even if the old pod is still handing over.
+# Limits how many pods can be evicted concurrently when hosts are drained. The next node can be
+# evicted as soon as the replacement is ready, even if the old pod is still evacuating its chunks.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -15,8 +15,7 @@ spec:
       app.kubernetes.io/part-of: infinicache
       app.kubernetes.io/component: node
 ---
-# One proxy after the other; a budget that kept the only one would keep its host from ever being
-# drained.
+# One proxy at a time. `minAvailable: 1` would block draining the host of a single proxy forever.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,5 +1,5 @@
-# Who may talk to whom: the table in docs/operations.md, and nothing else. Ports are those of
-# pods, at which policies are applied. What kubelet asks comes from the host and is exempt.
+# Allows only the traffic listed in docs/operations.md. Policies apply to pod ports, not Service
+# ports. Kubelet probes come from the host and are exempt.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -15,14 +15,14 @@ spec:
       app.kubernetes.io/component: proxy
   policyTypes: [Ingress, Egress]
   ingress:
-    # Clients, from namespaces that are labelled for it.
+    # Clients in labeled namespaces.
     - from:
         - namespaceSelector:
             matchLabels:
               infinicache.io/clients: "true"
       ports:
         - {protocol: TCP, port: 6379}
-    # Nodes dial back.
+    # Nodes connect back after a wake.
     - from:
         - podSelector:
             matchLabels:
@@ -30,7 +30,7 @@ spec:
               app.kubernetes.io/component: node
       ports:
         - {protocol: TCP, port: 6381}
-    # Proxies hear who leads, and pass their clients' commands on to it.
+    # Proxies exchange their status and forward client commands to the leader.
     - from:
         - podSelector:
             matchLabels:
@@ -58,7 +58,7 @@ spec:
       ports:
         - {protocol: TCP, port: 6379}
         - {protocol: TCP, port: 6383}
-    # Those that do not lead exchange long values with nodes themselves.
+    # Followers transfer large values directly to and from nodes.
     - to:
         - podSelector:
             matchLabels:
@@ -66,7 +66,7 @@ spec:
               app.kubernetes.io/component: node
       ports:
         - {protocol: TCP, port: 6382}
-    # Wakes go to the ingress of Knative. The Knative Operator installs it in knative-serving.
+    # Wakes go to Knative's ingress. The Knative Operator installs it in knative-serving.
     - to:
         - namespaceSelector:
             matchLabels:
@@ -82,7 +82,7 @@ spec:
               app: 3scale-kourier-gateway
       ports:
         - {protocol: TCP, port: 8081}
-    # Names: the cluster's DNS, or its cache on each host.
+    # Cluster DNS, or NodeLocal DNSCache.
     - to:
         - namespaceSelector:
             matchLabels:
@@ -95,8 +95,8 @@ spec:
       ports:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
-    # The Kubernetes API, which is no pod: by the ports that it usually has, wherever it is. Port 443
-    # is also that of stores and origins; deploy/components/store opens others.
+    # The Kubernetes API is not a pod, so allow its common ports at any address. Stores and origins
+    # also use port 443; deploy/components/store opens more ports for them.
     - to:
         - ipBlock:
             cidr: 0.0.0.0/0
@@ -120,7 +120,7 @@ spec:
             cidr: fd00:ec2::23/128
       ports:
         - {protocol: TCP, port: 80}
-    # The same of GKE's Workload Identity without Dataplane V2.
+    # The metadata server of GKE Workload Identity without Dataplane V2.
     - to:
         - ipBlock:
             cidr: 169.254.169.252/32
@@ -142,7 +142,7 @@ spec:
       app.kubernetes.io/component: node
   policyTypes: [Ingress, Egress]
   ingress:
-    # Wakes come through the activator, always: `target-burst-capacity` keeps it in the path.
+    # Wakes always arrive through the activator: `target-burst-capacity` keeps it in the path.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -154,7 +154,7 @@ spec:
         - {protocol: TCP, port: 8012}
         # With Knative's `system-internal-tls`.
         - {protocol: TCP, port: 8112}
-    # The autoscaler probes the sidecar, and counts requests there.
+    # The autoscaler probes the sidecar and scrapes its request counts.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -165,8 +165,8 @@ spec:
       ports:
         - {protocol: TCP, port: 8012}
         - {protocol: TCP, port: 9090}
-    # Nodes that go hand over to others; proxies, and clients that are labelled for it, move units
-    # themselves.
+    # Departing nodes send their chunks to other nodes. Proxies and labeled smart clients transfer
+    # units directly.
     - from:
         - podSelector:
             matchLabels:

@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/part-of: infinicache
     app.kubernetes.io/component: proxy
 spec:
-  # One leads, the others serve clients as well and take over.
+  # One replica is the leader. The others also serve clients, and take over if it fails.
   replicas: 2
   strategy:
     type: RollingUpdate
@@ -33,9 +33,9 @@ spec:
     spec:
       serviceAccountName: infinicache-proxy
       automountServiceAccountToken: true
-      # Or the Service named infinicache would set INFINICACHE_PORT and the like.
+      # Otherwise the Service named infinicache would set INFINICACHE_PORT and similar variables.
       enableServiceLinks: false
-      # The loss of a host is to leave one.
+      # Spread the replicas so that one survives the loss of a host.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -46,11 +46,11 @@ spec:
               app.kubernetes.io/component: proxy
           # Counting the old pods of a rolling update could put all new ones on one host.
           matchLabelKeys: [pod-template-hash]
-      # Leave a dead host after 10 s. The default is 300 s.
+      # Evict from a dead host after 10 s. The default is 300 s.
       tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
-      # Replies under way have 20 s to end.
+      # In-flight replies get 20 s to finish.
       terminationGracePeriodSeconds: 45
       securityContext:
         runAsNonRoot: true
@@ -67,12 +67,12 @@ spec:
             - --discover=kubernetes
             - --namespace=$(POD_NAMESPACE)
             - --selector=infinicache.io/pool=default
-            # The proxy that wakes a node, and a name for when it is gone: the next one has another address.
+            # This pod's address, then a DNS name as a fallback: a replacement pod has another address.
             # No brackets: they are invalid around IPv4, and optional around IPv6.
             - --advertise=$(POD_IP):6381,infinicache-nodes.$(POD_NAMESPACE).svc:6381
-            # All of them, this one included.
+            # Resolves to all proxies, including this one.
             - --peers=infinicache-nodes.$(POD_NAMESPACE).svc:6383
-            # A Lease says which one leads while no node is awake.
+            # A Lease decides the leader while no node is awake.
             - --witness=kubernetes:infinicache
           env:
             - name: POD_NAMESPACE
@@ -101,7 +101,7 @@ spec:
               port: admin
             periodSeconds: 1
             failureThreshold: 60
-          # Ready for clients. Nodes dial in long before: they have to be heard first.
+          # Readiness is for clients only. Nodes connect earlier, because recovery needs them.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -132,7 +132,7 @@ spec:
               mountPath: /etc/infinicache/secret
               readOnly: true
       volumes:
-        # pool-secret; pool-secret-previous and password if there are any.
+        # Keys: pool-secret, and optionally pool-secret-previous and password.
         - name: secret
           secret:
             secretName: infinicache

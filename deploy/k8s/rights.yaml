@@ -1,4 +1,4 @@
-# What the proxies may do with the Kubernetes API: look at their nodes, and say who leads.
+# RBAC for the proxies: they watch their nodes and record the leader in a Lease.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/part-of: infinicache
     app.kubernetes.io/component: proxy
-# The pod of the proxy asks for its token; no other gets one.
+# Only the proxy's pod opts in to a token.
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -19,15 +19,15 @@ metadata:
     app.kubernetes.io/part-of: infinicache
     app.kubernetes.io/component: proxy
 rules:
-  # Which nodes there are, and where they are woken.
+  # To discover nodes and their wake URLs.
   - apiGroups: [serving.knative.dev]
     resources: [services]
     verbs: [get, list, watch]
-  # Which pods are behind them, on which hosts, and which are about to go.
+  # To find each node's pods, their hosts, and whether they are terminating.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  # Which proxy leads while no node is awake.
+  # To elect a leader while no node is awake.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]

@@ -1,4 +1,4 @@
-# What clients connect to, once the proxy is ready for them.
+# The Service for clients. It routes only to ready proxies.
 apiVersion: v1
 kind: Service
 metadata:
@@ -21,8 +21,8 @@ spec:
       port: 6380
       targetPort: admin
 ---
-# What nodes dial, and where proxies find each other. A proxy is not ready before one leads, so they
-# have to be found before they are: or proxies that all restart would wait for ever.
+# Nodes connect to this Service, and proxies discover each other through it. It must list unready
+# pods: no proxy is ready until there is a leader, so restarting all proxies would deadlock.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# docs/alerts.md says what to do about each.
+# docs/alerts.md has a runbook for each alert.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -15,11 +15,11 @@ spec:
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: "No proxy leads: clients wait, and are refused after that"
+            summary: "No proxy is the leader. Client requests wait and then fail"
             runbook: docs/alerts.md#infinicachenoleader
         - alert: InfinicacheObjectsLost
-          # A new leader's series begin with what it found lost, which increase() does not see. Proxies of
-          # 0.1.0 have that in the gauge alone.
+          # A new leader's series starts at the number of objects that it found lost, and increase() misses
+          # that first sample. Proxies of version 0.1.0 report that number only in the gauge.
           expr: >-
             sum by (namespace, infinicache_io_cache) (
             increase(infinicache_proxy_objects_lost_total[15m]) > 0
@@ -36,7 +36,7 @@ spec:
           for: 0m
           labels: {severity: critical}
           annotations:
-            summary: "The proxy heard too few nodes, and began with an empty cache"
+            summary: "Recovery had no quorum of nodes, so the proxy started with an empty cache"
             runbook: docs/alerts.md#infinicachebegunempty
         - alert: InfinicacheObjectsDegraded
           expr: >-
@@ -44,7 +44,7 @@ spec:
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "Values have lacked chunks for a quarter of an hour: the next loss may take them"
+            summary: "Objects have been missing chunks for 15 minutes. Another node failure may lose them"
             runbook: docs/alerts.md#infinicacheobjectsdegraded
         - alert: InfinicacheViewChangePending
           expr: >-
@@ -52,7 +52,7 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "Too few nodes answer for a change of who counts: until then a loss may be one too many"
+            summary: "A membership change has no quorum. Another node failure may lose data"
             runbook: docs/alerts.md#infinicacheviewchangepending
         - alert: InfinicacheWakesFail
           expr: >-
@@ -60,7 +60,7 @@ spec:
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "Nodes cannot be woken ({{ $labels.reason }}): the cache cannot grow"
+            summary: "Waking nodes fails ({{ $labels.reason }}), so the cache cannot grow"
             runbook: docs/alerts.md#infinicachewakesfail
         - alert: InfinicacheFailovers
           expr: >-
@@ -68,7 +68,7 @@ spec:
           for: 0m
           labels: {severity: warning}
           annotations:
-            summary: "The lead changes again and again"
+            summary: "More than 5 leader failovers in the last hour"
             runbook: docs/alerts.md#infinicachefailovers
         - alert: InfinicacheBuffersFull
           expr: >-
@@ -76,7 +76,7 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "Clients wait for buffers of the proxy"
+            summary: "Proxy buffers are over 95% full, so clients wait for memory"
             runbook: docs/alerts.md#infinicachebuffersfull
         - alert: InfinicacheUsersStale
           expr: >-
@@ -84,7 +84,7 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "The file of the users cannot be used: they are as they were before"
+            summary: "The users file cannot be loaded. The last valid users stay in effect"
             runbook: docs/alerts.md#infinicacheusersstale
         - alert: InfinicacheCertificateInvalid
           expr: >-
@@ -108,7 +108,7 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "The TLS files are unusable: proxies serve the last good certificate"
+            summary: "The TLS files cannot be loaded. Proxies serve the last valid certificate"
             runbook: docs/alerts.md#infinicachecertificatestale
         - alert: InfinicacheStoreFails
           expr: >-
@@ -116,7 +116,7 @@ spec:
           for: 2m
           labels: {severity: warning}
           annotations:
-            summary: "Requests to the backing store fail"
+            summary: "Requests to the backing store are failing"
             runbook: docs/alerts.md#infinicachestorefails
         - alert: InfinicacheBackupsLag
           expr: >-
@@ -124,7 +124,7 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "Values wait for their backup, and would be lost with their nodes"
+            summary: "Backups are over 10 minutes behind. Objects without a backup are lost if their nodes fail"
             runbook: docs/alerts.md#infinicachebackupslag
         - alert: InfinicachePoliciesStale
           expr: >-
@@ -132,7 +132,7 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "The file of the policies cannot be used: they are as they were before"
+            summary: "The policies file cannot be loaded. The last valid policies stay in effect"
             runbook: docs/alerts.md#infinicachepoliciesstale
         - alert: InfinicacheCacheNotReady
           expr: >-
@@ -148,7 +148,7 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "Cache {{ $labels.namespace }}/{{ $labels.cache }} does not get better by waiting: {{ $labels.reason }}"
+            summary: "Cache {{ $labels.namespace }}/{{ $labels.cache }} is stalled and needs intervention: {{ $labels.reason }}"
             runbook: docs/alerts.md#infinicachecachestalled
         - alert: InfinicacheOperatorFails
           expr: >-
@@ -156,7 +156,7 @@ spec:
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "The operator cannot look after caches"
+            summary: "The operator is failing to reconcile caches"
             runbook: docs/alerts.md#infinicacheoperatorfails
         - alert: InfinicacheDoormanLate
           expr: >-
@@ -164,7 +164,7 @@ spec:
           for: 0m
           labels: {severity: warning}
           annotations:
-            summary: "Clients came to a cache that slept, and it did not wake in time"
+            summary: "A hibernating cache did not wake in time for its clients"
             runbook: docs/alerts.md#infinicachedoormanlate
         - alert: InfinicacheDoormanFull
           expr: >-
@@ -172,5 +172,5 @@ spec:
           for: 0m
           labels: {severity: warning}
           annotations:
-            summary: "There was no room for clients of caches that sleep"
+            summary: "The doorman reached its connection limit and rejected clients of hibernating caches"
             runbook: docs/alerts.md#infinicachedoormanfull

@@ -1,4 +1,4 @@
-# For Prometheus's operator and Grafana: what is scraped, alerts, and dashboards.
+# PodMonitors and alerts for the Prometheus Operator, and dashboards for Grafana. Install with:
 # kubectl apply -k deploy/monitoring
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -11,7 +11,7 @@ resources:
   - scrape.yaml
   - alerts.yaml
 configMapGenerator:
-  # Grafana's sidecar takes in what has this label.
+  # Grafana's sidecar loads dashboards from ConfigMaps with this label.
   - name: infinicache-dashboards
     files: [dashboards/cache.json, dashboards/nodes.json]
     options:

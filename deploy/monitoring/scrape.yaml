@@ -1,4 +1,4 @@
-# Proxies of all namespaces. They tell of their nodes too: to scrape a node would wake it.
+# Proxies in all namespaces. They also export their nodes' metrics: scraping a node would wake it.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -11,12 +11,12 @@ spec:
     matchLabels:
       app.kubernetes.io/part-of: infinicache
       app.kubernetes.io/component: proxy
-  # Which cache of the namespace it is, if an operator has made it.
+  # Distinguishes the operator-managed caches of one namespace.
   podTargetLabels: [infinicache.io/cache]
   podMetricsEndpoints:
     - port: admin
 ---
-# The operator, and the doorman.
+# The operator and the doorman.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -32,5 +32,5 @@ spec:
       - {key: app.kubernetes.io/component, operator: In, values: [operator, doorman]}
   podMetricsEndpoints:
     - port: admin
-      # What it tells of caches has their namespaces.
+      # Keep the `namespace` label of per-cache metrics, which is the cache's namespace.
       honorLabels: true

@@ -1,4 +1,4 @@
-# Admits clients from outside the cluster. Put their addresses into service.yaml and network.yaml.
+# Exposes the cache to clients outside the cluster. Set their CIDRs in service.yaml and network.yaml.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -13,7 +13,7 @@ spec:
       app.kubernetes.io/component: proxy
   policyTypes: [Ingress]
   ingress:
-    # If the load balancer replaces the clients' addresses, add its own range here.
+    # If the load balancer does not preserve client addresses, add its own range here.
     - from:
         - ipBlock:
             cidr: 192.0.2.0/24

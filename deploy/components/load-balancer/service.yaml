@@ -1,4 +1,4 @@
-# A Service of its own, because the Service `infinicache` also has the admin port.
+# A separate Service, because the Service `infinicache` also exposes the admin port.
 apiVersion: v1
 kind: Service
 metadata:

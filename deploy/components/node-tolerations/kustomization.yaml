@@ -1,4 +1,4 @@
-# Makes nodes leave a dead host after 10 s instead of 300 s. Knative refuses it unless
+# Evicts node pods from a dead host after 10 s instead of 300 s. Knative rejects this unless
 # `kubernetes.podspec-tolerations` is `enabled` in its ConfigMap config-features.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

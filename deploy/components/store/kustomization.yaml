@@ -1,4 +1,4 @@
-# Lets proxies reach a store or an origin over plain HTTP, or MinIO. Port 443 is open without it.
+# Lets proxies reach MinIO, or a store or origin over plain HTTP. Port 443 is open by default.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

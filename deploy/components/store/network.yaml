@@ -13,7 +13,7 @@ spec:
       app.kubernetes.io/component: proxy
   policyTypes: [Egress]
   egress:
-    # To any pod or address. For a pod, name the port of its container, not that of its Service.
+    # Any pod or address. For a pod, use the container port, not the Service port.
     - ports:
         - {protocol: TCP, port: 80}
         - {protocol: TCP, port: 9000}

@@ -1,4 +1,4 @@
-# Every pod of the cluster is a client here, whatever its namespace.
+# Allows clients from every namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -4,6 +4,6 @@ metadata:
   name: infinicache
   namespace: infinicache
 data:
-  # What a node of 128 MiB holds.
+  # Capacity of a 128 MiB node.
   INFINICACHE_NODE_MEMORY: 84MiB
   INFINICACHE_BUFFER_BYTES: 128MiB

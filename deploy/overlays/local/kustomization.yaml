@@ -1,4 +1,4 @@
-# A whole cache on one small host: under 1 CPU and 3 GiB requested, Knative's sidecars included.
+# A complete cache on one small host. Requests under 1 CPU and 3 GiB, including Knative's sidecars.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# Nodes of 128 MiB. Little is requested, so that all of them can be replaced at once on one host.
+# 128 MiB nodes. Requests are small so that one host can replace all nodes concurrently.
 - op: replace
   path: /spec/template/spec/containers/0/resources
   value:

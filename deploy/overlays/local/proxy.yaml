@@ -4,7 +4,7 @@ metadata:
   name: infinicache
   namespace: infinicache
 spec:
-  # `kubectl scale deployment/infinicache --replicas=2` starts another.
+  # Add a replica with `kubectl scale deployment/infinicache --replicas=2`.
   replicas: 1
   template:
     spec:

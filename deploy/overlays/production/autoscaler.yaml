@@ -1,4 +1,4 @@
-# Proxies that do not lead do most of the work of large values, so there may be more when it grows.
+# Followers do most of the work for large values, so adding replicas adds throughput.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

@@ -4,15 +4,15 @@ metadata:
   name: infinicache
   namespace: infinicache
 spec:
-  # The autoscaler sets the number. Each apply would reset a field that is given here.
+  # The autoscaler owns this field. A value here would reset it on every apply.
   replicas: null
   template:
     spec:
       containers:
         - name: proxy
           resources:
-            # All bytes of plain Redis clients pass through it: coding and hashing take about a
-            # core for each gigabyte a second.
+            # All traffic of plain Redis clients passes through the proxy. Erasure coding and
+            # checksums need about one core per GB/s.
             requests:
               cpu: "2"
               memory: 4Gi
