@@ -1,4 +1,4 @@
-//! Asks the cache first, and the place where a value comes from only if it has to.
+//! The cache-aside pattern: reads from the cache, and falls back to the origin on a miss.
 //!
 //! ```text
 //! cargo run -p infinicache-client --example cache_aside -- localhost:6378
@@ -9,7 +9,7 @@ use std::{env, time::Duration};
 use bytes::Bytes;
 use infinicache_client::{Client, Error, PutOptions};
 
-/// How long a page may be out of date.
+/// Maximum age of a cached page.
 const TTL: Duration = Duration::from_secs(300);
 
 #[tokio::main]
@@ -21,28 +21,28 @@ async fn main() -> Result<(), Error> {
 pub(crate) async fn run(cache: &Client) -> Result<(), Error> {
     for attempt in ["first", "second"] {
         let page = page(cache, "index.html").await;
-        println!("{attempt} time: {} bytes", page.len());
+        println!("{attempt} request: {} bytes", page.len());
     }
     Ok(())
 }
 
-/// A page. It is there even if the cache is not.
+/// Returns a page, rendering it if it is not cached or the cache is unavailable.
 async fn page(cache: &Client, name: &str) -> Bytes {
     let key = format!("page:{name}");
     match cache.get(&key).await {
         Ok(page) => return page,
         Err(error) if error.is_miss() => {}
-        Err(error) => eprintln!("the cache is of no help: {error}"),
+        Err(error) => eprintln!("failed to read {key} from the cache: {error}"),
     }
     let page = render(name).await;
     let stored = cache.put_with(&key, page.clone(), PutOptions::default().ttl(TTL));
     if let Err(error) = stored.await {
-        eprintln!("{key} is not cached: {error}");
+        eprintln!("failed to cache {key}: {error}");
     }
     page
 }
 
-/// Stands for a database, a file server or a long computation.
+/// Simulates a database, a file server or an expensive computation.
 async fn render(name: &str) -> Bytes {
     println!("rendering {name}");
     format!("<h1>{name}</h1>").into()

@@ -1,4 +1,4 @@
-//! Several tasks change one value, and none undoes what another has done.
+//! Updates one value concurrently, using compare-and-set so that no update is lost.
 //!
 //! ```text
 //! cargo run -p infinicache-client --example compare_and_set -- localhost:6378
@@ -28,7 +28,7 @@ pub(crate) async fn run(cache: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds a line to the list, which is begun if there is none.
+/// Appends a line to the list, creating the list if it does not exist.
 async fn add(cache: &Client, name: &str) -> Result<(), Error> {
     loop {
         let (list, unchanged) = match cache.open(KEY).await {
@@ -42,7 +42,7 @@ async fn add(cache: &Client, name: &str) -> Result<(), Error> {
         };
         match cache.put_with(KEY, list, unchanged).await {
             Ok(_) => return Ok(()),
-            // Another task was faster: what it has stored is read now.
+            // Another writer got there first. Read the new value and retry.
             Err(error) if error.kind() == ErrorKind::PreconditionFailed => {}
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Puts a file, gets it back, and says how long that took.
+//! Stores a file in the cache, reads it back, and prints how long each step took.
 //!
 //! ```text
 //! cargo run -p infinicache-client --example put_get -- localhost:6378 model.safetensors
@@ -19,14 +19,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 pub(crate) async fn run(cache: &Client, file: &str) -> Result<(), Box<dyn Error>> {
     let value = std::fs::read(file)?;
-    let begun = Instant::now();
+    let start = Instant::now();
     let version = cache.put(file, value.clone()).await?;
-    let (size, took) = (value.len(), begun.elapsed());
+    let (size, took) = (value.len(), start.elapsed());
     println!("put {size} bytes in {took:?}: version {version}");
 
-    let begun = Instant::now();
+    let start = Instant::now();
     let copy = cache.get(file).await?;
-    println!("got {} bytes in {:?}", copy.len(), begun.elapsed());
-    assert!(copy == value, "what was got is what was put");
+    println!("got {} bytes in {:?}", copy.len(), start.elapsed());
+    assert!(
+        copy == value,
+        "the value read differs from the value written"
+    );
     Ok(())
 }

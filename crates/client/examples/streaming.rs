@@ -1,4 +1,4 @@
-//! Copies a file into the cache and out again, without ever holding it in memory.
+//! Streams a file into the cache and back out, without holding it in memory.
 //!
 //! ```text
 //! cargo run -p infinicache-client --example streaming -- localhost:6378 backup.tar copy.tar
@@ -28,6 +28,6 @@ pub(crate) async fn run(cache: &Client, from: &str, to: &str) -> Result<(), Box<
     let mut copy = File::create(to).await?;
     let copied = io::copy_buf(&mut download, &mut copy).await?;
     copy.sync_all().await?;
-    println!("{copied} bytes of {from} are in {to}");
+    println!("copied {copied} bytes from {from} to {to}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A cache as an [`ObjectStore`].
+//! An [`ObjectStore`] implementation on top of the cache.
 
 mod copy;
 mod error;
@@ -33,14 +33,14 @@ use crate::{
     options::PutOptions,
 };
 
-/// Objects that are deleted or looked at at once.
+/// Maximum number of concurrent requests when deleting objects or fetching their metadata.
+// RENAME AT_ONCE CONCURRENCY
 const AT_ONCE: usize = 16;
 
-/// A cache as an [`ObjectStore`]: for DataFusion, `parquet`, and whatever else reads and writes by
-/// that trait.
+/// An [`ObjectStore`] backed by the cache, for DataFusion, `parquet` and other users of that trait.
 ///
-/// **It forgets.** What a cache has no room for it evicts, and an object is `NotFound` then. So keep
-/// nothing in it that cannot be had again.
+/// **Objects are not durable.** The cache evicts objects when it needs space, and reading an
+/// evicted object returns `NotFound`. Store only data that you can fetch or compute again.
 ///
 /// ```
 /// # infinicache_local::run(async |address| {
@@ -55,20 +55,21 @@ const AT_ONCE: usize = 16;
 /// # Ok::<_, Box<dyn std::error::Error>>(()) }).unwrap();
 /// ```
 ///
-/// A path is the key of its object as it is, so other clients of the cache see the same values.
-/// Those whose keys are no paths are not listed.
+/// An object's path is used unchanged as its key, so other clients of the cache see the same
+/// values. Keys that are not valid paths are not listed.
 ///
-/// - **Conditional puts** are atomic: `PutMode::Create`, and `PutMode::Update` with the `e_tag` that a
-///   get, a head or a put gave.
-/// - **Multipart uploads** go to the nodes as parts come, in the order of the calls of `put_part`. One
-///   that waits for a part longer than the client's deadline fails.
-/// - **Lists** ask for the metadata of each object, as a cache keeps no directory. An object that is
-///   put or deleted meanwhile may be listed twice or not at all.
-/// - **Copies** are made by the nodes, with the time to live of the original. A rename is a copy and
-///   a delete.
-/// - **Attributes** are refused with `NotImplemented`: a value has none. Tags are ignored, as the trait
-///   asks for.
-/// - **Versions** before the current one are refused with `NotSupported`: they are gone.
+/// - **Conditional puts** are atomic. Use `PutMode::Create`, or `PutMode::Update` with the `e_tag`
+///   returned by a get, head or put.
+/// - **Multipart uploads** stream to the nodes in the order of the `put_part` calls. An upload
+///   fails if it waits longer than the client's deadline for its next part.
+/// - **Listing** fetches the metadata of each object, because the cache has no directory index. An
+///   object that is written or deleted during the listing may appear twice or not at all.
+/// - **Copies** are made by the nodes and keep the time to live of the original. If different
+///   proxies own the two keys, the data streams through the client instead. A rename is a copy
+///   followed by a delete.
+/// - **Attributes** are rejected with `NotImplemented`. Tags are ignored, as the trait specifies.
+/// - **Requests for a specific version** are rejected with `NotSupported`, because the cache keeps
+///   only the current one.
 #[derive(Clone, Debug)]
 pub struct CacheStore {
     client: Client,
@@ -76,20 +77,20 @@ pub struct CacheStore {
 }
 
 impl CacheStore {
-    /// The values of a cache as objects.
+    /// Creates an object store that uses `client`.
     pub fn new(client: Client) -> Self {
         let options = PutOptions::default();
         Self { client, options }
     }
 
-    /// What is put lives for so long, and for ever unless told.
+    /// Sets the time to live of objects put through this store. By default they do not expire.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         let options = self.options.ttl(ttl);
         Self { options, ..self }
     }
 
-    /// The paths below a prefix, in no order; not that of the prefix itself.
+    /// Returns the paths under `prefix`, excluding `prefix` itself, in arbitrary order.
     fn paths(&self, prefix: &Path) -> BoxStream<'static, Result<Path>> {
         let below = match prefix.as_ref() {
             "" => String::new(),
@@ -110,7 +111,8 @@ impl fmt::Display for CacheStore {
     }
 }
 
-/// The object at a path; `None` if it is gone meanwhile.
+/// Returns the metadata of the object at `location`, or `None` if it no longer exists.
+// RENAME look stat_object
 async fn look(client: Client, location: Path) -> Result<Option<ObjectMeta>> {
     match client.stat(location.as_ref()).await {
         Ok(metadata) => Ok(Some(object_meta(location, &metadata))),
@@ -134,8 +136,9 @@ impl ObjectStore for CacheStore {
             PutMode::Update(before) => {
                 let e_tag = before.e_tag.as_deref().unwrap_or_default();
                 let version: Result<Version, Error> = e_tag.parse();
-                // What the cache has not said is the tag of no value.
-                let stale = |_| Error::new(ErrorKind::PreconditionFailed, "not an e_tag of ours");
+                // An ETag that the cache did not issue cannot match any value.
+                let stale =
+                    |_| Error::new(ErrorKind::PreconditionFailed, "ETag is not a valid version");
                 let version = version.map_err(|error| failed(location, stale(error)))?;
                 self.options.if_version(version)
             }
@@ -170,7 +173,7 @@ impl ObjectStore for CacheStore {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         if options.version.is_some() {
-            let source = "a cache has the current version alone".into();
+            let source = "the cache keeps only the current version".into();
             return Err(StoreError::NotSupported { source });
         }
         let wanted = |metadata: &Metadata| {
@@ -182,7 +185,7 @@ impl ObjectStore for CacheStore {
                 Some(range) => range.as_range(metadata.size).map_err(generic),
             }
         };
-        // Nothing is read of what is not wanted.
+        // If a precondition fails or the range is invalid, read no data. The error is returned below.
         let range = |metadata: &Metadata| wanted(metadata).unwrap_or(0..0);
         let opened = self
             .client

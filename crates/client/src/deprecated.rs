@@ -1,4 +1,4 @@
-//! The API of the first release, as far as it can coexist with today's. See `docs/upgrading.md`.
+//! The API of the first release, where it can coexist with the current one. See `docs/upgrading.md`.
 //!
 //! The crate root exports everything here. Deprecated fields are declared with their structs.
 #![allow(deprecated, reason = "deprecated items refer to each other")]
@@ -48,8 +48,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is no value; nothing has been written then. After any other
-    /// error, a part may have been. [`ErrorKind::Io`] is the writer's own.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist, in which case nothing was written.
+    /// After any other error, part of the value may have been written. [`ErrorKind::Io`] wraps an
+    /// error from `writer`.
     #[deprecated(note = "use `open` and `tokio::io::copy_buf`")]
     pub async fn get_into(
         &self,
@@ -57,7 +58,7 @@ impl Client {
         mut writer: impl AsyncWrite + Unpin,
     ) -> Result<u64, Error> {
         let mut download = self.open(key).await?;
-        let stalled = |_| Error::new(ErrorKind::TimedOut, "the destination accepts no data");
+        let stalled = |_| Error::new(ErrorKind::TimedOut, "timed out writing to the destination");
         while let Some(piece) = download.try_next().await? {
             let writing = time::timeout(self.deadline(), writer.write_all(&piece));
             writing.await.map_err(stalled)??;
@@ -67,14 +68,14 @@ impl Client {
         Ok(download.size())
     }
 
-    /// Returns the pool of the first proxy that answers.
+    /// Returns the pool status from the first proxy that responds.
     ///
     /// # Errors
     ///
-    /// That of the last proxy, if none answers.
+    /// Returns the error of the last proxy if none responds.
     #[deprecated(note = "use `infinicache pool --json`")]
     pub async fn pool(&self) -> Result<PoolStatus, Error> {
-        let mut failure = Error::new(ErrorKind::Unreachable, "there is no proxy");
+        let mut failure = Error::new(ErrorKind::Unreachable, "no proxy is configured");
         for proxy in self.proxies().all() {
             match proxy.fetch_status().await {
                 Ok(status) => return Ok((*status).clone()),
@@ -84,7 +85,7 @@ impl Client {
         Err(failure)
     }
 
-    /// Returns the address and the pool of each proxy.
+    /// Returns the address and pool status of each proxy.
     #[deprecated(note = "use `infinicache pool --json`")]
     pub async fn pools(&self) -> Vec<(String, Result<PoolStatus, Error>)> {
         let pools = self.proxies().pools().await.into_iter();
@@ -125,8 +126,8 @@ impl Download {
     }
 }
 
-// A method `next` of `Download` itself would hide `StreamExt::next`, which has another type. Behind
-// `Deref`, it is found only by programs that do not import that trait.
+// An inherent `Download::next` would shadow `StreamExt::next`, which has a different return type.
+// Behind `Deref`, it is found only by programs that do not import that trait.
 #[doc(hidden)]
 impl Deref for Download {
     type Target = DownloadPieces;
@@ -148,7 +149,7 @@ impl DownloadPieces {
     ///
     /// # Errors
     ///
-    /// Those of that method.
+    /// See [`Download::try_next`].
     #[deprecated(note = "use `try_next`, or import `StreamExt`")]
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         self.try_next().await
@@ -156,7 +157,7 @@ impl DownloadPieces {
 }
 
 impl Metadata {
-    /// Returns how many of the value's chunks a node holds.
+    /// Returns the number of the value's chunks that are stored on a node.
     #[deprecated(note = "use `infinicache stat --json`")]
     pub fn chunks_held(&self) -> usize {
         let held = self.chunks.iter().filter(|chunk| chunk.member.is_some());
@@ -164,14 +165,14 @@ impl Metadata {
     }
 }
 
-// `Error` was an enum. Constants stand for its variants without fields, in patterns too.
+// `Error` used to be an enum. These constants replace its unit variants, including in patterns.
 #[expect(non_upper_case_globals, reason = "they were variants")]
 impl Error {
     /// Matches every error of the kind [`ErrorKind::NotFound`].
     #[deprecated(note = "use `kind()` or `is_miss()`")]
     pub const Miss: Self = Self::NOT_FOUND;
 
-    /// Matches the error of a write that the proxy gave up.
+    /// Matches the error for a write that the proxy aborted.
     #[deprecated(note = "use `kind()` or `is_retryable()`")]
     pub const NoWrite: Self = Self::WRITE_GIVEN_UP;
 }
@@ -191,7 +192,7 @@ impl From<EngineError> for Error {
     }
 }
 
-// `Version` was the type of `infinicache-wire`.
+// `Version` used to be a re-export from `infinicache-wire`.
 #[doc(hidden)]
 impl From<infinicache_wire::Version> for Version {
     fn from(version: infinicache_wire::Version) -> Self {
@@ -224,7 +225,7 @@ impl<'de> Deserialize<'de> for Version {
     }
 }
 
-/// Memory for buffers.
+/// The memory budget for buffers.
 #[deprecated(note = "use `infinicache_engine::budget`")]
 pub mod budget {
     pub use infinicache_engine::{Budget, Reservation};
@@ -241,7 +242,7 @@ pub mod client {
     };
 }
 
-/// Latencies of nodes.
+/// Node latency tracking.
 #[deprecated(note = "use `infinicache_engine::latency`")]
 pub mod health {
     use std::{ops::Deref, time::Duration};
@@ -281,7 +282,7 @@ pub mod link {
     pub use infinicache_engine::NodeLink;
 }
 
-/// Many requests over one connection.
+/// Request multiplexing over one connection.
 #[deprecated(note = "use `infinicache_engine::mux`")]
 pub mod mux {
     pub use infinicache_engine::mux::{CALL_DEADLINE, MEMBER_CREDIT, Mux, MuxLink, ask_at_once};
@@ -308,7 +309,7 @@ pub mod read {
 
     pub use infinicache_engine::read::{Reader, reserve};
 
-    /// The pauses between attempts to read in the first release.
+    /// The delays between read attempts in the first release.
     pub const PAUSES: [Duration; 5] = [
         Duration::from_millis(50),
         Duration::from_millis(100),

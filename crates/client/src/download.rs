@@ -1,4 +1,4 @@
-//! A value that is read piece by piece.
+//! Streaming reads.
 
 use std::{
     collections::VecDeque,
@@ -23,11 +23,11 @@ use tokio::{
 
 use crate::{error::Error, metadata::Metadata};
 
-/// A value on its way to this process: a [`Stream`] of its bytes, and an [`AsyncRead`].
+/// A streaming read of a value, returned by [`Client::open`](crate::Client::open).
 ///
-/// Pieces come in order, and a few are on their way before they are asked for.
-/// Each piece counts against the client's budget for as long as anything refers
-/// to it: let go of it before long.
+/// Implements [`Stream`], [`AsyncRead`] and [`AsyncBufRead`]. Pieces arrive in order, and a few are
+/// prefetched. Each piece counts against the client's [budget](crate::ClientOptions::budget) until
+/// its last reference is dropped, so do not hold on to pieces.
 pub struct Download {
     metadata: Metadata,
     range: Range<u64>,
@@ -37,14 +37,14 @@ pub struct Download {
 /// The pieces that a [`Download`] has not returned yet. Public only for its deprecated `next`.
 #[doc(hidden)]
 pub struct DownloadPieces {
-    /// Never empty ones.
+    /// Never yields an empty piece.
     stream: BoxStream<'static, Result<Bytes, Error>>,
-    /// Of the piece that a reader has begun.
+    /// The unread remainder of the current piece.
     rest: Bytes,
 }
 
 impl Download {
-    /// Waits for the first stripe, so that nothing is promised that cannot be read.
+    /// Starts a download. Waits for the first stripe, so that an unreadable value fails here.
     pub(crate) async fn begin(
         proxy: Proxy,
         found: LocatedValue,
@@ -70,27 +70,27 @@ impl Download {
         })
     }
 
-    /// What is known of the whole value, whatever part of it this is.
+    /// Returns the metadata of the entire value, even if only a range is being read.
     pub fn metadata(&self) -> &Metadata {
         &self.metadata
     }
 
-    /// Which bytes of the value it gives in all.
+    /// Returns the byte range that this download covers, including bytes already read.
     pub fn range(&self) -> Range<u64> {
         self.range.clone()
     }
 
-    /// The next piece, never empty; `None` at the end.
+    /// Returns the next piece, or `None` at the end. Pieces are never empty.
     ///
     /// # Errors
     ///
-    /// [`Lost`](crate::ErrorKind::Lost), [`Unreachable`](crate::ErrorKind::Unreachable) or
-    /// [`TimedOut`](crate::ErrorKind::TimedOut); the download is of no use then.
+    /// Returns [`Lost`](crate::ErrorKind::Lost), [`Unreachable`](crate::ErrorKind::Unreachable) or
+    /// [`TimedOut`](crate::ErrorKind::TimedOut). The download cannot continue after an error.
     pub async fn try_next(&mut self) -> Result<Option<Bytes>, Error> {
         TryStreamExt::try_next(self).await
     }
 
-    /// All that is left of it, in one buffer, which does not count against the budget.
+    /// Reads all remaining bytes into one buffer, which does not count against the budget.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -105,27 +105,29 @@ impl Download {
     ///
     /// # Errors
     ///
-    /// As of [`try_next`](Self::try_next), and [`NoRoom`](crate::ErrorKind::NoRoom) if there is no such
-    /// buffer.
+    /// Returns the errors of [`try_next`](Self::try_next), or [`NoRoom`](crate::ErrorKind::NoRoom)
+    /// if the buffer cannot be allocated.
     pub async fn bytes(mut self) -> Result<Bytes, Error> {
-        let mut whole = buffer(self.range.end - self.range.start).map_err(Error::of)?;
+        let mut value = buffer(self.range.end - self.range.start).map_err(Error::of)?;
         while let Some(piece) = self.try_next().await? {
-            whole.extend_from_slice(&piece);
+            value.extend_from_slice(&piece);
         }
-        Ok(whole.into())
+        Ok(value.into())
     }
 }
 
-/// A buffer that cannot be had is an error, not the end of the process.
+/// Allocates a buffer for `length` bytes. Returns an error instead of aborting if that fails.
+// RENAME buffer try_allocate
 pub(crate) fn buffer(length: u64) -> Result<Vec<u8>, EngineError> {
     let mut buffer = Vec::new();
     let length = usize::try_from(length).unwrap_or(usize::MAX);
-    let too_long = |_| EngineError::OutOfMemory("this process cannot hold the value".into());
-    buffer.try_reserve_exact(length).map_err(too_long)?;
+    let failed = |_| EngineError::OutOfMemory(format!("failed to allocate {length} bytes"));
+    buffer.try_reserve_exact(length).map_err(failed)?;
     Ok(buffer)
 }
 
-/// Stripes of a value, and the pieces of one.
+/// A stripe reader and the pieces of the current stripe that have not been returned yet.
+// RENAME StripeReading StripeStream
 struct StripeReading {
     reader: Reader<Proxy>,
     pieces: VecDeque<Bytes>,
@@ -141,10 +143,10 @@ impl StripeReading {
     }
 
     async fn fill(&mut self) -> Result<(), EngineError> {
-        let coming = time::timeout(self.deadline, self.reader.next()).await;
-        let late = |_| EngineError::TimedOut("the value did not come".into());
+        let stripe = time::timeout(self.deadline, self.reader.next()).await;
+        let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
         self.pieces
-            .extend(coming.map_err(late)??.into_iter().flatten());
+            .extend(stripe.map_err(timed_out)??.into_iter().flatten());
         Ok(())
     }
 }
@@ -190,9 +192,9 @@ impl AsyncRead for Download {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let there = ready!(self.as_mut().poll_fill_buf(context))?;
-        let length = there.len().min(buffer.remaining());
-        buffer.put_slice(&there[..length]);
+        let available = ready!(self.as_mut().poll_fill_buf(context))?;
+        let length = available.len().min(buffer.remaining());
+        buffer.put_slice(&available[..length]);
         self.consume(length);
         Poll::Ready(Ok(()))
     }

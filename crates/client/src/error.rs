@@ -1,13 +1,14 @@
-//! What went wrong, and what can be done about it.
+//! The client's error type.
 
 use std::{borrow::Cow, error, fmt, io};
 
 use infinicache_engine::Error as EngineError;
 
-/// Why an operation did not succeed.
+/// An error from a cache operation.
 ///
-/// [`Error::kind`] says what can be done about it, and its text why it happened. What the system or
-/// the value's source had to say is its [`source`](error::Error::source).
+/// Use [`Error::kind`] to decide how to handle it. The message describes the cause. An underlying
+/// I/O error, from a connection or from the reader or stream passed to a put, is available as its
+/// [`source`](error::Error::source).
 // The derived `PartialEq` lets constants such as `Error::Miss` be patterns.
 #[derive(PartialEq)]
 pub struct Error {
@@ -41,34 +42,35 @@ impl PartialEq for Cause {
     }
 }
 
-/// What can be done about an [`Error`].
+/// The category of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The key has no value: it was never stored, deleted, expired or evicted. Fetch the value from
-    /// where it comes from.
+    /// The key does not exist: it was never stored, or it was deleted, expired or evicted. Fetch the
+    /// value from its origin.
     NotFound,
-    /// The key has a value of which too many chunks are gone. Do as after `NotFound`.
+    /// The key exists, but too many chunks are missing to read its value. Handle it like `NotFound`.
     Lost,
-    /// What [`PutOptions`](crate::PutOptions) ask of the key did not hold. Nothing has changed.
+    /// A condition set in [`PutOptions`](crate::PutOptions) was not met. Nothing was changed.
     PreconditionFailed,
-    /// Others replaced the value again and again before it could be read.
+    /// Other writers kept replacing the value before it could be read.
     Contended,
-    /// There is no room for the value, and eviction could not make any.
+    /// The cache has no space for the value even after eviction, or the client could not allocate a
+    /// buffer for it.
     NoRoom,
-    /// The cache, or too many of its nodes, cannot be reached just now. Nothing has changed.
+    /// The proxy, or too many nodes, cannot be reached right now. Nothing was changed.
     Unreachable,
-    /// Nothing happened for the length of the deadline. Nothing has changed.
+    /// The operation made no progress within the deadline. Nothing was changed.
     TimedOut,
-    /// The answer to a change did not come: it was made or not.
+    /// A change was not acknowledged. It may or may not have taken effect.
     OutcomeUnknown,
-    /// The password is wrong or missing, or the user may not do this.
+    /// The password is wrong or missing, or the user lacks permission for the operation.
     Unauthorized,
-    /// The cache does not take this address, key, value or option, and will not later.
+    /// An address, key, value or option is invalid. Retrying will not help.
     InvalidInput,
-    /// The reader or stream that a value came from has failed: its error is the source of this one.
+    /// The reader or stream passed to a put failed. Its error is the source of this one.
     Io,
-    /// The server is no proxy of infinicache, or one of another version.
+    /// The server is not an infinicache proxy, or runs an incompatible version.
     Protocol,
 }
 
@@ -76,25 +78,25 @@ impl Error {
     /// The only error of the kind [`ErrorKind::NotFound`].
     pub(crate) const NOT_FOUND: Self = Self::constant(ErrorKind::NotFound, "no such key");
 
-    pub(crate) const WRITE_GIVEN_UP: Self =
-        Self::constant(ErrorKind::Unreachable, "write given up");
+    // RENAME WRITE_GIVEN_UP WRITE_ABORTED
+    pub(crate) const WRITE_GIVEN_UP: Self = Self::constant(ErrorKind::Unreachable, "write aborted");
 
-    /// What can be done about it.
+    /// Returns the category of this error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// Whether there is nothing to be read: the value has to come from elsewhere.
+    /// Returns whether this is a cache miss, so that the value must be fetched from elsewhere.
     ///
-    /// So it is of [`ErrorKind::NotFound`] and of [`ErrorKind::Lost`].
+    /// True for [`ErrorKind::NotFound`] and [`ErrorKind::Lost`].
     pub fn is_miss(&self) -> bool {
         matches!(self.kind, ErrorKind::NotFound | ErrorKind::Lost)
     }
 
-    /// Whether the same operation may succeed when it is tried again, after a moment.
+    /// Returns whether retrying the operation after a short delay may succeed.
     ///
-    /// After [`ErrorKind::OutcomeUnknown`] the first attempt may have succeeded too. That does not
-    /// matter to a plain put or delete; one with a condition may find that it no longer holds.
+    /// After [`ErrorKind::OutcomeUnknown`], the first attempt may have succeeded too. A plain put or
+    /// delete can simply be repeated, but a conditional put may then fail its condition.
     pub fn is_retryable(&self) -> bool {
         match self.kind {
             ErrorKind::Contended
@@ -129,7 +131,8 @@ impl Error {
         }
     }
 
-    /// Of an operation that has changed nothing.
+    /// Converts the error of an operation that changed nothing.
+    // RENAME of from_engine
     pub(crate) fn of(error: EngineError) -> Self {
         let (kind, text) = (kind(&error), error.to_string());
         let source = match error {
@@ -144,7 +147,8 @@ impl Error {
         }
     }
 
-    /// Of a request to change something, which may have been received.
+    /// Converts the error of a mutating request, which the proxy may have received.
+    // RENAME of_change from_mutation
     pub(crate) fn of_change(error: EngineError) -> Self {
         match error {
             EngineError::TimedOut(_) | EngineError::Connection { is_sent: true, .. } => {
@@ -154,8 +158,9 @@ impl Error {
         }
     }
 
-    /// Of a commit, of which there may have been several attempts: if one was incomplete, a later
-    /// run of the proxy may find the value whole.
+    /// Converts the error of a commit. A commit may take several attempts, and a newer leader may
+    /// recover the value from an incomplete one, so even `Unreachable` leaves the outcome unknown.
+    // RENAME of_commit from_commit
     pub(crate) fn of_commit(error: EngineError) -> Self {
         match error {
             EngineError::Unreachable(_) | EngineError::Connection { .. } => {
@@ -218,7 +223,7 @@ impl error::Error for Error {
     }
 }
 
-/// For readers and writers: the kind says the same, as far as [`io::ErrorKind`] can.
+/// Converts to an I/O error with the closest matching [`io::ErrorKind`].
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match error.kind {
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_in_doubt_only_if_it_may_have_been_received() {
+    fn outcome_is_unknown_only_if_request_was_sent() {
         assert_eq!(Error::of(broken(true)).kind(), ErrorKind::Unreachable);
         let unsent = Error::of_change(broken(false));
         assert_eq!(unsent.kind(), ErrorKind::Unreachable);
@@ -265,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_system_said_is_the_source() {
+    fn io_error_is_the_source() {
         let error = Error::of(broken(false));
         assert_eq!(error.to_string(), "unreachable: cache:6378");
         let source = error.source().and_then(|it| it.downcast_ref::<io::Error>());
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_whether_a_login_helps() {
+    fn auth_errors_map_to_unauthorized() {
         let refused = |text: &str| Error::of(EngineError::Refused(text.into())).kind();
         assert_eq!(refused("NOAUTH log in"), ErrorKind::Unauthorized);
         assert_eq!(refused("NOPERM not yours"), ErrorKind::Unauthorized);

@@ -1,8 +1,7 @@
-//! A value, or a part of it, comes back.
+//! Reads values and byte ranges.
 //!
-//! What is read is one version of the value, whatever happens to the key
-//! meanwhile. A value that was replaced before its first bytes came is located
-//! anew, so the caller does not notice.
+//! A read returns a single version of the value, even if the key changes concurrently. If the value
+//! is replaced before its first bytes arrive, the client transparently locates it again.
 
 use std::{
     future::Future,
@@ -27,11 +26,15 @@ use crate::{
     metadata::Metadata,
 };
 
-/// A single piece is given on as it came, if it does not keep a larger buffer alive.
+/// Minimum length of a unit that is returned without copying. A smaller one may share a larger
+/// receive buffer, which it would keep alive.
+// RENAME WORTH_KEEPING ZERO_COPY_THRESHOLD
 const WORTH_KEEPING: usize = infinicache_wire::decode::LARGE_PAYLOAD;
 
 impl Client {
-    /// The value of `key`.
+    /// Returns the value of `key`.
+    ///
+    /// The entire value is read into memory. Use [`open`](Self::open) to stream it instead.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -39,7 +42,7 @@ impl Client {
     /// # client.put("greeting", "hello").await?;
     /// match client.get("greeting").await {
     ///     Ok(value) => println!("{} bytes", value.len()),
-    ///     Err(error) if error.is_miss() => println!("fetch it from where it comes from"),
+    ///     Err(error) if error.is_miss() => println!("cache miss: fetch it from the origin"),
     ///     Err(error) => return Err(error),
     /// }
     /// # assert_eq!(client.get("greeting").await?, "hello");
@@ -48,12 +51,12 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is none.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Bytes, Error> {
         self.get_range(key, ..).await
     }
 
-    /// The bytes `range` of the value of `key`, as far as it has them.
+    /// Returns a byte range of the value of `key`. The range is clamped to the value's length.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -66,7 +69,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is no value.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
     pub async fn get_range(
         &self,
         key: impl AsRef<[u8]>,
@@ -78,7 +81,7 @@ impl Client {
         located(proxy, key.as_ref(), deadline, read).await
     }
 
-    /// Begins to read the value of `key`: its first bytes are there when this returns.
+    /// Opens the value of `key` for streaming. Returns once the first bytes have arrived.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -94,16 +97,16 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is no value.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
     pub async fn open(&self, key: impl AsRef<[u8]>) -> Result<Download, Error> {
         self.open_range(key, ..).await
     }
 
-    /// Begins to read the bytes `range` of the value of `key`, as far as it has them.
+    /// Opens a byte range of the value of `key` for streaming, clamped to the value's length.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is no value.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
     pub async fn open_range(
         &self,
         key: impl AsRef<[u8]>,
@@ -113,7 +116,7 @@ impl Client {
         self.open_part(key.as_ref(), |_| range.clone()).await
     }
 
-    /// The same of a range that depends on what is known of the value.
+    /// Opens the byte range that `range` computes from the value's metadata.
     pub(crate) async fn open_part(
         &self,
         key: &[u8],
@@ -129,7 +132,7 @@ impl Client {
     }
 }
 
-/// The same range as a start and an end.
+/// Converts range bounds to a half-open range.
 fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Unbounded => 0,
@@ -144,12 +147,14 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
+// RENAME is_where_it_was is_same_location
 fn is_where_it_was(before: &Located, now: &Located) -> bool {
     (before.write, &before.members) == (now.write, &now.members)
 }
 
-/// Locates the value of `key` and reads it, again if it was replaced meanwhile:
-/// however often that happens, until `deadline`.
+/// Locates the value of `key` and calls `read` on it. If the value is replaced in between, retries
+/// any number of times until `deadline`.
+// RENAME located locate_and_read
 async fn located<T, Reading>(
     proxy: &Proxy,
     key: &[u8],
@@ -166,7 +171,8 @@ where
         let found = found.ok_or_else(no_value)?;
         let located = found.located().clone();
         if let Some((tried, lost)) = before.take() {
-            // If it is where it was, and was not found there, the proxy may be about to know why.
+            // An unchanged location means that chunks are missing, and the proxy may not have noticed
+            // yet. A different one means that the value was replaced or moved.
             if is_where_it_was(&tried, &located) {
                 let waited = retry.wait(ReadError::Unsettled(lost)).await;
                 waited.map_err(Error::of)?;
@@ -184,11 +190,12 @@ where
 }
 
 fn contended() -> Error {
-    let text = "the value was replaced again and again before it could be read";
+    let text = "the value was repeatedly replaced before it could be read";
     Error::new(ErrorKind::Contended, text)
 }
 
-/// Reads a range into one buffer of its own.
+/// Reads a range into a newly allocated buffer.
+// RENAME whole read_to_bytes
 async fn whole(
     proxy: &Proxy,
     found: LocatedValue,
@@ -202,10 +209,10 @@ async fn whole(
     }
     let mut reader = Reader::new(proxy.clone(), found, range);
     let mut value = buffer(reader.remaining())?;
-    let late = |_| EngineError::TimedOut("the value did not come".into());
+    let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
     while let Some(pieces) = time::timeout(deadline, reader.next())
         .await
-        .map_err(late)??
+        .map_err(timed_out)??
     {
         let append = |piece: &Bytes| value.extend_from_slice(piece);
         pieces.iter().for_each(append);
@@ -213,12 +220,13 @@ async fn whole(
     Ok(value.into())
 }
 
-/// Reads a value that is a single unit, without copying it.
+/// Reads a value that consists of a single unit. A large unit is not copied.
+// RENAME one_unit read_single_unit
 async fn one_unit(proxy: &Proxy, found: &LocatedValue) -> Result<Bytes, EngineError> {
     let mut memory = reserve(proxy.budget(), stripe_memory(&found.geometry())).await?;
-    // What the caller keeps is the caller's: it must not weigh on the budget any longer.
-    let nothing = memory.split(0);
-    let units = fetch(proxy, found, 0, &[0], nothing).await?;
+    // The caller may keep the value indefinitely, so attach an empty reservation to it.
+    let empty = memory.split(0);
+    let units = fetch(proxy, found, 0, &[0], empty).await?;
     let unit = units.into_iter().next().unwrap_or_default();
     Ok(match unit.len() {
         WORTH_KEEPING.. => unit,

@@ -1,4 +1,4 @@
-//! A handle to a cache.
+//! The [`Client`] type, connection setup and single-key operations.
 
 use std::time::Duration;
 
@@ -8,19 +8,21 @@ use infinicache_remote::{Address, Proxy, ProxySet};
 use crate::error::ErrorKind;
 use crate::{error::Error, metadata::Metadata, options::ClientOptions};
 
-/// A client of a cache, or of several. Clones are handles to the same one, and any
-/// number of tasks may use them at once.
+/// A client for one cache, or for several that share the key space.
 ///
-/// Of several caches each owns part of the keys, which the client works out by
-/// itself: all clients must be given the same proxies, by the same names. A proxy
-/// that cannot be reached concerns its own keys only.
+/// Clones share the same connections, and any number of tasks can use them concurrently.
 ///
-/// Methods that read are [`get`](Self::get), [`open`](Self::open) for values that shall not be held
-/// whole, and [`stat`](Self::stat).
+/// With several caches, the client assigns each key to one proxy by consistent hashing. All clients
+/// must therefore be configured with the same proxies, under the same names. An unreachable proxy
+/// affects only its own keys.
+///
+/// Use [`put`](Self::put) to store a value, [`get`](Self::get) to read it into memory,
+/// [`open`](Self::open) to stream it, and [`stat`](Self::stat) to read only its metadata.
 ///
 /// # Cancellation
 ///
-/// A future may be dropped at any time. What it was to change has changed or not, and never in part.
+/// Any future may be dropped at any time. A cancelled change to a key takes effect either
+/// completely or not at all.
 #[derive(Clone, Debug)]
 pub struct Client {
     proxies: ProxySet,
@@ -28,20 +30,22 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the proxies at these addresses: `host:port` or, as in `REDIS_URL`,
-    /// `redis://[user:password@]host:port[/database]`; `rediss://` for TLS.
+    /// Connects to the proxies at `addresses` with the default [`ClientOptions`].
+    ///
+    /// An address is either `host:port` or a Redis URL,
+    /// `redis://[user:password@]host:port[/database]`. Use `rediss://` for TLS.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`] if there is no address, or one is invalid or leads to a plain
-    /// Redis, and what went wrong with the first if none can be reached.
+    /// Returns [`ErrorKind::InvalidInput`] if `addresses` is empty, or if an address is invalid or
+    /// points to a plain Redis server. If no proxy is reachable, returns the error of the first.
     pub async fn connect<A: AsRef<str>>(
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, Error> {
         ClientOptions::default().connect(addresses).await
     }
 
-    /// What is known of the value of `key`: nothing of it is read.
+    /// Returns the metadata of the value of `key`, without reading the value.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -55,7 +59,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotFound`] if there is none.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist.
     pub async fn stat(&self, key: impl AsRef<[u8]>) -> Result<Metadata, Error> {
         let key = key.as_ref();
         let proxy = self.proxy(key);
@@ -64,18 +68,18 @@ impl Client {
         Ok(Metadata::with_chunks(&found, proxy.chunks(&found).await))
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` exists.
     ///
     /// # Errors
     ///
-    /// Whatever kept the proxy from answering.
+    /// Fails if the proxy cannot be reached or rejects the request.
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().exists(key).await;
         answer.map_err(Error::of)
     }
 
-    /// Deletes the value of `key`; whether there was one.
+    /// Deletes `key`. Returns whether it existed.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -88,12 +92,12 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::OutcomeUnknown`] if it is not known whether the value is there.
+    /// After [`ErrorKind::OutcomeUnknown`], the key may or may not have been deleted.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.delete_many([key]).await.map(|count| count > 0)
     }
 
-    /// Has the value of `key` expire when this time is over; whether there is one.
+    /// Sets the time to live of `key` to `after`. Returns whether the key exists.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -111,33 +115,34 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::OutcomeUnknown`] if it is not known when the value expires.
+    /// After [`ErrorKind::OutcomeUnknown`], the time to live may or may not have been set.
     pub async fn expire(&self, key: impl AsRef<[u8]>, after: Duration) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().expire(key, after).await;
         answer.map_err(Error::of_change)
     }
 
-    /// Has the value of `key` stay for ever; whether it would have expired.
+    /// Removes the time to live of `key`. Returns whether it had one.
     ///
     /// # Errors
     ///
-    /// As of [`expire`](Self::expire).
+    /// After [`ErrorKind::OutcomeUnknown`], the time to live may or may not have been removed.
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().persist(key).await;
         answer.map_err(Error::of_change)
     }
 
-    /// Waits until the proxies have heard which reads have ended and which writes were given up.
+    /// Waits until the proxies have been notified of all finished reads and aborted writes.
     ///
-    /// The client tells them in the background. A process that is about to exit calls this, or the
-    /// proxies keep what is of no use any more until they find out by themselves.
+    /// The client sends these notifications in the background. Call this before the process exits.
+    /// Otherwise the proxies hold the associated resources until they detect that it has exited.
+    /// Unlike Redis's `FLUSHDB`, this does not delete any keys.
     pub async fn flush(&self) {
         self.proxies.told().await;
     }
 
-    /// Bytes that all operations together hold in buffers now.
+    /// Returns the number of bytes currently buffered by all operations.
     pub fn buffered_bytes(&self) -> usize {
         self.proxies.buffered_bytes()
     }
@@ -146,7 +151,7 @@ impl Client {
         &self.proxies
     }
 
-    /// The proxy that owns a key.
+    /// Returns the proxy that owns `key`.
     pub(crate) fn proxy(&self, key: &[u8]) -> &Proxy {
         self.proxies.owner(key)
     }
@@ -156,17 +161,18 @@ impl Client {
     }
 }
 
-/// There is nothing under a key.
+/// Returns the error for a key that does not exist.
+// RENAME no_value not_found
 pub(crate) fn no_value() -> Error {
     Error::NOT_FOUND
 }
 
 impl ClientOptions {
-    /// Connects a client to the proxies at these addresses, as [`Client::connect`] does.
+    /// Connects to the proxies at `addresses` with these options. See [`Client::connect`].
     ///
     /// # Errors
     ///
-    /// As of that.
+    /// Returns the errors of [`Client::connect`].
     pub async fn connect<A: AsRef<str>>(
         self,
         addresses: impl IntoIterator<Item = A>,

@@ -1,4 +1,4 @@
-//! Many keys at once.
+//! Multi-key operations and key listing.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use crate::{
 const BATCH: usize = 1_000;
 
 impl Client {
-    /// Deletes the values of many keys; how many there were.
+    /// Deletes `keys`. Returns the number of keys that existed.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -38,7 +38,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The first that went wrong. Some of the values may be gone.
+    /// Returns the first error encountered. Some of the keys may already have been deleted.
     pub async fn delete_many<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -54,8 +54,8 @@ impl Client {
         Ok(deleted)
     }
 
-    /// Returns what [`stat`](Self::stat) would for each of `keys`, in the same order, with one
-    /// round trip per proxy for every thousand keys.
+    /// Returns the metadata of each of `keys`, in the same order. This is like [`stat`](Self::stat),
+    /// but takes one round trip per proxy for every 1,000 keys.
     ///
     /// It does not count as an access for eviction, and does not restore parked values.
     ///
@@ -71,8 +71,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The outer error means that a proxy did not answer. An inner one concerns that key alone:
-    /// it has no value, say, or the user may not read it.
+    /// The outer error means that a proxy did not respond. An inner error applies to a single key:
+    /// for example, it does not exist or the user may not read it.
     pub async fn stat_many<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -109,10 +109,10 @@ impl Client {
         groups.into_values().collect()
     }
 
-    /// The keys that begin with `prefix`, in no order.
+    /// Returns a stream of the keys that start with `prefix`, in arbitrary order.
     ///
-    /// A key that has a value all the time is among them, and may be so twice. One that gets or
-    /// loses its value meanwhile may be or not.
+    /// As with Redis's `SCAN`, a key that exists throughout the listing is returned at least once,
+    /// and possibly twice. A key that is created or deleted meanwhile may or may not be returned.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -127,26 +127,26 @@ impl Client {
     /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> KeyStream {
-        let walk = Walk {
+        let scan = Walk {
             proxies: self.proxies().clone(),
             index: 0,
             cursor: 0,
             prefix: Bytes::copy_from_slice(prefix.as_ref()),
             found: Vec::new().into_iter(),
         };
-        KeyStream(stream::try_unfold(walk, Walk::next).boxed())
+        KeyStream(stream::try_unfold(scan, Walk::next).boxed())
     }
 }
 
-/// KeyStream of a cache: a stream of them, which asks for more as it is read.
+/// A stream of keys, returned by [`Client::list`]. Fetches keys in batches as it is polled.
 pub struct KeyStream(BoxStream<'static, Result<Bytes, Error>>);
 
 impl KeyStream {
-    /// The next key; `None` at the end.
+    /// Returns the next key, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// What kept a proxy from answering.
+    /// Fails if a proxy cannot be reached or rejects the request.
     pub async fn try_next(&mut self) -> Result<Option<Bytes>, Error> {
         self.0.try_next().await
     }
@@ -166,12 +166,13 @@ impl fmt::Debug for KeyStream {
     }
 }
 
-/// Proxies are asked for their keys, one after the other.
+/// The state of a scan that visits each proxy in turn.
+// RENAME Walk KeyScan
 struct Walk {
     proxies: ProxySet,
-    /// Which proxy is asked next.
+    /// Index of the proxy being scanned.
     index: usize,
-    /// From where on; 0 is the beginning.
+    /// Scan cursor for that proxy. 0 starts a new scan.
     cursor: u64,
     prefix: Bytes,
     found: vec::IntoIter<Bytes>,

@@ -1,4 +1,4 @@
-//! What is known of a value without its bytes.
+//! Value metadata and versions.
 
 use std::{
     fmt,
@@ -12,31 +12,32 @@ use infinicache_wire::WriteId;
 
 use crate::error::{Error, ErrorKind};
 
-/// What is known of a value without its bytes.
+/// The metadata of a value, returned by [`Client::stat`](crate::Client::stat).
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Metadata {
-    /// Its length in bytes.
+    /// Length of the value in bytes.
     pub size: u64,
-    /// Which version of its key's value it is.
+    /// Version of the value, for use with [`if_version`](crate::PutOptions::if_version).
     pub version: Version,
-    /// When it was stored, by the clock of the cache. Another time if the cache has written the value
-    /// anew by itself since.
+    /// Time at which the value was stored, by the cache's clock. It does not change when the cache
+    /// re-encodes or moves the value.
     pub modified_at: SystemTime,
-    /// When it expires, by the clock of this machine; `None` if it does not.
+    /// Time at which the value expires, by this machine's clock. `None` if it does not expire.
     pub expires_at: Option<SystemTime>,
-    /// Its erasure code, such as `10+2`.
+    /// Erasure code of the value, such as `10+2`.
     #[deprecated(note = "use `infinicache stat --json`")]
     pub code: Code,
-    /// The write that stored it.
+    /// ID of the write that stored the value.
     #[deprecated(note = "use `infinicache stat --json`")]
     pub write: WriteId,
-    /// Its chunks, data before parity. Only [`Client::stat`](crate::Client::stat) fills this in.
+    /// The chunks, data before parity. Only [`Client::stat`](crate::Client::stat) fills this in.
     #[deprecated(note = "use `infinicache stat --json`")]
     pub chunks: Vec<ChunkStat>,
 }
 
 impl Metadata {
+    // RENAME of from_located
     pub(crate) fn of(found: &LocatedValue) -> Self {
         Self::with_chunks(found, Vec::new())
     }
@@ -77,17 +78,16 @@ impl fmt::Debug for Metadata {
     }
 }
 
-/// Which of the values that a key has had one is: each put gives another one, and a later one is
-/// greater.
+/// The version of a key's value. Each put creates a new version, and later versions compare greater.
 ///
-/// [`PutOptions::if_version`](crate::PutOptions::if_version) puts a value only in the place of the
-/// one that was read. It can be kept as a text.
+/// Pass it to [`PutOptions::if_version`](crate::PutOptions::if_version) for compare-and-set. To
+/// store a version as text, use its `Display` and `FromStr` implementations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Version {
-    /// The run of the proxy that committed the value.
+    /// Epoch of the leader that committed the value.
     #[deprecated(note = "compare versions, or store them as text")]
     pub epoch: u64,
-    /// Orders the commits of that run.
+    /// Orders the commits within that epoch.
     #[deprecated(note = "compare versions, or store them as text")]
     pub counter: u64,
 }
@@ -114,9 +114,14 @@ impl fmt::Display for Version {
 impl FromStr for Version {
     type Err = Error;
 
-    /// Reads what was written by `Display`.
+    /// Parses the format that `Display` produces.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let none = |_| Error::new(ErrorKind::InvalidInput, format!("no version: {text:?}"));
-        text.parse().map(Self::from_wire).map_err(none)
+        let invalid = |_| {
+            Error::new(
+                ErrorKind::InvalidInput,
+                format!("invalid version: {text:?}"),
+            )
+        };
+        text.parse().map(Self::from_wire).map_err(invalid)
     }
 }

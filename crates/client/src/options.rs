@@ -1,4 +1,4 @@
-//! How a client behaves, and how one value is put.
+//! Options for clients and for individual puts.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,10 +7,12 @@ use infinicache_remote::{Login, ProxyOptions};
 
 use crate::metadata::Version;
 
-/// The longest time to live, in milliseconds: Redis counts times since 1970 in a signed number.
+/// Maximum time to live in milliseconds. Leaves headroom because Redis stores the expiry time as a
+/// signed Unix timestamp.
+// RENAME LONGEST_TTL MAX_TTL_MS
 const LONGEST_TTL: u64 = i64::MAX as u64 / 2;
 
-/// How a [`Client`](crate::Client) behaves.
+/// Options for connecting a [`Client`](crate::Client).
 ///
 /// ```
 /// # infinicache_local::run(async |address| {
@@ -42,55 +44,57 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// How long an operation may make no progress before it fails. 60 seconds unless told.
+    /// Sets how long an operation may make no progress before it fails. Defaults to 60 seconds.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.proxy.deadline = deadline;
         self
     }
 
-    /// How many bytes may be buffered at once, by all operations together. 256 MiB unless told.
+    /// Sets the maximum number of bytes buffered by all operations combined. Defaults to 256 MiB.
     ///
-    /// What an operation is given or gives whole is not counted.
+    /// Complete values, such as those passed to `put` or returned by `get`, do not count.
     #[must_use]
     pub fn budget(mut self, bytes: usize) -> Self {
         self.budget = bytes.max(1);
         self
     }
 
-    /// How many requests may be under way to each proxy at once, each on a
-    /// connection of its own. 16 unless told.
+    /// Sets the maximum number of concurrent requests to each proxy. Each uses its own connection.
+    /// Defaults to 16.
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {
         self.proxy.connections = connections.max(1);
         self
     }
 
-    /// How many connections carry data to and from each proxy. 2 unless told.
+    /// Sets the number of data connections to each proxy. Defaults to 2.
     #[must_use]
     pub fn links(mut self, links: usize) -> Self {
         self.proxy.links = links.max(1);
         self
     }
 
-    /// Whether data goes straight between client and nodes where they can reach each other.
-    /// Otherwise, and until they do, the proxy relays it. It does unless told, or the proxy is
-    /// reached under TLS, which nodes do not speak.
+    /// Sets whether the client exchanges data directly with the nodes that it can reach. Defaults
+    /// to `true`.
+    ///
+    /// The proxy relays the data if this is disabled, and until a direct connection is established.
+    /// It also relays if the client connects to it over TLS, which nodes do not support.
     #[must_use]
     pub fn direct(mut self, direct: bool) -> Self {
         self.proxy.is_direct = direct;
         self
     }
 
-    /// The password of the proxies, if they need one. That of a proxy's own URL goes first.
+    /// Sets the password for the proxies. A password in a proxy's URL takes precedence.
     #[must_use]
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.proxy.login = Some(Login::of_default_user(password.into()));
         self
     }
 
-    /// A file with the certificates of the authorities that sign those of proxies whose address is
-    /// a `rediss://` URL, in the PEM format. Those that the system trusts unless told.
+    /// Sets a PEM file with the CA certificates used to verify proxies that have a `rediss://` URL.
+    /// Defaults to the system's trusted certificates.
     #[must_use]
     pub fn authorities(mut self, file: impl Into<PathBuf>) -> Self {
         self.authorities = Some(file.into());
@@ -98,19 +102,19 @@ impl ClientOptions {
     }
 }
 
-/// How a value is put: for how long, and under which condition.
+/// Options for a put: time to live, condition and size.
 ///
-/// Of several conditions the last one counts. If it does not hold, the put fails with
+/// If several conditions are set, the last one applies. If it is not met, the put fails with
 /// [`ErrorKind::PreconditionFailed`](crate::ErrorKind::PreconditionFailed).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PutOptions {
-    /// How long the value lives.
+    /// Time to live of the value.
     #[deprecated(note = "use the method `ttl`")]
     pub ttl: Option<Duration>,
-    /// Whether the value takes over the time to live of the one it replaces.
+    /// If true, the value keeps the time to live of the value that it replaces.
     #[deprecated(note = "use the method `keep_ttl`")]
     pub keep_ttl: bool,
-    /// What must hold of the key.
+    /// Condition that the key must meet.
     #[deprecated(note = "use `if_absent` or `if_present`")]
     pub condition: Option<Condition>,
     // `PutOptions { ttl, ..Default::default() }` compiles only if all fields are public.
@@ -122,57 +126,61 @@ pub struct PutOptions {
 
 #[expect(deprecated, reason = "the fields are deprecated only for applications")]
 impl PutOptions {
-    /// The value lives for so long from when it is stored, and for ever unless told. Counted in
-    /// milliseconds, at least one.
+    /// Sets the time to live, counted from when the value is stored. By default it does not expire.
+    ///
+    /// `ttl` is rounded down to whole milliseconds, with a minimum of one.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// The value takes over the time to live of the one it replaces. A [`ttl`](Self::ttl) goes first.
+    /// Keeps the time to live of the value being replaced. [`ttl`](Self::ttl) takes precedence.
     #[must_use]
     pub fn keep_ttl(mut self) -> Self {
         self.keep_ttl = true;
         self
     }
 
-    /// The value is stored only if the key has none.
+    /// Stores the value only if the key does not exist.
     #[must_use]
     pub fn if_absent(self) -> Self {
         self.only(Some(Condition::Absent), None)
     }
 
-    /// The value is stored only if the key has one.
+    /// Stores the value only if the key already exists.
     #[must_use]
     pub fn if_present(self) -> Self {
         self.only(Some(Condition::Present), None)
     }
 
-    /// The value is stored only in the place of this version: compare and set.
+    /// Stores the value only if the key's current value has this version (compare-and-set).
     ///
-    /// The cache may write a value anew by itself, though seldom, and it has another version then.
-    /// So after a refusal the caller reads the value again before anything else.
+    /// A value keeps its version when the cache re-encodes, moves or restores it. If the condition
+    /// fails, read the value again before retrying.
     #[must_use]
     pub fn if_version(self, version: Version) -> Self {
         self.only(None, Some(version))
     }
 
-    /// How long the value of a reader or a stream is, if that is known.
+    /// Declares the size in bytes of a value that comes from a reader or stream.
     ///
-    /// Exactly so many bytes are read then. It spares the cache from making room as they come.
+    /// Exactly this many bytes are read. The cache can then reserve the space up front instead of
+    /// incrementally.
     #[must_use]
     pub fn size(mut self, bytes: u64) -> Self {
         self.size = Some(bytes);
         self
     }
 
+    // RENAME only with_condition
     fn only(mut self, condition: Option<Condition>, replaces: Option<Version>) -> Self {
         (self.condition, self.replaces) = (condition, replaces);
         self
     }
 
-    /// The terms of a commit.
+    /// Returns the write options for the commit.
+    // RENAME terms write_options
     pub(crate) fn terms(&self) -> Terms {
         let expiry = match self.ttl {
             Some(ttl) => Expiry::After(ttl.as_millis().clamp(1, LONGEST_TTL.into()) as u64),
@@ -193,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ttl_counts_from_the_commit_and_goes_before_keeping_the_old_one() {
+    fn ttl_is_clamped_and_overrides_keep_ttl() {
         let options = PutOptions::default().keep_ttl();
         assert_eq!(options.terms().expiry, Expiry::Keep);
         for (ttl, millis) in [

@@ -1,4 +1,4 @@
-//! A value becomes that of its key.
+//! Writes values.
 
 use std::error;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Client {
-    /// Makes `value` the value of `key`, and returns its version.
+    /// Stores `value` under `key`, replacing any previous value, and returns the new version.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -29,14 +29,15 @@ impl Client {
     ///
     /// # Guarantees
     ///
-    /// The value survives the loss of as many of its nodes as the pool's code has
-    /// parity chunks. Until this returns, others read the value before; or none, if the pool has
-    /// no room for both.
+    /// The value survives the loss of as many nodes as the pool's erasure code has parity chunks.
+    /// Until the write commits, readers see the previous value, or a miss if the pool has no space
+    /// for both.
     ///
     /// # Errors
     ///
-    /// After [`ErrorKind::OutcomeUnknown`] the value was stored or not. After any other error it was
-    /// not, and the value before may be gone only if the pool has no room for both.
+    /// After [`ErrorKind::OutcomeUnknown`], the value may or may not have been stored. After any
+    /// other error it was not stored, and the previous value remains unless the pool had no space
+    /// for both.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -45,7 +46,7 @@ impl Client {
         self.put_with(key, value, PutOptions::default()).await
     }
 
-    /// The same for a time, or under a condition.
+    /// Stores `value` under `key` with a time to live or a condition, and returns the new version.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -62,7 +63,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As of [`put`](Self::put), and [`ErrorKind::PreconditionFailed`].
+    /// Returns the errors of [`put`](Self::put), or [`ErrorKind::PreconditionFailed`] if the
+    /// condition is not met.
     pub async fn put_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -74,7 +76,9 @@ impl Client {
         self.store(key.as_ref(), value, options).await
     }
 
-    /// Makes what `reader` gives the value of `key`, without holding more than a few stripes of it.
+    /// Streams the contents of `reader` into the value of `key`, and returns the new version.
+    ///
+    /// Only a few stripes of the value are buffered at a time.
     ///
     /// ```no_run
     /// # async fn run(client: infinicache_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -87,8 +91,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As of [`put_with`](Self::put_with); [`ErrorKind::Io`] is the reader's own, or says that it
-    /// ended early or gave nothing for the length of the deadline.
+    /// Returns the errors of [`put_with`](Self::put_with), or [`ErrorKind::Io`] if the reader fails,
+    /// ends before the declared size, or produces no data within the deadline.
     pub async fn put_reader(
         &self,
         key: impl AsRef<[u8]>,
@@ -99,7 +103,9 @@ impl Client {
         self.store(key.as_ref(), source, options).await
     }
 
-    /// Makes what `stream` gives the value of `key`, without holding more than a few stripes of it.
+    /// Writes the items of `stream` as the value of `key`, and returns the new version.
+    ///
+    /// Only a few stripes of the value are buffered at a time.
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -115,7 +121,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As of [`put_reader`](Self::put_reader).
+    /// Returns the errors of [`put_reader`](Self::put_reader).
     pub async fn put_stream<B, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -146,7 +152,7 @@ impl Client {
         match committed.map_err(Error::of_commit)? {
             CommitOutcome::Stored { version, .. } => Ok(Version::from_wire(version)),
             CommitOutcome::ConditionFailed { .. } => {
-                let text = "the key is not as the put asks for";
+                let text = "the put's condition was not met";
                 Err(Error::new(ErrorKind::PreconditionFailed, text))
             }
         }

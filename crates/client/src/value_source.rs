@@ -1,4 +1,4 @@
-//! Where the bytes of a value come from that is put piece by piece.
+//! Adapters that feed a reader or a stream into a put, with an idle timeout.
 
 use std::{
     error,
@@ -17,15 +17,17 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
+// RENAME stalls timed_out
 fn stalls() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the source stalls")
+    io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the source")
 }
 
-/// A reader that may not give nothing for longer than a deadline.
+/// A reader that fails if it produces no data for longer than `deadline`.
+// RENAME Watched TimeoutReader
 pub(crate) struct Watched<R> {
     reader: R,
     deadline: Duration,
-    /// When it counts as stalled; set anew each time it gives something.
+    /// The idle timer, reset after each read.
     stalled: Pin<Box<Sleep>>,
 }
 
@@ -56,7 +58,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for Watched<R> {
     }
 }
 
-/// A stream of pieces of any length, each of which may take as long as the deadline.
+/// A [`Source`] over a stream of pieces of any length. Each must arrive within `deadline`.
+// RENAME Stapled StreamSource
 pub(crate) struct Stapled<S> {
     stream: Pin<Box<S>>,
     pieces: Pieces,
@@ -81,8 +84,8 @@ where
 {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         while self.pieces.len() < length {
-            let coming = time::timeout(self.deadline, self.stream.try_next()).await;
-            let Some(piece) = coming.map_err(|_| stalls())?.map_err(io::Error::other)? else {
+            let next = time::timeout(self.deadline, self.stream.try_next()).await;
+            let Some(piece) = next.map_err(|_| stalls())?.map_err(io::Error::other)? else {
                 break;
             };
             self.pieces.extend([piece.into()]);
@@ -101,7 +104,7 @@ mod tests {
     const DEADLINE: Duration = Duration::from_secs(10);
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_source_is_not_a_stalled_one() {
+    async fn reader_times_out_only_when_idle() {
         let (reader, mut writer) = tokio::io::duplex(16);
         let mut source = infinicache_engine::Stream(Watched::new(reader, DEADLINE));
         let writing = tokio::spawn(async move {
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_is_cut_anew_and_may_not_stall_either() {
+    async fn stream_is_rechunked_and_times_out_when_idle() {
         let pieces = ["ab", "", "cde"].map(Ok::<_, io::Error>);
         let stream = futures_util::StreamExt::chain(stream::iter(pieces), stream::pending());
         let mut source = Stapled::new(stream, DEADLINE);

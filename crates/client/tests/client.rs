@@ -1,4 +1,4 @@
-//! The client library against a proxy on real sockets.
+//! Tests the client against a fake proxy over real sockets.
 
 mod proxy;
 #[path = "../../core/engine/tests/support/mod.rs"]
@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// What can be done about the error of an operation.
+/// Returns the error kind of a failed operation.
 fn kind<T: Debug>(failed: Result<T, Error>) -> ErrorKind {
     failed.unwrap_err().kind()
 }
@@ -41,7 +41,7 @@ fn sizes() -> [usize; 7] {
 }
 
 #[tokio::test]
-async fn what_is_put_is_got_in_every_way() {
+async fn values_round_trip_through_every_method() {
     let (client, proxy) = start().await;
     for size in sizes() {
         let value = value(size);
@@ -82,8 +82,8 @@ async fn what_is_put_is_got_in_every_way() {
         }
         assert_eq!(read, size);
 
-        let untold = PutOptions::default();
-        for options in [untold, untold.size(size as u64)] {
+        let unknown_size = PutOptions::default();
+        for options in [unknown_size, unknown_size.size(size as u64)] {
             let put = client.put_reader("reader", &value[..], options);
             put.await.unwrap();
             assert_eq!(client.get("reader").await.unwrap(), value);
@@ -97,7 +97,7 @@ async fn what_is_put_is_got_in_every_way() {
 }
 
 #[tokio::test]
-async fn a_key_without_a_value_is_a_miss() {
+async fn missing_key_is_not_found() {
     let (client, _proxy) = start().await;
     assert_eq!(kind(client.get("key").await), ErrorKind::NotFound);
     assert_eq!(
@@ -111,7 +111,7 @@ async fn a_key_without_a_value_is_a_miss() {
 }
 
 #[tokio::test]
-async fn a_value_that_is_deleted_is_gone() {
+async fn delete_removes_the_value() {
     let (client, proxy) = start().await;
     client.put("key", value(10)).await.unwrap();
     assert!(client.exists("key").await.unwrap());
@@ -122,7 +122,7 @@ async fn a_value_that_is_deleted_is_gone() {
 }
 
 #[tokio::test]
-async fn terms_travel_with_the_commit() {
+async fn put_options_are_sent_with_the_commit() {
     let (client, proxy) = start().await;
     let absent = PutOptions::default().if_absent();
     let first = client.put_with("key", "one", absent).await.unwrap();
@@ -147,7 +147,7 @@ async fn terms_travel_with_the_commit() {
 }
 
 #[tokio::test]
-async fn members_are_proposed_from_what_is_known_of_the_pool() {
+async fn placement_uses_cached_pool_status() {
     let (client, proxy) = start().await;
     client.put("key", value(stripe(4))).await.unwrap();
     let opens = proxy.received("IC.OPEN");
@@ -156,12 +156,12 @@ async fn members_are_proposed_from_what_is_known_of_the_pool() {
     assert_eq!(
         proxy.received("IC.NODES").len(),
         1,
-        "asked once, at the beginning"
+        "the pool status should be fetched only on connect"
     );
 }
 
 #[tokio::test]
-async fn a_write_whose_terms_ask_nothing_of_the_old_value_is_blind() {
+async fn write_is_blind_unless_it_needs_the_old_value() {
     let (client, proxy) = start().await;
     let options = PutOptions::default();
     for options in [
@@ -178,7 +178,7 @@ async fn a_write_whose_terms_ask_nothing_of_the_old_value_is_blind() {
 }
 
 #[tokio::test]
-async fn a_small_value_that_is_kept_does_not_weigh_on_the_budget() {
+async fn returned_values_do_not_count_against_budget() {
     let proxy = FakeProxy::start(FakePool::new("4+2", 0)).await;
     let options = ClientOptions::default().budget(6 * 256 * 1024);
     let client = options.connect([proxy.address()]).await.unwrap();
@@ -192,7 +192,7 @@ async fn a_small_value_that_is_kept_does_not_weigh_on_the_budget() {
 }
 
 #[tokio::test]
-async fn connections_that_were_closed_while_idle_are_made_anew() {
+async fn closed_idle_connections_are_reopened() {
     let (client, proxy) = start().await;
     let value = value(2 * stripe(4));
     for _ in 0..5 {
@@ -204,7 +204,7 @@ async fn connections_that_were_closed_while_idle_are_made_anew() {
 }
 
 #[tokio::test]
-async fn links_that_break_in_mid_transfer_are_made_anew() {
+async fn links_reconnect_during_a_download() {
     let (client, proxy) = start().await;
     let value = value(40 * stripe(4));
     client.put("key", value.clone()).await.unwrap();
@@ -220,7 +220,7 @@ async fn links_that_break_in_mid_transfer_are_made_anew() {
 }
 
 #[tokio::test]
-async fn a_value_that_was_replaced_before_it_was_read_is_located_anew() {
+async fn replaced_value_is_located_again() {
     let (client, proxy) = start().await;
     for size in [10, 100_000, 3 * stripe(4)] {
         client.put("key", value(size + 1)).await.unwrap();
@@ -241,23 +241,23 @@ async fn a_value_that_was_replaced_before_it_was_read_is_located_anew() {
 }
 
 #[tokio::test]
-async fn a_value_of_which_too_much_is_gone_is_lost() {
+async fn too_many_missing_chunks_is_lost() {
     let (client, proxy) = start().await;
     client.put("key", value(stripe(4))).await.unwrap();
     let found = proxy.pool().found("key").unwrap();
     (0..3).for_each(|index| proxy.pool().holder(&found, index).lose(found.chunk(index)));
     let failed = client.get("key").await;
     assert_eq!(kind(failed), ErrorKind::Lost);
-    let asked = proxy.received("IC.LOCATE").len();
+    let attempts = proxy.received("IC.LOCATE").len();
     assert_eq!(
-        asked,
+        attempts,
         2 + retry_pauses().len(),
-        "a few times, and not for ever"
+        "retries should be bounded"
     );
 }
 
 #[tokio::test]
-async fn a_read_that_had_a_lease_releases_it() {
+async fn read_releases_its_lease() {
     let (client, proxy) = start().await;
     client.put("small", value(100_000)).await.unwrap();
     client.get("small").await.unwrap();
@@ -273,14 +273,14 @@ async fn a_read_that_had_a_lease_releases_it() {
     );
 }
 
-/// A client with one connection for requests, and over it a request that is cancelled midway.
+/// Cancels a request in flight. The client must be limited to one control connection.
 async fn cancel_a_request(client: &Client, proxy: &FakeProxy) {
     proxy.silence("EXISTS");
     tokio::select! {
         answer = client.exists("other") => panic!("{answer:?}"),
         () = proxy.receives("EXISTS", 1) => {}
     }
-    // The next request takes another connection.
+    // The next request opens a new connection.
     assert!(!client.exists("other").await.unwrap());
 }
 
@@ -291,7 +291,7 @@ async fn start_with_one_connection() -> (Client, FakeProxy) {
 }
 
 #[tokio::test]
-async fn a_put_outlives_a_request_that_is_cancelled_on_the_connection_that_opened_it() {
+async fn put_survives_cancelled_request_on_its_connection() {
     let (client, proxy) = start_with_one_connection().await;
     let value = value(3 * stripe(4));
     let (mut writer, reader) = tokio::io::duplex(1 << 16);
@@ -314,7 +314,7 @@ async fn a_put_outlives_a_request_that_is_cancelled_on_the_connection_that_opene
 }
 
 #[tokio::test]
-async fn a_read_keeps_the_connection_to_which_its_lease_belongs() {
+async fn download_keeps_its_lease_connection_open() {
     let (client, proxy) = start_with_one_connection().await;
     client.put("key", value(3 * stripe(4))).await.unwrap();
     let download = client.open("key").await.unwrap();
@@ -326,7 +326,7 @@ async fn a_read_keeps_the_connection_to_which_its_lease_belongs() {
 }
 
 #[tokio::test]
-async fn refusals_are_errors_that_say_what_to_do() {
+async fn error_replies_map_to_error_kinds() {
     let (client, proxy) = start().await;
     proxy.refuse("IC.OPEN", "OOM full");
     assert_eq!(kind(client.put("key", "x").await), ErrorKind::NoRoom);
@@ -347,7 +347,7 @@ async fn refusals_are_errors_that_say_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_put_that_is_given_up_is_aborted() {
+async fn dropped_put_is_aborted() {
     let (client, proxy) = start().await;
     let (reader, _writer) = tokio::io::duplex(1024);
     let putting = client.put_reader("key", reader, PutOptions::default().size(1 << 20));
@@ -357,7 +357,7 @@ async fn a_put_that_is_given_up_is_aborted() {
 }
 
 #[tokio::test]
-async fn a_source_that_stalls_fails_the_put() {
+async fn stalled_source_fails_the_put() {
     let proxy = FakeProxy::start(FakePool::new("4+2", 0)).await;
     let options = ClientOptions::default().deadline(Duration::from_millis(50));
     let client = options.connect([proxy.address()]).await.unwrap();
@@ -372,7 +372,7 @@ async fn a_source_that_stalls_fails_the_put() {
 }
 
 #[tokio::test]
-async fn a_node_that_fails_in_mid_write_is_replaced() {
+async fn node_failing_during_write_is_replaced() {
     let (client, proxy) = start().await;
     proxy.pool().nodes()[2].set_after(2, Mood::Full);
     let value = value(5 * stripe(4) + 77);
@@ -385,7 +385,7 @@ async fn a_node_that_fails_in_mid_write_is_replaced() {
 }
 
 #[tokio::test]
-async fn what_is_known_of_a_value_names_its_nodes() {
+async fn stat_lists_the_node_of_each_chunk() {
     let (client, proxy) = start().await;
     client.put("key", value(stripe(4) + 1)).await.unwrap();
     let mut found = proxy.pool().found("key").unwrap();
@@ -410,7 +410,7 @@ async fn what_is_known_of_a_value_names_its_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_tasks_use_one_client() {
+async fn concurrent_tasks_share_one_client() {
     let (client, proxy) = start().await;
     let tasks = (0..64).map(|number: usize| {
         let client = client.clone();
@@ -427,7 +427,7 @@ async fn many_tasks_use_one_client() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_cannot_be_reached_concerns_its_own_keys_only() {
+async fn unreachable_proxy_affects_only_its_keys() {
     let (one, other) = (
         FakeProxy::start(FakePool::new("4+2", 0)).await,
         FakeProxy::start(FakePool::new("4+2", 0)).await,
@@ -464,7 +464,7 @@ async fn a_proxy_that_cannot_be_reached_concerns_its_own_keys_only() {
 }
 
 #[tokio::test]
-async fn a_client_without_a_proxy_that_answers_is_refused() {
+async fn connect_fails_without_a_reachable_proxy() {
     for none in [&[][..], &["http://x"]] {
         assert_eq!(kind(Client::connect(none).await), ErrorKind::InvalidInput);
     }

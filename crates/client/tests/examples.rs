@@ -1,4 +1,4 @@
-//! The programs of `examples/` against a cache.
+//! Runs the programs in `examples/` against an in-process cache.
 
 #[allow(dead_code, reason = "a test has its own main")]
 #[path = "../examples"]
@@ -16,7 +16,7 @@ use infinicache_client::Client;
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/examples.rs");
 
 #[test]
-fn examples_do_what_they_say() {
+fn examples_run_successfully() {
     let run = async |address| {
         let cache = &Client::connect([address]).await?;
         let copy = concat!(env!("CARGO_TARGET_TMPDIR"), "/copy");

@@ -1,4 +1,4 @@
-//! The value of a key becomes that of another one too.
+//! Copies a value to another key.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,25 +11,25 @@ use crate::{
     options::PutOptions,
 };
 
-/// Has the nodes copy a value or, if the keys belong to two caches, does it by itself.
+/// Copies a value on the nodes, or through this client if different proxies own the two keys.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::NotFound`] if there is no value, [`ErrorKind::PreconditionFailed`] if there is one that
-/// may not be overwritten.
+/// Returns [`ErrorKind::NotFound`] if `from` does not exist, and
+/// [`ErrorKind::PreconditionFailed`] if `to` exists and must not be overwritten.
 pub(super) async fn copy(
     client: &Client,
     from: &str,
     to: &str,
     overwrite: Overwrite,
 ) -> Result<(), Error> {
-    let (here, there) = (client.proxy(from.as_ref()), client.proxy(to.as_ref()));
-    if here.address() != there.address() {
+    let (source, destination) = (client.proxy(from.as_ref()), client.proxy(to.as_ref()));
+    if source.address() != destination.address() {
         return send(client, from, to, overwrite).await;
     }
     let is_same = from == to;
     if !is_same {
-        let copied = here.control().copy(from.as_ref(), to.as_ref(), overwrite);
+        let copied = source.control().copy(from.as_ref(), to.as_ref(), overwrite);
         if copied.await.map_err(Error::of_change)? {
             return Ok(());
         }
@@ -39,11 +39,12 @@ pub(super) async fn copy(
     } else if is_same && overwrite == Overwrite::Always {
         Ok(())
     } else {
-        let text = "the other key has a value";
+        let text = "destination key already exists";
         Err(Error::new(ErrorKind::PreconditionFailed, text))
     }
 }
 
+// RENAME send copy_through_client
 async fn send(client: &Client, from: &str, to: &str, overwrite: Overwrite) -> Result<(), Error> {
     let download = client.open(from).await?;
     let metadata = download.metadata();

@@ -1,4 +1,4 @@
-//! Errors as an [`ObjectStore`](object_store::ObjectStore) has them.
+//! Conversions to the errors of [`ObjectStore`](object_store::ObjectStore).
 
 use std::error;
 
@@ -6,7 +6,8 @@ use object_store::{Attributes, Error as StoreError, Result, path::Path};
 
 use crate::error::{Error, ErrorKind};
 
-/// What became of an object.
+/// Converts the error of an operation on the object at `location`.
+// RENAME failed store_error
 pub(super) fn failed(location: &Path, error: Error) -> StoreError {
     let (path, kind) = (location.to_string(), error.kind());
     let source = error.into();
@@ -25,6 +26,7 @@ pub(super) fn generic(source: impl Into<Box<dyn error::Error + Send + Sync>>) ->
     }
 }
 
+// RENAME without_attributes reject_attributes
 pub(super) fn without_attributes(attributes: &Attributes) -> Result<()> {
     if attributes.is_empty() {
         return Ok(());

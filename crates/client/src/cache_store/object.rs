@@ -1,10 +1,10 @@
-//! What is known of a value, as that of an object.
+//! Conversions from cache metadata to `object_store` types.
 
 use object_store::{ObjectMeta, PutResult, path::Path};
 
 use crate::metadata::{Metadata, Version};
 
-/// Its version is the `e_tag`: earlier ones cannot be had.
+/// Converts `metadata`. The version becomes the `e_tag`, since older versions cannot be read.
 pub(super) fn object_meta(location: Path, metadata: &Metadata) -> ObjectMeta {
     ObjectMeta {
         location,

@@ -1,7 +1,7 @@
-//! An object that comes in parts.
+//! Multipart uploads.
 //!
-//! A task puts the value while parts come. It takes them off a queue, which holds no more than what
-//! callers wait to have taken.
+//! A background task streams parts from a queue into a single put. `put_part` completes only when
+//! the task has consumed the part, so the queue holds only parts that callers are still awaiting.
 
 use std::{fmt, io, sync::Arc};
 
@@ -22,20 +22,21 @@ use tokio::sync::{
 use super::{error::generic, object::put_result};
 use crate::{error::Error, handle::Client, metadata::Version, options::PutOptions};
 
-/// What the task is sent.
+/// A message to the upload task.
 enum Message {
     Bytes(Bytes),
-    /// All before it has been taken.
+    /// Requests a notification once all earlier messages have been consumed.
     Taken(oneshot::Sender<()>),
     Complete,
 }
 
-/// How the put ended, for all who want to know.
+/// The result of the put, shared by everyone who waits for it.
+// RENAME Ended SharedResult
 type Ended = Shared<BoxFuture<'static, Result<Version, Arc<Error>>>>;
 
-/// An upload. What is neither completed nor failed when this is dropped is given up.
+/// A multipart upload. Dropping it before it completes aborts it.
 pub(super) struct CacheUpload {
-    /// None once it is over.
+    /// `None` once the upload has been completed or aborted.
     parts: Option<UnboundedSender<Message>>,
     ended: Ended,
 }
@@ -50,7 +51,7 @@ impl CacheUpload {
             // The caller may have dropped the upload.
             let _ = report.send(put.map_err(Arc::new));
         });
-        let stopped = |_| io::Error::other("the client's runtime stops");
+        let stopped = |_| io::Error::other("the client's runtime is shutting down");
         let ended = async move {
             let ended = ended.await;
             ended.unwrap_or_else(|gone| Err(Arc::new(Error::of(stopped(gone).into()))))
@@ -62,16 +63,16 @@ impl CacheUpload {
     }
 }
 
-/// The next bytes, with what comes after them.
+/// Receives the next bytes of the value, and returns them with the receiver.
 async fn next(
     mut received: UnboundedReceiver<Message>,
 ) -> io::Result<Option<(Bytes, UnboundedReceiver<Message>)>> {
     loop {
         match received.recv().await {
             Some(Message::Bytes(bytes)) => return Ok(Some((bytes, received))),
-            Some(Message::Taken(tell)) => drop(tell.send(())),
+            Some(Message::Taken(notify)) => drop(notify.send(())),
             Some(Message::Complete) => return Ok(None),
-            None => return Err(io::Error::other("the upload was given up")),
+            None => return Err(io::Error::other("the upload was aborted")),
         }
     }
 }
@@ -79,18 +80,18 @@ async fn next(
 #[async_trait]
 impl MultipartUpload for CacheUpload {
     fn put_part(&mut self, payload: PutPayload) -> UploadPart {
-        let (tell, taken) = oneshot::channel();
+        let (notify, taken) = oneshot::channel();
         if let Some(parts) = &self.parts {
             let bytes = payload.into_iter().map(Message::Bytes);
-            // If the task has ended, `taken` tells.
-            let all = bytes.chain([Message::Taken(tell)]);
+            // If the task has exited, `taken` fails and the error is reported below.
+            let all = bytes.chain([Message::Taken(notify)]);
             all.for_each(|message| drop(parts.send(message)));
         }
         let ended = self.ended.clone();
         let part = async move {
             if taken.await.is_err() {
                 ended.await.map_err(generic)?;
-                return Err(generic("the upload is complete"));
+                return Err(generic("the upload is already complete"));
             }
             Ok(())
         };

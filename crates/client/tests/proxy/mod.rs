@@ -1,4 +1,4 @@
-//! A proxy before a fake pool: the `IC.*` commands and the relay, over real sockets.
+//! A fake proxy that serves the `IC.*` commands and the relay over real sockets, from a fake pool.
 
 use std::{
     collections::VecDeque,
@@ -24,10 +24,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::{FakeFound, FakePool};
 
-/// Leases have other numbers than writes.
+/// Offset added to a write's sequence number to form a distinct lease ID.
+// RENAME LEASES LEASE_OFFSET
 pub(crate) const LEASES: u64 = 1_000;
 
-/// A proxy. Clones are handles to the same; it serves until the runtime ends.
+/// A handle to a fake proxy, which serves until the runtime shuts down.
 #[derive(Clone)]
 pub(crate) struct FakeProxy(Arc<Inner>);
 
@@ -35,12 +36,13 @@ struct Inner {
     pub pool: FakePool,
     address: String,
     log: Mutex<Vec<String>>,
-    /// Answers that go before those of the pool: the command, and its answer.
+    /// Commands and the canned replies that override the pool's.
     scripted: Mutex<VecDeque<(&'static str, BytesFrame)>>,
-    /// Commands that are not answered at all.
+    /// Commands that get no reply.
     silenced: Mutex<Vec<&'static str>>,
     connections: Mutex<CancellationToken>,
-    /// How many connections the other side has closed.
+    /// Number of connections that the client has closed.
+    // RENAME left closed_connections
     left: AtomicUsize,
 }
 
@@ -82,7 +84,7 @@ impl FakeProxy {
         self.0.address.clone()
     }
 
-    /// The commands received that begin with a word.
+    /// Returns the received commands whose name is `word`.
     pub(crate) fn received(&self, word: &str) -> Vec<String> {
         let log = self.0.log.lock().unwrap();
         log.iter()
@@ -91,19 +93,20 @@ impl FakeProxy {
             .collect()
     }
 
-    /// Waits until a command has been received so many times.
+    /// Waits until the command `word` has been received `times` times.
+    // RENAME receives wait_for_command
     pub(crate) async fn receives(&self, word: &str, times: usize) {
         while self.received(word).len() < times {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }
 
-    /// Answers the next such command with an error.
+    /// Replies to the next `command` with an error.
     pub(crate) fn refuse(&self, command: &'static str, error: &str) {
         self.script(command, BytesFrame::Error(error.into()));
     }
 
-    /// Answers the next IC.LOCATE with where a value is, or was.
+    /// Replies to the next `IC.LOCATE` with the given location, which may be stale.
     pub(crate) fn locate_next(&self, found: &FakeFound) {
         self.script("IC.LOCATE", document(&located(found)));
     }
@@ -112,24 +115,26 @@ impl FakeProxy {
         self.0.scripted.lock().unwrap().push_back((command, answer));
     }
 
-    /// Does not answer the next such command.
+    /// Ignores the next `command`.
     pub(crate) fn silence(&self, command: &'static str) {
         self.0.silenced.lock().unwrap().push(command);
     }
 
-    /// How many connections the other side has closed.
+    /// Returns the number of connections that the client has closed.
+    // RENAME left closed_connections
     pub(crate) fn left(&self) -> usize {
         self.0.left.load(Relaxed)
     }
 
-    /// Waits until it has closed so many.
+    /// Waits until the client has closed `times` connections.
+    // RENAME is_left wait_for_closed
     pub(crate) async fn is_left(&self, times: usize) {
         while self.left() < times {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }
 
-    /// Closes every connection that is open.
+    /// Closes all open connections.
     pub(crate) fn hang_up(&self) {
         std::mem::take(&mut *self.0.connections.lock().unwrap()).cancel();
     }
@@ -281,7 +286,7 @@ impl FakeProxy {
                 tokio::spawn(async move {
                     let reply = node.call(request).await.into_frame(id);
                     let frame = [&reply.header.encode()[..], &reply.payload].concat();
-                    // The client may have left.
+                    // The client may have disconnected.
                     let _ = writer.lock().await.write_all(&frame).await;
                 });
             }
@@ -293,7 +298,8 @@ impl FakeProxy {
     }
 }
 
-/// What was opened over a connection, and ends with it.
+/// The writes opened on a connection. They are aborted when it closes.
+// RENAME Opened OpenWrites
 struct Opened {
     pool: FakePool,
     writes: Vec<WriteId>,
@@ -318,7 +324,7 @@ impl Drop for Opened {
     }
 }
 
-/// Where a value is. What takes more than a stripe is leased: under the number of its write.
+/// Builds an `IC.LOCATE` reply. A value of more than one stripe gets a lease.
 fn located(found: &FakeFound) -> Located {
     let code = found.geometry.code();
     Located {
