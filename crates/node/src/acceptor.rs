@@ -1,14 +1,13 @@
-//! The acceptor: what a node has promised to the proxies that it followed, and stored for the next
-//! one.
+//! The acceptor: the leases that a node has granted, and the state that it keeps for the next leader.
 //!
-//! A proxy that starts knows nothing. Its nodes tell it whose chunks count, what
-//! time it was, and what is left of the leases of the proxies before it, which
-//! have to end before there may be another. How long a lease is its holder says;
-//! who grants it remembers that, as the next proxy may be set to another length.
+//! A proxy starts without any state. From the nodes it learns the membership view, the previous
+//! leader's clock, and the time remaining on earlier leases, which must expire before it can hold
+//! its own. The holder chooses a lease's length and the node records it, because the next proxy may
+//! be configured with a different length.
 //!
-//! A run that leads, and that the node hears from, is not left for another,
-//! whatever its epoch: a second proxy that is started by mistake cannot take the
-//! pool away from the first. Of runs that do not lead yet the later one is followed.
+//! A node does not abandon a responsive leader for another proxy, whatever its epoch. A second proxy
+//! started by mistake therefore cannot take over the pool. Among candidates that do not lead yet,
+//! the node follows the one with the higher epoch.
 
 use std::time::{Duration, Instant};
 
@@ -17,18 +16,20 @@ use infinicache_wire::{
     view::{GrantedLease, PromiseInfo},
 };
 
-/// Leases of earlier runs that the node keeps apart. There are more only if candidates take turns.
+/// Maximum number of earlier leases tracked separately. Only competing candidates exceed it.
+// RENAME MOST_EARLIER MAX_EARLIER_LEASES
 const MOST_EARLIER: usize = 8;
 
-/// What is remembered.
+/// The membership view, clock and leases that a node keeps on behalf of proxies.
 #[derive(Debug, Default)]
 pub struct Acceptor {
     view: Option<MembershipView>,
-    /// The latest time that a run told, in milliseconds since 1970, and when it did.
+    /// The latest time reported by a leader, in Unix milliseconds, and when it was received.
+    // RENAME told leader_time
     told: Option<(u64, Instant)>,
-    /// The lease of the run that is followed.
+    /// The lease of the proxy that the node follows.
     current: Option<Lease>,
-    /// Those of runs before, by epoch, which may not have ended.
+    /// Leases of previous proxies that may not have expired, ordered by epoch.
     earlier: Vec<Lease>,
 }
 
@@ -38,17 +39,18 @@ struct Lease {
     epoch: u64,
     length: Duration,
     until: Instant,
-    /// Whether its holder leads.
+    /// True if the holder is the leader, false if it is a candidate.
     leads: bool,
 }
 
 impl Acceptor {
-    /// A run of the proxy welcomed the node, and may rely on it for so long.
+    /// Grants a lease of `length` to the proxy with `epoch`, which has just welcomed the node.
+    // RENAME welcomed on_welcome
     pub fn welcomed(&mut self, epoch: u64, length: Duration, now: Instant) {
         let before = self.current.take();
         let is_same = |it: &Lease| it.epoch == epoch;
         let leads = before.filter(is_same).is_some_and(|it| it.leads);
-        // What was granted for longer holds.
+        // Never shorten a lease that was already granted.
         let until = before.filter(is_same).map_or(now, |it| it.until);
         self.current = Some(Lease {
             epoch,
@@ -61,17 +63,18 @@ impl Acceptor {
             .extend(before.filter(|it| !is_same(it) && now < it.until));
         if self.earlier.len() > MOST_EARLIER {
             let first = self.earlier.remove(0);
-            // For who waives the leases of one epoch the later one is the safe one.
+            // Merge into the later epoch. That is the safe choice if a proxy waives one epoch's leases.
             self.earlier[0].until = self.earlier[0].until.max(first.until);
         }
     }
 
-    /// The epoch of the run that is followed, or was last; 0 if there was none.
+    /// Returns the epoch of the proxy that the node follows or last followed, or 0 if there is none.
     pub fn epoch(&self) -> u64 {
         self.current.map_or(0, |lease| lease.epoch)
     }
 
-    /// A ping is to be answered: its sender may rely on this node for a while.
+    /// Records a ping's time and renews the lease. The sender relies on it once the node replies.
+    // RENAME pinged on_ping
     pub fn pinged(&mut self, now_ms: u64, lease: LeaseOffer, now: Instant) {
         if self.told.is_none_or(|(before, _)| now_ms >= before) {
             self.told = Some((now_ms, now));
@@ -79,7 +82,7 @@ impl Acceptor {
         if let Some(current) = &mut self.current {
             current.length = Duration::from_millis(lease.ms.into());
             current.leads = lease.leads;
-            // The run has given up the lead: it relies on nothing that was granted.
+            // The leader has stepped down and no longer relies on the lease.
             if lease.ms == 0 {
                 current.until = now;
             }
@@ -87,15 +90,14 @@ impl Acceptor {
         self.renew(now);
     }
 
-    /// So is any other request of the run that is followed.
+    /// Renews the current lease. Every request from its holder does this.
     pub fn renew(&mut self, now: Instant) {
         if let Some(lease) = &mut self.current {
             lease.until = lease.until.max(now + lease.length);
         }
     }
 
-    /// Whether the node, which is linked to a run of epoch `followed`, may turn to one of epoch
-    /// `other`.
+    /// Returns whether a node linked to a proxy with epoch `followed` may switch to epoch `other`.
     pub fn may_follow(&self, followed: u64, other: u64, now: Instant) -> bool {
         match self.current.filter(|lease| now < lease.until) {
             None => true,
@@ -104,7 +106,7 @@ impl Acceptor {
         }
     }
 
-    /// Keeps a view, unless a later one is known; whether it is kept now.
+    /// Stores `view` unless a newer one is known. Returns whether `view` is now the stored view.
     pub fn store_view(&mut self, view: MembershipView) -> bool {
         match &self.view {
             Some(known) if known.supersedes(&view) => known.id == view.id,
@@ -115,9 +117,9 @@ impl Acceptor {
         }
     }
 
-    /// What a later run learns of those before it.
+    /// Returns the state that a new leader needs about its predecessors.
     pub fn promise(&self, now: Instant) -> PromiseInfo {
-        let time = |(told, at): (u64, Instant)| told.saturating_add(millis(now, at));
+        let time = |(time_ms, at): (u64, Instant)| time_ms.saturating_add(millis(now, at));
         let leases = self.earlier.iter().filter(|it| now < it.until);
         PromiseInfo {
             view: self.view.clone(),
@@ -125,7 +127,7 @@ impl Acceptor {
             leases: leases
                 .map(|it| GrantedLease {
                     epoch: it.epoch,
-                    // To the end of its last millisecond.
+                    // Round up, so that the lease is never reported shorter than it is.
                     left_ms: millis(it.until, now).saturating_add(1),
                 })
                 .collect(),
@@ -133,7 +135,7 @@ impl Acceptor {
     }
 }
 
-/// From one time to a later one.
+/// Returns the milliseconds from `earlier` to `later`, saturating at zero.
 fn millis(later: Instant, earlier: Instant) -> u64 {
     let time = later.saturating_duration_since(earlier);
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -167,21 +169,21 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_view_is_kept() {
+    fn latest_view_is_kept() {
         let mut acceptor = Acceptor::default();
         assert!(acceptor.store_view(view(1, 5)));
         assert!(acceptor.store_view(view(2, 1)));
         assert!(
             acceptor.store_view(view(2, 1)),
-            "a repeated one is kept already"
+            "storing a view is idempotent"
         );
         assert!(!acceptor.store_view(view(1, 6)));
-        let told = acceptor.promise(Instant::now()).view;
-        assert_eq!(told, Some(view(2, 1)));
+        let stored = acceptor.promise(Instant::now()).view;
+        assert_eq!(stored, Some(view(2, 1)));
     }
 
     #[test]
-    fn time_never_goes_back() {
+    fn leader_time_never_decreases() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         acceptor.pinged(7, LEADS, now);
         acceptor.pinged(5, LEADS, now);
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_while_there_is_no_proxy() {
+    fn leader_time_advances_without_a_proxy() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         assert_eq!(acceptor.promise(now).told_ms, 0);
         acceptor.pinged(7, LEADS, now);
@@ -198,19 +200,22 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_leads_is_not_left_for_another_while_its_lease_lasts() {
+    fn leader_is_kept_until_its_lease_expires() {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(acceptor.may_follow(0, 7, at(0)), "no run was followed yet");
+        assert!(acceptor.may_follow(0, 7, at(0)), "no lease was granted yet");
         acceptor.welcomed(7, LENGTH, at(0));
-        assert!(acceptor.may_follow(7, 8, at(0)), "it does not lead yet");
+        assert!(
+            acceptor.may_follow(7, 8, at(0)),
+            "the holder is only a candidate"
+        );
         acceptor.pinged(1, LEADS, at(1));
         assert!(!acceptor.may_follow(7, 8, at(5)) && !acceptor.may_follow(7, 6, at(5)));
         assert!(
             acceptor.may_follow(7, 7, at(5)),
-            "its own wakes are followed"
+            "the leader's own wakes are accepted"
         );
-        assert!(acceptor.may_follow(7, 8, at(6)), "the lease has ended");
+        assert!(acceptor.may_follow(7, 8, at(6)), "the lease has expired");
         acceptor.pinged(1, LEADS, at(7));
         acceptor.renew(at(9));
         assert!(
@@ -220,12 +225,12 @@ mod tests {
         acceptor.welcomed(8, LENGTH, at(14));
         assert!(
             acceptor.may_follow(8, 9, at(14)),
-            "that was another's lease"
+            "the new holder is only a candidate"
         );
     }
 
     #[test]
-    fn a_run_that_gives_up_the_lead_is_not_waited_for() {
+    fn stepping_down_releases_the_lease() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         acceptor.welcomed(7, LENGTH, now);
         acceptor.pinged(1, LEADS, now);
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn of_runs_that_do_not_lead_yet_the_later_one_is_followed() {
+    fn candidate_with_higher_epoch_is_followed() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         acceptor.welcomed(7, LENGTH, now);
         acceptor.pinged(1, CANDIDATE, now);
@@ -252,14 +257,18 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_what_is_left_of_the_leases_of_earlier_runs_however_long_they_were() {
+    fn promise_reports_remaining_earlier_leases() {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         acceptor.welcomed(1, LENGTH, at(0));
         let ms = 20_000;
         acceptor.pinged(1, LeaseOffer { ms, ..CANDIDATE }, at(1));
         acceptor.renew(at(2));
-        assert_eq!(acceptor.promise(at(2)).leases, [], "it is followed still");
+        assert_eq!(
+            acceptor.promise(at(2)).leases,
+            [],
+            "its holder is still followed"
+        );
         acceptor.welcomed(2, LENGTH, at(3));
         assert_eq!(acceptor.promise(at(4)).leases, [lease(1, 18)]);
         acceptor.welcomed(3, LENGTH, at(5));
@@ -269,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_welcome_grants_a_lease_and_another_one_of_the_same_run_takes_nothing_from_it() {
+    fn repeated_welcome_does_not_shorten_the_lease() {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
         acceptor.welcomed(1, 3 * LENGTH, start);
         acceptor.welcomed(1, LENGTH, start);
@@ -278,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn of_very_many_runs_the_leases_of_the_first_are_remembered_as_one() {
+    fn oldest_leases_are_merged_beyond_the_limit() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         acceptor.welcomed(0, 2 * LENGTH, now);
         (1..100).for_each(|epoch| acceptor.welcomed(epoch, LENGTH, now));

@@ -1,12 +1,10 @@
-//! Chunks of which no unit is wanted any more.
+//! Tracks recently freed chunks, so that units that arrive late for them can be rejected.
 //!
-//! A client puts units over a connection of its own, and the proxy frees what
-//! came of it over another. After a node has been frozen both wait to be read,
-//! in any order: a unit that is read after its chunk was freed would be kept for
-//! nothing, until no proxy had gone on with it for a long time, in room that the
-//! proxy has planned something else for. So a chunk that was freed before it was
-//! complete is remembered for a while. What the proxy itself sends comes in
-//! order, and is not held to it.
+//! A client writes units over its own connection, and the proxy frees an aborted write over
+//! another. After the node has been paused, both are waiting and may be read in any order. A unit
+//! read after its chunk was freed would stay until the pending timeout, in space that the proxy has
+//! already assigned to something else. So the node remembers for a while which chunks were freed
+//! before they were complete. The proxy's own requests arrive in order and are not checked.
 
 use std::{
     collections::VecDeque,
@@ -16,21 +14,23 @@ use std::{
 use infinicache_host::hash::HashMap;
 use infinicache_wire::ChunkId;
 
-/// For how long a chunk is remembered: longer than a client waits for any answer.
+/// How long a chunk is remembered. Longer than a client waits for any reply.
+// RENAME REMEMBERED RETENTION
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Chunks that are remembered at once, the latest.
+/// Maximum number of chunks remembered. The oldest are forgotten first.
+// RENAME MOST MAX_CLOSED
 const MOST: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClosedChunks {
     until: HashMap<ChunkId, Instant>,
-    /// In the order in which they were closed.
+    /// Expiry times and chunks, in the order in which they were closed.
     order: VecDeque<(Instant, ChunkId)>,
 }
 
 impl ClosedChunks {
-    /// From now on no unit of a chunk is wanted.
+    /// Marks `chunk` as closed to further units.
     pub(crate) fn close(&mut self, chunk: ChunkId, now: Instant) {
         let until = now + REMEMBERED;
         self.until.insert(chunk, until);
@@ -46,7 +46,8 @@ impl ClosedChunks {
         }
     }
 
-    /// Whether no unit of a chunk is wanted.
+    /// Returns whether `chunk` is closed.
+    // RENAME has contains
     pub(crate) fn has(&self, chunk: ChunkId, now: Instant) -> bool {
         self.until.get(&chunk).is_some_and(|until| now < *until)
     }
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_remembered_for_a_while_after_it_was_closed_last() {
+    fn chunk_expires_after_its_last_close() {
         let (mut closed, start) = (ClosedChunks::default(), Instant::now());
         closed.close(chunk(1), start);
         assert!(closed.has(chunk(1), start) && !closed.has(chunk(2), start));
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_are_remembered_of_very_many() {
+    fn oldest_chunks_are_forgotten_beyond_the_limit() {
         let (mut closed, now) = (ClosedChunks::default(), Instant::now());
         let most = MOST as u64;
         (0..2 * most).for_each(|number| closed.close(chunk(number), now));

@@ -1,4 +1,4 @@
-//! What can be set, on the command line or in the environment.
+//! The node's command-line flags and environment variables.
 
 use std::{net::IpAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
@@ -8,15 +8,15 @@ use infinicache_daemon::{ByteSize, SecretSource, memory, parse_duration};
 
 use crate::{disk::Disk, store::Limits};
 
-/// A cache node of infinicache: holds chunks in memory for the proxy that wakes it.
+/// An infinicache cache node. Stores chunks for the proxy that wakes it.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "infinicache-node", version)]
 pub struct Config {
-    /// Port of the wake endpoint; 0 takes any free one.
+    /// Port of the wake endpoint; 0 picks a free port.
     #[arg(long, env = "PORT", default_value_t = 8080)]
     pub port: u16,
 
-    /// Address of the wake endpoint. Containers set "::", which is IPv4 and IPv6.
+    /// Address of the wake endpoint. In a container, use "::" to listen on both IPv4 and IPv6.
     #[arg(
         long,
         env = "INFINICACHE_LISTEN_ADDRESS",
@@ -25,10 +25,10 @@ pub struct Config {
     )]
     pub listen_address: IpAddr,
 
-    /// Port at which other nodes and clients reach it directly: 0 takes any free one, off is none.
+    /// Port for direct connections from other nodes and clients; 0 picks a free port, "off" disables it.
     ///
-    /// It is bound to the address of the wake endpoint. The node reports the address from which it
-    /// dials the proxy, unless the wake endpoint has one of its own.
+    /// The port is bound to --listen-address. If that is a wildcard address, the node advertises the
+    /// local address of its connection to the proxy.
     #[arg(
         long,
         env = "INFINICACHE_DIRECT_PORT",
@@ -37,18 +37,18 @@ pub struct Config {
     )]
     pub direct_port: DirectPort,
 
-    /// Name of the node in the pool: wakes for other names are refused.
+    /// Name of the node in the pool. Wakes for other names are rejected.
     #[arg(long, env = "K_SERVICE")]
     pub name: String,
 
-    /// Bytes that it may hold, such as 256MiB or 1GiB; what its container's limit allows, if not given.
+    /// Memory capacity, such as 256MiB or 1GiB. By default it is derived from the container's memory limit.
     ///
-    /// Covers chunks and their bookkeeping. The process has at most a tenth
-    /// more, and 24 MiB, for values of 1 KiB and longer.
+    /// Covers chunks and their metadata. With values of 1 KiB or more, the process uses at most
+    /// 10% plus 24 MiB on top of this.
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", value_name = "BYTES")]
     pub memory: Option<ByteSize>,
 
-    /// A directory on a local volume: it holds chunks there, and its memory is for their index.
+    /// Directory on a local volume to store chunks in. Memory is then used for their index.
     #[arg(
         long,
         env = "INFINICACHE_NODE_DIRECTORY",
@@ -57,7 +57,7 @@ pub struct Config {
     )]
     pub directory: Option<PathBuf>,
 
-    /// Bytes that it may hold there. That takes 64 MiB of memory, and 4 MiB for each GiB.
+    /// Disk capacity in --directory. Requires 64 MiB of memory, plus 4 MiB per GiB of disk.
     #[arg(
         long,
         env = "INFINICACHE_NODE_DISK",
@@ -66,23 +66,23 @@ pub struct Config {
     )]
     pub disk: Option<ByteSize>,
 
-    /// Where the pool's secret comes from.
+    /// The source of the pool's secret.
     #[command(flatten)]
     pub secret: SecretSource,
 
-    /// Failure domain: the host it runs on.
+    /// Host that the node runs on, used as a failure domain.
     #[arg(long, env = "INFINICACHE_HOST", default_value = "")]
     pub host: String,
 
-    /// Failure domain: the zone of that host.
+    /// Zone that the node runs in, used as a failure domain.
     #[arg(long, env = "INFINICACHE_ZONE", default_value = "")]
     pub zone: String,
 
-    /// The pod it runs in.
+    /// Name of the pod that the node runs in.
     #[arg(long, env = "HOSTNAME", default_value = "")]
     pub pod: String,
 
-    /// How long it stays after SIGTERM for its chunks to be moved away; a minute at most without a proxy.
+    /// How long to wait after SIGTERM for chunks to be evacuated; at most a minute without a proxy.
     #[arg(
         long,
         env = "INFINICACHE_DRAIN",
@@ -92,7 +92,7 @@ pub struct Config {
     )]
     pub drain: Duration,
 
-    /// After how long without a unit a chunk that is being written is dropped.
+    /// Drop a partially written chunk after it receives no data for this long.
     #[arg(
         long,
         env = "INFINICACHE_PENDING_TIMEOUT",
@@ -102,7 +102,7 @@ pub struct Config {
     )]
     pub pending_timeout: Duration,
 
-    /// After how long a deleted chunk is dropped, even if reads may go on from it.
+    /// Drop a deleted chunk after this long, even if reads may still be using it.
     #[arg(
         long,
         env = "INFINICACHE_DEAD_TIMEOUT",
@@ -113,12 +113,12 @@ pub struct Config {
     pub dead_timeout: Duration,
 }
 
-/// Where a node is reached directly.
+/// The port on which a node accepts direct connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectPort {
-    /// Nowhere: what it holds moves through the proxy.
+    /// No direct connections. All data is relayed through the proxy.
     Off,
-    /// At this port, or at any free one if it is 0.
+    /// Listen on this port, or on any free port if it is 0.
     At(u16),
 }
 
@@ -133,29 +133,29 @@ impl FromStr for DirectPort {
     }
 }
 
-/// What a process needs besides what it holds, in bytes: buffers, and replies under way.
+/// Bytes that the process needs in addition to its chunks, for buffers and replies in flight.
 const OVERHEAD: u64 = 32 << 20;
 
-/// Bytes that a node may hold within a container's `limit`, in bytes.
+/// Returns the capacity in bytes of a node whose container has a memory limit of `limit` bytes.
 ///
-/// Resident memory is at most a tenth more than what is held, and 24 MiB. The rest of an eighth
-/// and of 32 MiB is for what else counts against the limit, such as buffers of sockets:
-/// beyond it a node is killed, and all that it holds is lost.
+/// This reserves 32 MiB and an eighth of the remainder. Resident memory exceeds the stored bytes by
+/// at most 10% plus 24 MiB, and the rest covers other memory that counts against the limit, such as
+/// socket buffers. A node that exceeds the limit is killed and loses all its chunks.
 pub fn capacity_within(limit: u64) -> u64 {
     limit.saturating_sub(OVERHEAD) / 8 * 7
 }
 
-/// The memory that a node needs at least to hold so much on a disk.
+/// Returns the minimum memory that a node needs for a disk of this size.
 pub fn memory_for_disk(disk: ByteSize) -> ByteSize {
     ByteSize((64 + (disk.0 >> 28)) << 20)
 }
 
 impl Config {
-    /// What the store may hold, and for how long.
+    /// Returns the store's capacity and timeouts.
     ///
     /// # Errors
     ///
-    /// If neither a flag nor a container's limit tells how much memory there is.
+    /// Fails if `--memory` is not set and the container's memory limit is missing or too small.
     pub fn limits(&self) -> anyhow::Result<Limits> {
         let memory = self.capacity(memory::container_limit())?;
         Ok(Limits {
@@ -165,7 +165,7 @@ impl Config {
         })
     }
 
-    /// Its disk, if it has one.
+    /// Creates the node's data file, if a disk is configured.
     pub(crate) fn open_disk(&self) -> anyhow::Result<Option<Arc<Disk>>> {
         let (Some(directory), Some(disk)) = (&self.directory, self.disk) else {
             return Ok(None);
@@ -176,25 +176,25 @@ impl Config {
         );
         anyhow::ensure!(
             memory >= least.0,
-            "a disk of {disk} needs {least} of memory"
+            "--disk {disk} requires at least {least} of memory"
         );
         let file = tempfile::tempfile_in(directory)
             .with_context(|| format!("cannot write to {}", directory.display()))?;
         Ok(Some(Disk::new(file, disk.0, memory)))
     }
 
-    /// Bytes that it may hold, in a container with this limit.
+    /// Returns the memory capacity in bytes, given the container's memory limit.
     fn capacity(&self, limit: Option<u64>) -> anyhow::Result<u64> {
-        if let Some(ByteSize(told)) = self.memory {
-            return Ok(told);
+        if let Some(ByteSize(bytes)) = self.memory {
+            return Ok(bytes);
         }
         let limit = limit.context(
-            "no memory to hold anything in: set INFINICACHE_NODE_MEMORY, or limit the container",
+            "capacity is unknown: set --memory, INFINICACHE_NODE_MEMORY or a container memory limit",
         )?;
         let capacity = capacity_within(limit);
         anyhow::ensure!(
             capacity > 0,
-            "a container of {}, more than {} needed",
+            "container memory limit {} is too small: it must exceed {}",
             ByteSize(limit),
             ByteSize(OVERHEAD)
         );
@@ -207,32 +207,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_direct_port_can_be_none() {
+    fn direct_port_parses_off_and_numbers() {
         assert_eq!("off".parse(), Ok(DirectPort::Off));
         assert_eq!("4000".parse(), Ok(DirectPort::At(4000)));
         assert!("65536".parse::<DirectPort>().is_err());
     }
 
     #[test]
-    fn a_node_holds_what_its_flag_says_or_what_its_container_allows() {
+    fn capacity_comes_from_flag_or_container_limit() {
         let config = |flags: &[&str]| {
             Config::try_parse_from([&["node", "--name", "n"], flags].concat()).unwrap()
         };
-        let told = config(&["--memory", "1MiB"]);
-        assert_eq!(told.capacity(Some(1 << 30)).unwrap(), 1 << 20);
-        let untold = config(&[]);
-        assert_eq!(untold.capacity(Some(128 << 20)).unwrap(), 84 << 20);
-        assert_eq!(untold.capacity(Some(1 << 30)).unwrap(), 868 << 20);
-        let refusal = |limit| untold.capacity(limit).unwrap_err().to_string();
+        let explicit = config(&["--memory", "1MiB"]);
+        assert_eq!(explicit.capacity(Some(1 << 30)).unwrap(), 1 << 20);
+        let derived = config(&[]);
+        assert_eq!(derived.capacity(Some(128 << 20)).unwrap(), 84 << 20);
+        assert_eq!(derived.capacity(Some(1 << 30)).unwrap(), 868 << 20);
+        let refusal = |limit| derived.capacity(limit).unwrap_err().to_string();
         assert!(refusal(None).contains("INFINICACHE_NODE_MEMORY"));
         assert_eq!(
             refusal(Some(32 << 20)),
-            "a container of 32MiB, more than 32MiB needed"
+            "container memory limit 32MiB is too small: it must exceed 32MiB"
         );
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         use clap::CommandFactory;
         Config::command().debug_assert();
     }

@@ -1,4 +1,4 @@
-//! Names of earlier releases that still work. See `docs/upgrading.md`.
+//! Names from earlier releases that are still supported. See `docs/upgrading.md`.
 
 use infinicache_daemon::deprecated::MetricAliases;
 

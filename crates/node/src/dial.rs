@@ -1,9 +1,9 @@
-//! One attempt to reach a proxy and be welcomed by it.
+//! Connects to a proxy and performs the hello/welcome handshake.
 //!
-//! A name may have the addresses of several proxies: of those that follow, of one that is gone, or
-//! fenced, and of the one that wakes this node. The one that wakes it may also give its own address
-//! first, and then a name under which the next one is found: `10.0.0.7:6381,proxies:6381`.
-//! So each address is tried in turn until one welcomes the node.
+//! A name may resolve to several proxies: followers, one that has exited or is fenced, and the one
+//! that woke this node. The waking proxy may also send its own address followed by a name that will
+//! resolve to its successor, as in `10.0.0.7:6381,proxies:6381`. So the node tries each address in
+//! turn until one welcomes it.
 
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
@@ -21,61 +21,63 @@ use tokio::{
 };
 use tracing::debug;
 
-/// How long finding the addresses of a proxy may take.
+/// Timeout for resolving a proxy's name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long connecting to a proxy may take.
+/// Timeout for connecting to a proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the proxy may take to welcome.
+/// Timeout for the proxy's welcome.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Addresses of a name that are tried.
+/// Maximum number of addresses to try.
+// RENAME MOST_ADDRESSES MAX_ADDRESSES
 const MOST_ADDRESSES: usize = 8;
 
-/// Four units, so that a burst of them crosses the kernel in few calls.
+/// Socket buffer size: four units, so that a burst takes few system calls.
 const SOCKET_BUFFER: u32 = 1 << 20;
 
-/// A fresh connection, welcomed.
+/// A new connection on which the proxy has welcomed the node.
 #[derive(Debug)]
+// RENAME Dialled WelcomedConnection
 pub(crate) struct Dialled {
     pub(crate) stream: Stream,
-    /// Holds what the proxy sent right behind its welcome.
+    /// Holds any bytes that the proxy sent after its welcome.
     pub(crate) decoder: Decoder,
     pub(crate) welcome: Welcome,
 }
 
-/// Why a proxy was not reached.
+/// An error from connecting to a proxy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
-    #[error("cannot find its address")]
+    #[error("failed to resolve the proxy's address")]
     Lookup(#[source] io::Error),
-    #[error("its address was not found within {LOOKUP_TIMEOUT:?}")]
+    #[error("resolving the proxy's address timed out after {LOOKUP_TIMEOUT:?}")]
     LookupTimeout,
-    #[error("its name has no address")]
+    #[error("the proxy's name resolves to no address")]
     NoAddress,
-    #[error("cannot connect")]
+    #[error("failed to connect")]
     Connect(#[source] io::Error),
-    #[error("not connected within {0:?}")]
+    #[error("connecting timed out after {0:?}")]
     ConnectTimeout(Duration),
-    #[error("not welcomed within {0:?}")]
+    #[error("no welcome received within {0:?}")]
     WelcomeTimeout(Duration),
     #[error("connection lost before the welcome")]
     Lost(#[from] io::Error),
-    #[error("not welcomed")]
+    #[error("invalid welcome frame")]
     Frame(#[from] FrameError),
-    #[error("welcome without proof of the secret")]
+    #[error("the welcome is not signed with the pool's secret")]
     Forged,
-    #[error("welcome of protocol {0}, which this node does not speak")]
+    #[error("the proxy chose unsupported protocol version {0}")]
     Incompatible(u16),
 }
 
-/// Connects to `proxy` and introduces the node, which listens on `direct` for others.
+/// Connects to `proxy` and sends `hello`, advertising `direct` as the node's direct address.
 ///
 /// # Errors
 ///
-/// That of the last address tried, at the latest after [`LOOKUP_TIMEOUT`], [`CONNECT_TIMEOUT`]
-/// and [`WELCOME_TIMEOUT`].
+/// Returns the error of the last address tried. Gives up after [`LOOKUP_TIMEOUT`] per name, plus
+/// [`CONNECT_TIMEOUT`] and [`WELCOME_TIMEOUT`] for all addresses together.
 pub(crate) async fn dial(
     proxy: &str,
     hello: Hello,
@@ -101,7 +103,7 @@ pub(crate) async fn dial(
     }
 }
 
-/// Dials one address after the other until one welcomes the node.
+/// Tries each address in turn until one welcomes the node.
 async fn dial_in_turn(
     addresses: &[SocketAddr],
     hello: &Hello,
@@ -111,11 +113,12 @@ async fn dial_in_turn(
     let end = clock::now() + CONNECT_TIMEOUT + WELCOME_TIMEOUT;
     let mut failure = DialError::NoAddress;
     for (left, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
+        // Share the remaining time, so that an unresponsive address cannot use all of it.
         let limit = end.saturating_duration_since(clock::now()) / left;
         match dial_address(*address, hello, direct, secret, limit).await {
             Ok(dialled) => return Ok(dialled),
             Err(error) => {
-                debug!(%address, %error, "not welcomed here");
+                debug!(%address, %error, "handshake with proxy address failed");
                 failure = error;
             }
         }
@@ -123,7 +126,7 @@ async fn dial_in_turn(
     Err(failure)
 }
 
-/// Dials one address, for as long as `limit` at most.
+/// Connects to one address and performs the handshake, within `limit`.
 async fn dial_address(
     address: SocketAddr,
     hello: &Hello,
@@ -167,8 +170,9 @@ async fn dial_address(
     })
 }
 
-/// Where others reach a listener: if it is bound to all addresses, at the one from which the proxy
-/// is reached.
+/// Returns the address to advertise for `listener`. A wildcard IP is replaced with the local IP of
+/// the connection to the proxy.
+// RENAME reachable advertised_address
 fn reachable(mut listener: SocketAddr, link: &Stream) -> io::Result<SocketAddr> {
     if listener.ip().is_unspecified() {
         listener.set_ip(link.local_addr()?.ip());
@@ -176,17 +180,18 @@ fn reachable(mut listener: SocketAddr, link: &Stream) -> io::Result<SocketAddr> 
     Ok(listener)
 }
 
-/// Connects to another node, by its direct address.
+/// Connects to another node's direct address.
 pub(crate) async fn connect(address: &str) -> io::Result<Stream> {
     infinicache_socket::connect(address, Keepalive::PROMPT, prepare).await
 }
 
-/// Sets what a socket needs before it connects, as its window scale is settled by then.
+/// Sets the socket's buffer sizes. Must run before connecting, which fixes the TCP window scale.
 fn prepare(socket: &TcpSocket) -> io::Result<()> {
     socket.set_send_buffer_size(SOCKET_BUFFER)?;
     socket.set_recv_buffer_size(SOCKET_BUFFER)
 }
 
+// RENAME introduce send_hello
 async fn introduce(
     stream: &mut Stream,
     decoder: &mut Decoder,
@@ -237,13 +242,14 @@ mod tests {
         }
     }
 
-    /// What a proxy does with a node that dials it.
+    /// How a fake proxy responds to a node's hello.
     enum Proxy {
         Refuses,
         Welcomes { epoch: u64 },
     }
 
-    /// The address of a proxy that answers one node.
+    /// Starts a fake proxy that serves one connection, and returns its address.
+    // RENAME answer spawn_proxy
     async fn answer(proxy: Proxy) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -278,9 +284,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_refuses_the_node_is_not_the_last_to_be_dialled() {
+    async fn failed_addresses_are_skipped() {
         let addresses = [
-            // No process listens there any more.
+            // Nothing listens on this port once the listener is dropped.
             TcpListener::bind("127.0.0.1:0")
                 .await
                 .unwrap()
@@ -290,11 +296,17 @@ mod tests {
             answer(Proxy::Welcomes { epoch: 7 }).await,
         ];
         let dialled = dial_in_turn(&addresses, &hello(7), None, &secret()).await;
-        assert_eq!(dialled.expect("the last welcomes it").welcome.epoch, 7);
+        assert_eq!(
+            dialled
+                .expect("the last address should succeed")
+                .welcome
+                .epoch,
+            7
+        );
     }
 
     #[tokio::test]
-    async fn a_node_that_no_address_welcomes_says_why() {
+    async fn last_error_is_returned_if_all_addresses_fail() {
         let other = answer(Proxy::Refuses).await;
         let refused = dial_in_turn(&[other], &hello(7), None, &secret()).await;
         assert!(matches!(refused, Err(DialError::Lost(_))));
@@ -303,8 +315,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_says_nothing_leaves_time_for_the_next() {
-        // Its backlog takes the connection, and the test never reads from it.
+    async fn unresponsive_address_leaves_time_for_the_next() {
+        // The kernel accepts the connection into the backlog, but nothing reads from it.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [
             silent.local_addr().unwrap(),

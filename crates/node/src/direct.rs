@@ -1,11 +1,10 @@
-//! The direct listener: where other nodes and clients exchange units, without the proxy in between.
+//! The direct listener, where other nodes and clients transfer units without going through the proxy.
 //!
-//! A node that dials proves that it knows the pool's secret, and is answered with
-//! a proof ([`infinicache_wire::direct`]). A client shows a token that the proxy
-//! made for it ([`infinicache_wire::token`]). Then they may put and get units, and
-//! nothing else: what exists is the proxy's to decide. Before that a connection
-//! costs one small buffer for a few seconds, and there are not many at once.
-//! Clients leave some of the connections to the nodes.
+//! Two nodes authenticate each other with the pool's secret ([`infinicache_wire::direct`]). A client
+//! presents a token issued by the proxy ([`infinicache_wire::token`]). Either may then put and get
+//! units and nothing else, because only the proxy decides which chunks exist. An unauthenticated
+//! connection costs one small buffer for a few seconds, and the number of connections is limited.
+//! Some of them are reserved for nodes.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -29,17 +28,18 @@ use crate::{
     transfer::Transfers,
 };
 
-/// How many connections may be open at once.
+/// Maximum number of open connections.
 const MAX_CONNECTIONS: usize = 576;
 
-/// How many of them are kept for nodes. Those of clients end when they have not been used for a while.
+/// Connections reserved for nodes. Client connections are closed after being idle for a while.
+// RENAME FOR_NODES RESERVED_FOR_NODES
 const FOR_NODES: usize = 64;
 
-/// Serves `listener` until dropped, and its connections with it.
+/// Serves `listener`. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: Listener, instance: Arc<Instance>, transfers: Arc<Transfers>) {
-    let most = affordable(MAX_CONNECTIONS, 2);
-    let clients = Arc::new(Semaphore::new(most - FOR_NODES.min(most / 4)));
-    accept_each(listener, most, |stream, peer| {
+    let limit = affordable(MAX_CONNECTIONS, 2);
+    let clients = Arc::new(Semaphore::new(limit - FOR_NODES.min(limit / 4)));
+    accept_each(listener, limit, |stream, peer| {
         attend(
             stream,
             peer,
@@ -51,6 +51,7 @@ pub(crate) async fn serve(listener: Listener, instance: Arc<Instance>, transfers
     .await;
 }
 
+// RENAME attend serve_connection
 async fn attend(
     stream: Stream,
     peer: SocketAddr,
@@ -63,14 +64,14 @@ async fn attend(
         Ok(link) => link,
         Err(error) => {
             instance.service.counters.refused_peers.inc();
-            return warn!(%peer, %error, "direct link refused");
+            return warn!(%peer, %error, "rejected a direct connection");
         }
     };
     let ended = link.serve(&instance, &transfers).await;
-    debug!(%peer, ?ended, "direct link ended");
+    debug!(%peer, ?ended, "direct connection closed");
 }
 
-/// A link, and a client's place among the others, if it is one's.
+/// Authenticates the peer. Returns its link and, for a client, its connection permit.
 async fn accept(
     mut stream: Stream,
     instance: &Instance,

@@ -1,7 +1,7 @@
-//! The bytes of units in one file, which never grows beyond the node's capacity.
+//! Stores units in a single file, which never grows beyond the node's capacity.
 //!
-//! The file has no name. So it goes with the process however that ends, and no later instance finds
-//! chunks that have missed a delete.
+//! The file is unlinked, so it disappears however the process exits. A later instance therefore
+//! cannot find chunks that missed a delete.
 
 mod extents;
 
@@ -23,27 +23,27 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::extents::FreeExtents;
 
-/// Reads and writes that run at once, each on a thread.
+/// Maximum number of concurrent reads and writes, each on its own thread.
 const THREADS: usize = 8;
 
-/// Bytes that may pass through the page cache before it is emptied: it counts as the container's memory.
+/// Bytes of I/O after which the page cache is dropped, since it counts as container memory.
 const PAGE_CACHE: u64 = 8 << 20;
 
-/// The file of a node.
+/// A node's data file.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    /// Bytes of the node's memory.
+    /// The node's memory capacity in bytes.
     pub(crate) memory: u64,
     file: File,
     free: Mutex<FreeExtents>,
     cached: AtomicU64,
     threads: Arc<Semaphore>,
-    /// Bytes of units that wait to be written, and of those that were read and wait to be sent.
+    /// Limits the bytes waiting to be written. `read_buffers` does so for bytes waiting to be sent.
     write_buffers: Arc<Semaphore>,
     read_buffers: Arc<Semaphore>,
 }
 
-/// A unit in the file. Its extents are free again when this is dropped, so not while it is read.
+/// A unit stored in the file. Its extents are freed on drop, so never during a read.
 #[derive(Debug)]
 pub(crate) struct DiskUnit {
     disk: Arc<Disk>,
@@ -51,16 +51,16 @@ pub(crate) struct DiskUnit {
     pub(crate) length: usize,
 }
 
-/// Bytes that count for the read buffers until they are sent.
+/// Bytes that count against the read buffer limit until they are sent.
 struct ReadBuffer {
     bytes: Bytes,
     _counted: OwnedSemaphorePermit,
 }
 
 impl Disk {
-    /// Uses `capacity` bytes of `file`, and less than half of `memory`.
+    /// Creates a disk that uses `capacity` bytes of `file`, and less than half of `memory`.
     pub(crate) fn new(file: File, capacity: u64, memory: u64) -> Arc<Self> {
-        // What follows a unit is of another chunk. Advice that is not taken does no harm.
+        // Read-ahead is useless, as the next unit belongs to another chunk. Failure is harmless.
         let _ = fadvise(&file, 0, None, Advice::Random);
         let bytes = |part: u64| Arc::new(Semaphore::new((memory / part).min(1 << 28) as usize));
         Arc::new(Self {
@@ -74,9 +74,9 @@ impl Disk {
         })
     }
 
-    /// Memory for a unit that is to be written; `None` if the disk is too far behind.
+    /// Reserves memory for a unit to be written. Returns `None` if the disk is too far behind.
     pub(crate) fn admit(&self, length: usize) -> Option<OwnedSemaphorePermit> {
-        // A short one keeps the buffer that it came in.
+        // A small unit keeps its whole receive buffer alive.
         let weight = length.max(32 << 10) as u32;
         self.write_buffers
             .clone()
@@ -84,15 +84,18 @@ impl Disk {
             .ok()
     }
 
-    /// Waits for memory for an answer of `length` bytes; what makes its bytes hold that until they are sent.
-    /// Transfers take none: they have a window, and would wait for each other.
+    /// Waits for memory for a reply of `length` bytes. Returns a function that attaches the
+    /// reservation to the reply's bytes, so that it is held until they are sent.
+    ///
+    /// Transfers do not reserve memory. They have their own window, and could otherwise deadlock.
+    // RENAME reserve_answer reserve_reply
     pub(crate) async fn reserve_answer(&self, length: u32) -> impl FnOnce(Bytes) -> Bytes + use<> {
         let _counted = self
             .read_buffers
             .clone()
             .acquire_many_owned(length)
             .await
-            .expect("never closed");
+            .expect("the semaphore is never closed");
         |bytes| Bytes::from_owner(ReadBuffer { bytes, _counted })
     }
 
@@ -122,7 +125,7 @@ impl Disk {
         .await?
     }
 
-    /// Empties the page cache if that is due, now that `bytes` more are in it.
+    /// Records `bytes` of I/O, and drops the file's page cache every [`PAGE_CACHE`] bytes.
     fn bound_page_cache(&self, bytes: u64) -> io::Result<()> {
         let before = self.cached.fetch_add(bytes, Relaxed);
         if before / PAGE_CACHE != (before + bytes) / PAGE_CACHE {
@@ -134,7 +137,7 @@ impl Disk {
     }
 
     fn free(&self) -> MutexGuard<'_, FreeExtents> {
-        self.free.lock().expect("extents do not panic")
+        self.free.lock().expect("extent lock is poisoned")
     }
 }
 
@@ -152,7 +155,7 @@ impl DiskUnit {
         Ok(bytes)
     }
 
-    /// Moves each part of the unit to or from its offset in the file.
+    /// Calls `transfer` for each extent, with its range in the unit and its offset in the file.
     fn each_extent(
         &self,
         mut transfer: impl FnMut(&File, Range<usize>, u64) -> io::Result<()>,

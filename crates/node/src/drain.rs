@@ -1,50 +1,49 @@
-//! Drain: when a node that got SIGTERM may end.
+//! Decides when a node may exit after SIGTERM.
 //!
-//! What it holds is worth waiting for while a proxy is there that can have it
-//! moved away, or may be there again soon. One that does not come back will not
-//! have it moved: then waiting only keeps a host from being drained, or a cache
-//! that is deleted as a whole from going.
+//! Waiting is worthwhile as long as a proxy can evacuate the node's chunks, or may reconnect soon.
+//! If no proxy comes back, waiting would only block a host drain or the deletion of the whole cache.
 
 use std::time::Duration;
 
 use infinicache_host::watch;
 use tokio::time::{sleep, timeout};
 
-/// How long a draining node waits for a proxy to come back: longer than one takes to be
-/// started on another host.
+/// How long a draining node waits for a proxy to reconnect. Longer than a proxy takes to restart on
+/// another host.
 const PROXY_ABSENCE: Duration = Duration::from_secs(60);
 
-/// How long a draining node may wait.
+/// Limits on how long a draining node waits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DrainTimeouts {
-    /// While there is no link to a proxy.
+    /// Maximum continuous time without a link to a proxy.
     without_proxy: Duration,
-    /// At all.
-    longest: Duration,
+    /// Maximum total time.
+    total: Duration,
 }
 
 impl DrainTimeouts {
-    /// For `longest`, and a minute at a time without a proxy.
-    pub(crate) fn of(longest: Duration) -> Self {
+    /// Creates timeouts that allow `total` overall, and one minute at a time without a proxy.
+    // RENAME of new
+    pub(crate) fn of(total: Duration) -> Self {
         Self {
             without_proxy: PROXY_ABSENCE,
-            longest,
+            total,
         }
     }
 }
 
-/// Why a node goes.
+/// The reason why a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drained {
-    /// It holds nothing any more.
+    /// The node has no chunks left.
     Emptied,
-    /// No proxy has been there for a while.
+    /// No proxy was connected for too long.
     NoProxy,
-    /// Its time is over.
+    /// The drain timeout expired.
     TimedOut,
 }
 
-/// Waits until a node may go: it is `until_empty`, or its time is up.
+/// Waits until the node may exit: `until_empty` completes or one of the `timeouts` expires.
 pub(crate) async fn drained(
     until_empty: impl Future<Output = ()>,
     linked: watch::Receiver<bool>,
@@ -57,19 +56,20 @@ pub(crate) async fn drained(
             () = absent(linked, timeouts.without_proxy) => Drained::NoProxy,
         }
     };
-    let drained = timeout(timeouts.longest, drained).await;
+    let drained = timeout(timeouts.total, drained).await;
     drained.unwrap_or(Drained::TimedOut)
 }
 
-/// Waits until there has been no link to a proxy for so long.
-async fn absent(mut linked: watch::Receiver<bool>, long: Duration) {
+/// Waits until there has been no link to a proxy for `duration`.
+// RENAME absent proxy_absent_for
+async fn absent(mut linked: watch::Receiver<bool>, duration: Duration) {
     loop {
-        // Without a supervisor there is no link either.
+        // An error means that the supervisor has exited, so there is no link either.
         let _ = linked.wait_for(|linked| !*linked).await;
         tokio::select! {
             biased;
             Ok(_) = linked.wait_for(|linked| *linked) => {}
-            () = sleep(long) => return,
+            () = sleep(duration) => return,
         }
     }
 }
@@ -86,40 +86,40 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
     const SHORT: Duration = Duration::from_millis(1);
 
-    fn timeouts(without_proxy: Duration, longest: Duration) -> DrainTimeouts {
+    fn timeouts(without_proxy: Duration, total: Duration) -> DrainTimeouts {
         DrainTimeouts {
             without_proxy,
-            longest,
+            total,
         }
     }
 
     #[tokio::test]
-    async fn a_node_that_holds_nothing_goes_at_once() {
+    async fn empty_node_exits_immediately() {
         let (_sender, linked) = watch::channel(false);
         let gone = drained(ready(()), linked, timeouts(LONG, LONG)).await;
         assert_eq!(gone, Drained::Emptied);
     }
 
     #[tokio::test]
-    async fn a_node_waits_for_its_proxy_to_take_what_it_holds_until_its_time_is_over() {
+    async fn linked_node_waits_until_the_timeout() {
         let (_sender, linked) = watch::channel(true);
         let gone = drained(pending(), linked, timeouts(Duration::ZERO, SHORT)).await;
         assert_eq!(gone, Drained::TimedOut);
     }
 
     #[tokio::test]
-    async fn a_node_whose_proxy_does_not_come_back_goes_with_what_it_holds() {
+    async fn node_exits_if_no_proxy_reconnects() {
         let (_sender, linked) = watch::channel(false);
         let gone = drained(pending(), linked, timeouts(SHORT, LONG)).await;
         assert_eq!(gone, Drained::NoProxy);
     }
 
     #[tokio::test]
-    async fn a_proxy_that_comes_back_in_time_is_waited_for() {
+    async fn reconnect_resets_the_proxy_timeout() {
         let (supervisor, linked) = watch::channel(true);
         let mut going = pin!(drained(pending(), linked, timeouts(SHORT, LONG)));
         for _ in 0..3 {
-            // It is looked at only when the link is there again.
+            // The future is polled only after the link is back.
             supervisor.send_replace(false);
             supervisor.send_replace(true);
             assert!(timeout(SHORT * 20, &mut going).await.is_err());

@@ -1,4 +1,4 @@
-//! What both ends of a direct link do before units are exchanged over it.
+//! Handshake helpers used by both ends of a direct link.
 
 use std::{io, time::Duration};
 
@@ -10,32 +10,33 @@ use infinicache_wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How long a handshake may take, on either side.
+/// Timeout for a handshake, on either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Why a direct link did not come about.
+/// An error from establishing a direct link.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
-    #[error("the connection failed")]
+    #[error("connection failed")]
     Io(#[from] io::Error),
-    #[error("the other side said something else")]
+    #[error("peer sent an invalid frame")]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Refused(#[from] DirectRefused),
     #[error("too many clients")]
     TooMany,
-    #[error("the other side did not answer in time")]
+    #[error("timed out waiting for the peer")]
+    // RENAME Late TimedOut
     Late,
-    #[error("no source of random numbers")]
+    #[error("failed to generate a random nonce")]
     Random(#[from] random::Error),
 }
 
-/// A fresh random number.
+/// Returns a new random nonce.
 pub(crate) fn nonce() -> Result<Nonce, random::Error> {
     Ok([random::u64()?, random::u64()?])
 }
 
-/// Reads one document, and takes no memory for anything longer.
+/// Reads one handshake frame. Rejects an oversized frame before allocating memory for it.
 pub(crate) async fn read(
     stream: &mut Stream,
     decoder: &mut Decoder,

@@ -1,7 +1,8 @@
-//! The body of an answer that is held open: who answers at once, why it ended at the end.
+//! The body of a wake response that stays open for the whole session.
 //!
-//! Its length is not known before, so it is sent in chunks, and whatever stands
-//! between node and proxy passes the first on at once.
+//! The first line is sent immediately and identifies the instance. The last gives the reason why the
+//! session ended. The body uses chunked encoding, so intermediaries forward the first line without
+//! waiting for the rest.
 
 use std::{
     convert::Infallible,
@@ -19,7 +20,7 @@ pub(crate) struct HeldResponse {
 }
 
 impl HeldResponse {
-    /// Says `answer`, waits for `session` to end, and says why it did.
+    /// Creates a body that sends `answer`, waits for `session` to end, and then sends the reason.
     pub(crate) fn new(
         answer: &WakeAnswer,
         session: impl Future<Output = SessionEnd> + Send + 'static,

@@ -1,14 +1,13 @@
-//! The wake endpoint, health and metrics.
+//! The HTTP server: wakes, health probes and metrics.
 //!
-//! | request | answer |
+//! | request | response |
 //! | --- | --- |
-//! | `POST /wake` | 200 and which instance this is, open for the session if asked for; or why the wake is refused |
-//! | `GET /healthz` | 200: the process serves |
-//! | `GET /readyz` | 200: it may be woken; 503 once it is about to go |
-//! | `GET /metrics` | metrics for Prometheus |
+//! | `POST /wake` | 200 with the instance ID, held open for the session on request; or an error with the reason |
+//! | `GET /healthz` | 200 while the process is running |
+//! | `GET /readyz` | 200 if the node accepts wakes; 503 once it is shutting down |
+//! | `GET /metrics` | Prometheus metrics |
 //!
-//! Any process in the network may connect, so connections, headers, bodies and
-//! times are all bounded.
+//! Anything on the network can connect, so connections, headers, bodies and durations are limited.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,23 +43,23 @@ use crate::{
     supervisor::Supervisor,
 };
 
-/// How many connections may be open at once.
+/// Maximum number of open connections.
 const MAX_CONNECTIONS: usize = 256;
 
-/// How long a connection may be idle. Longer than the 90 s after which the
-/// proxies of Knative close theirs, so that none is closed under a request.
+/// Idle timeout for connections. Longer than the 90 s after which Knative's proxies close theirs, so
+/// that the node never closes a connection just as a request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long one request may take, from its head to its answer.
+/// Timeout for one request, from its headers to the start of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What wakes are answered in.
+/// Content type of wake responses.
 const JSON: &str = "application/json";
 
-/// How much of a connection is buffered: heads have to fit.
+/// Read buffer size per connection. The request headers must fit in it.
 const BUFFER: usize = 16 << 10;
 
-/// Serves `listener` until dropped, and its connections with it.
+/// Serves `listener`. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: Listener, supervisor: Arc<Supervisor>) {
     let router = router(supervisor);
     accept_each(listener, affordable(MAX_CONNECTIONS, 4), |stream, peer| {
@@ -94,6 +93,7 @@ fn router(supervisor: Arc<Supervisor>) -> Router {
         .with_state(supervisor)
 }
 
+// RENAME in_time request_timeout
 async fn in_time(request: Request, next: Next) -> Response {
     match timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
@@ -107,7 +107,7 @@ async fn wake(State(supervisor): State<Arc<Supervisor>>, body: Bytes) -> Respons
         Ok(wake) => wake,
         Err(refusal) => return refuse(&supervisor, &refusal),
     };
-    // One that has none in common was refused.
+    // `accept` has already rejected wakes without a common protocol version.
     let protocol = wake.protocols.common(Protocols::OURS).unwrap_or_default();
     let answer = WakeAnswer {
         protocol,
@@ -131,7 +131,7 @@ async fn wake(State(supervisor): State<Arc<Supervisor>>, body: Bytes) -> Respons
         Err(fenced) => return refuse(&supervisor, &refusal(fenced, &wake, &identity.secret)),
     };
     supervisor.instance.service.counters.wakes.inc();
-    debug!(session = %wake.session, proxy = %wake.proxy, held, "woken");
+    debug!(session = %wake.session, proxy = %wake.proxy, held, "accepted a wake");
     let answer = WakeAnswer {
         linked,
         held,
@@ -145,11 +145,12 @@ async fn wake(State(supervisor): State<Arc<Supervisor>>, body: Bytes) -> Respons
     })
 }
 
+// RENAME say json_response
 fn say(answer: impl Into<Body>) -> Response {
     ([(CONTENT_TYPE, JSON)], answer.into()).into_response()
 }
 
-/// Why a node does not turn to who wakes it.
+/// Builds the response to a wake from a proxy that the node will not follow.
 fn refusal(fenced: FencedError, wake: &Wake, secret: &Secret) -> WakeRefusal {
     match fenced {
         FencedError::Fenced { highest, .. } => WakeRefusal::fenced(wake, highest, secret),
@@ -157,7 +158,7 @@ fn refusal(fenced: FencedError, wake: &Wake, secret: &Secret) -> WakeRefusal {
     }
 }
 
-/// The wake, if it is genuine, for this node, and comes before its end.
+/// Parses a wake. Checks its signature, its node name, and that the node is not shutting down.
 fn accept(supervisor: &Supervisor, body: &[u8]) -> Result<Wake, WakeRefusal> {
     let ours = &supervisor.instance.identity.name;
     let secret = &supervisor.instance.identity.secret;
@@ -166,11 +167,11 @@ fn accept(supervisor: &Supervisor, body: &[u8]) -> Result<Wake, WakeRefusal> {
         _ => WakeRefusal::new(WakeRefusalKind::from(&error), error.to_string()),
     })?;
     if wake.node != *ours {
-        let reason = format!("wake for {:?}, but this is {ours:?}", wake.node);
+        let reason = format!("wake is for node {:?}, but this is {ours:?}", wake.node);
         return Err(WakeRefusal::new(WakeRefusalKind::OtherNode, reason));
     }
     if supervisor.instance.exit.announced.is_cancelled() {
-        let reason = "this instance is about to go";
+        let reason = "this instance is shutting down";
         return Err(WakeRefusal::new(WakeRefusalKind::Leaving, reason));
     }
     Ok(wake)
@@ -178,7 +179,7 @@ fn accept(supervisor: &Supervisor, body: &[u8]) -> Result<Wake, WakeRefusal> {
 
 fn refuse(supervisor: &Supervisor, refusal: &WakeRefusal) -> Response {
     supervisor.instance.service.counters.refused_wakes.inc();
-    warn!(kind = ?refusal.refused, reason = %refusal.reason, "wake refused");
+    warn!(kind = ?refusal.refused, reason = %refusal.reason, "rejected a wake");
     let status = match refusal.refused {
         WakeRefusalKind::Malformed | WakeRefusalKind::Other => StatusCode::BAD_REQUEST,
         WakeRefusalKind::Version

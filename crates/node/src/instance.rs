@@ -1,5 +1,4 @@
-//! What every connection of a node's process has to do with: who the instance is, what it holds, and
-//! when it goes.
+//! State shared by all connections of a node process: its identity, store and shutdown signals.
 
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{disk::Disk, service::Service, session_timer::SessionTimer};
 
-/// Who the node is, in every hello.
+/// The node's identity, which it presents in every hello.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) name: String,
@@ -19,23 +18,24 @@ pub(crate) struct Identity {
     pub(crate) secret: Secret,
 }
 
-/// When a link says goodbye, and when it ends.
+/// Signals for the two phases of shutdown.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exit {
-    /// The node is about to go: say Bye, but go on answering.
+    /// Cancelled when the drain starts. Links send `Bye` but continue to serve requests.
     pub(crate) announced: CancellationToken,
-    /// It goes: write what waits, and end.
+    /// Cancelled when the node exits. Links flush their replies and close.
     pub(crate) now: CancellationToken,
 }
 
-/// A process of a node.
+/// One process of a node.
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) identity: Identity,
     pub(crate) service: Service,
-    /// Where the bytes of its units are, if not in memory.
+    /// The file that stores the units, or `None` if they are kept in memory.
     pub(crate) disk: Option<Arc<Disk>>,
     pub(crate) exit: Exit,
+    // RENAME clock session_timer
     pub(crate) clock: SessionTimer,
 }
 

@@ -1,54 +1,52 @@
-//! A cache node: a process that holds chunks in memory for one proxy.
+//! A cache node: a process that stores chunks for one proxy, in memory or on a local disk.
 //!
-//! It follows the container contract of Knative - it listens on `PORT`, is
-//! named by `K_SERVICE` and goes on SIGTERM - but runs anywhere. It does
-//! nothing until it is woken:
+//! It follows Knative's container contract (it listens on `PORT`, takes its name from `K_SERVICE`
+//! and exits on SIGTERM) but runs anywhere. It does nothing until it is woken:
 //!
 //! ```text
 //!  proxy                                          node
 //!    |  POST /wake {proxy, session, proof}          |
-//!    |--------------------------------------------->|  is it for me, and genuine?
-//!    |<---------------------------------------------|  200, at once; open, if asked for
+//!    |--------------------------------------------->|  checks the name and signature
+//!    |<---------------------------------------------|  200, immediately; held open on request
 //!    |                                              |
-//!    |<------------ TCP connect, Hello -------------|  dials back
+//!    |<------------ TCP connect, Hello -------------|  connects back
 //!    |------------------- Welcome ----------------->|
-//!    |--- Ping, Put, Finish, Get, Delete, ... ----->|  answers, until the link is lost;
-//!    |<------------------ Reply --------------------|  then keeps its chunks and redials
+//!    |--- Ping, Put, Finish, Get, Delete, ... ----->|  serves requests; if the link is lost,
+//!    |<------------------ Reply --------------------|  keeps its chunks and reconnects
 //!    |                                              |
-//!    |<-------------- Bye: session over ------------|  rests: keeps its chunks and its link
+//!    |<-------------- Bye: session over ------------|  idle: keeps its chunks and its link
 //!    |                                              |
-//!    |<--------------- Bye: terminated -------------|  SIGTERM: goes when emptied, or late
+//!    |<--------------- Bye: terminated -------------|  SIGTERM: exits when empty or on timeout
 //! ```
 //!
-//! It knows nothing of erasure codes, keys, Redis or Kubernetes: a chunk is numbered units of bytes
-//! that it neither reads nor verifies. It never exits by itself, because the platform would only
-//! start it again, empty.
+//! A node knows nothing about erasure codes, keys, Redis or Kubernetes. To it, a chunk is a sequence
+//! of numbered, opaque units. It never exits on its own, because Kubernetes would only restart it
+//! empty.
 //!
-//! In reading order:
+//! Modules, in reading order:
 //!
-//! - [`config`]: what can be set;
-//! - [`node`]: the life of the process, from the bound port to the drain;
-//! - `drain`: when a node that got SIGTERM may end;
-//! - `listen`: connections accepted, bounded;
-//! - `http`: the wake endpoint, health and metrics; `held_response`: an answer held open;
-//! - `lifetime`: how long a session lasts, decided without sockets or clocks;
-//! - `session_timer`: the timer around those decisions;
-//! - `session`: which proxy to be linked to, decided without sockets or clocks;
-//! - `supervisor`: the sockets around those decisions;
-//! - `instance`: who the process is, what it holds, and when it goes;
-//! - `dial`: one attempt to reach a proxy and be welcomed;
-//! - `link`: frames in, frames out, over one connection;
-//! - `handshake`: what both ends of a direct link do first;
-//! - `direct`: the listener at which other nodes and clients exchange units; `tokens`: what clients
-//!   may do there;
-//! - `transfer`: chunks on their way to another node;
-//! - `local_link`: a node asked by its own process;
-//! - `acceptor`: what is remembered for the next proxy;
-//! - `service`: one request answered;
-//! - `closed_chunks`: chunks of which no unit is wanted any more;
-//! - [`store`]: the chunks;
-//! - `disk`: a file for their units, if they are not to be in memory; `spill`: requests that wait for it;
-//! - `metrics`: what the node reports to operators; `deprecated`: the former names of that.
+//! - [`config`]: flags and environment variables;
+//! - [`node`]: the process lifecycle, from binding the port to draining;
+//! - `drain`: decides when to exit after SIGTERM;
+//! - `listen`: an accept loop with a connection limit;
+//! - `http`: wakes, health probes and metrics; `held_response`: a wake response that stays open;
+//! - `lifetime`: a state machine that decides when a session ends;
+//! - `session_timer`: drives that state machine with a timer;
+//! - `session`: a state machine that decides which proxy to connect to;
+//! - `supervisor`: drives that state machine with sockets;
+//! - `instance`: state shared by all connections;
+//! - `dial`: connects to a proxy and performs the handshake;
+//! - `link`: serves requests on one connection;
+//! - `handshake`: helpers for both ends of a direct link;
+//! - `direct`: the listener for other nodes and clients; `tokens`: the permissions of clients;
+//! - `transfer`: copies chunks to other nodes;
+//! - `local_link`: in-process access to a node;
+//! - `acceptor`: leases, and the state kept for the next leader;
+//! - `service`: executes one request;
+//! - `closed_chunks`: recently freed chunks, whose late units are rejected;
+//! - [`store`]: chunk storage;
+//! - `disk`: the data file of a disk node; `spill`: requests that wait for the disk;
+//! - `metrics`: Prometheus metrics; `deprecated`: their former names.
 #![forbid(unsafe_code)]
 
 pub mod acceptor;

@@ -1,30 +1,30 @@
-//! How long a session lasts: the decisions, without sockets or clocks.
+//! A pure state machine that decides when a session ends.
 //!
 //! ```text
 //!   wake                        first cycle     second cycle            maximum
 //!    ├─────────────────────────────────┬─┼───────────────┬─┼── ... ─┬─┼────┤
 //!    0                                 guard             guard      guard
-//!                                       ▲ ends here, unless a request came
-//!                                         so late that its extension reaches further
+//!                                       ▲ ends here, unless a late request
+//!                                         extends it past this point
 //! ```
 //!
-//! Platforms bill by whole cycles, so a session that ends within one has paid
-//! for time that it did not use, and one that ends a moment after its end pays
-//! for a whole one more. Hence a session ends only a `guard` before the end of
-//! a cycle: the first such moment that no request wants to go beyond. Each
-//! request served is a reason to go on for an `extension`. A session never ends
-//! while a request is being served; if its end passes meanwhile, it is over as
-//! soon as the request is served, unless that extends it into the next cycle,
-//! which has begun by then. Beyond its maximum nothing extends it.
+//! Serverless platforms bill in whole cycles. A session that ends mid-cycle pays for unused time,
+//! and one that ends just after a cycle pays for an entire extra one. So a session ends only at
+//! `guard` before the end of a cycle: the first such moment that no request has extended it past.
+//! Each request served keeps the session alive for `extension`.
 //!
-//! Without cycles a session lasts for its maximum. A wake begins it anew, as
-//! whatever is billed is billed from that request on.
+//! A session never ends while a request is in progress. If its end time passes meanwhile, it ends
+//! as soon as the request completes, unless the request extends it into the next cycle, which has
+//! started by then. Nothing extends a session beyond its maximum.
+//!
+//! Without cycles, a session lasts for its maximum. A wake restarts the session, because billing
+//! starts with that request.
 
 use std::time::{Duration, Instant};
 
 use infinicache_wire::wake::Lifetimes;
 
-/// The session that there is, if any, and whether a request is being served.
+/// The current session, if any, and whether a request is in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Lifetime {
     running: Option<Running>,
@@ -35,7 +35,8 @@ pub(crate) struct Lifetime {
 struct Running {
     limits: Limits,
     began: Instant,
-    /// Until when requests want it to last.
+    /// The time until which requests have extended the session.
+    // RENAME needed needed_until
     needed: Instant,
 }
 
@@ -48,7 +49,8 @@ struct Limits {
 }
 
 impl Lifetime {
-    /// A wake begins a session, or begins the one there is anew.
+    /// Starts a session, or restarts the current one.
+    // RENAME woken on_wake
     pub(crate) fn woken(&mut self, now: Instant, lifetimes: &Lifetimes) {
         let needed = self.running.as_ref().map_or(now, |before| before.needed);
         self.running = Some(Running {
@@ -58,12 +60,14 @@ impl Lifetime {
         });
     }
 
-    /// A request is being served.
+    /// Records that a request is in progress.
+    // RENAME serving start_serving
     pub(crate) fn serving(&mut self) {
         self.serving = true;
     }
 
-    /// No request is being served any more. `extends`: one of them was a reason to go on.
+    /// Records that no request is in progress. If `extends` is true, extends the session.
+    // RENAME served finish_serving
     pub(crate) fn served(&mut self, now: Instant, extends: bool) {
         self.serving = false;
         if extends && let Some(running) = &mut self.running {
@@ -71,13 +75,13 @@ impl Lifetime {
         }
     }
 
-    /// When the session is over, unless something happens before.
+    /// Returns when the session will end, or `None` if there is none or a request is in progress.
     pub(crate) fn due(&self) -> Option<Instant> {
         let running = self.running.as_ref().filter(|_| !self.serving)?;
         Some(running.end())
     }
 
-    /// Time has passed; whether the session is over with that.
+    /// Ends the session if it is due at `now`. Returns whether it ended.
     pub(crate) fn tick(&mut self, now: Instant) -> bool {
         let over = self.due().is_some_and(|due| now >= due);
         if over {
@@ -86,7 +90,7 @@ impl Lifetime {
         over
     }
 
-    /// Ends the session, whatever it is needed for; whether there was one.
+    /// Ends the session unconditionally. Returns whether there was one.
     pub(crate) fn end(&mut self) -> bool {
         self.running.take().is_some()
     }
@@ -104,12 +108,12 @@ impl Running {
             return self.began + maximum;
         }
         let needed = self.needed.saturating_duration_since(self.began);
-        // Of the moments `guard` before the end of a cycle the first that is late
-        // enough, but none beyond the maximum. The first cycle fits into that.
+        // Pick the first cycle that ends late enough, capped by the maximum. The first cycle always
+        // fits within the maximum.
         let wanted = (needed + guard).as_nanos().div_ceil(cycle.as_nanos());
         let allowed = (maximum + guard).as_nanos() / cycle.as_nanos();
         let cycles = wanted.min(allowed).max(1);
-        // A maximum of an hour is less than 2^32 cycles of a millisecond.
+        // The cast is safe: an hour, the largest maximum, has fewer than 2^32 cycles of 1 ms.
         self.began + cycle * cycles as u32 - guard
     }
 }
@@ -151,7 +155,7 @@ mod tests {
         (lifetime, start)
     }
 
-    /// A request that was served at once.
+    /// Serves a request that takes no time.
     fn serve(lifetime: &mut Lifetime, now: Instant) {
         lifetime.serving();
         lifetime.served(now, true);
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_wake_there_is_no_session() {
+    fn no_session_without_a_wake() {
         let (mut lifetime, now) = (Lifetime::default(), Instant::now());
         serve(&mut lifetime, now);
         assert_eq!(lifetime.due(), None);
@@ -170,17 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn a_session_without_traffic_ends_before_its_first_cycle_does() {
+    fn idle_session_ends_in_its_first_cycle() {
         let (mut lifetime, start) = woken();
         assert!(!lifetime.tick(start));
         assert!(!lifetime.tick(start + millis(90) - TICK));
         assert!(lifetime.tick(start + millis(90)));
-        assert!(!lifetime.tick(start + millis(91)), "it ends once");
+        assert!(
+            !lifetime.tick(start + millis(91)),
+            "a session ends only once"
+        );
         assert_eq!(lifetime.due(), None);
     }
 
     #[test]
-    fn a_request_whose_extension_ends_with_the_cycle_costs_no_other() {
+    fn extension_within_the_cycle_adds_no_cycle() {
         let (mut lifetime, start) = woken();
         serve(&mut lifetime, start + millis(60) - TICK);
         assert_eq!(due(&lifetime, start), 90);
@@ -189,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_whose_extension_reaches_further_does() {
+    fn extension_past_the_guard_adds_a_cycle() {
         let (mut lifetime, start) = woken();
         serve(&mut lifetime, start + millis(60) + TICK);
         assert_eq!(due(&lifetime, start), 190);
@@ -198,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn traffic_extends_a_session_across_cycles_until_it_stops() {
+    fn traffic_extends_session_across_cycles() {
         let (mut lifetime, start) = woken();
         for at in (0..=350).step_by(25) {
             assert!(!lifetime.tick(start + millis(at)));
@@ -208,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reason_to_go_on_does_not_extend() {
+    fn non_extending_request_keeps_the_end_time() {
         let (mut lifetime, start) = woken();
         lifetime.serving();
         lifetime.served(start + millis(85), false);
@@ -216,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_extends_a_session_beyond_the_last_cycle_within_its_maximum() {
+    fn session_is_capped_at_its_maximum() {
         let (mut lifetime, start) = woken();
         for at in (0..490).step_by(10) {
             assert!(!lifetime.tick(start + millis(at)));
@@ -229,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_does_not_end_while_a_request_is_served() {
+    fn session_does_not_end_during_a_request() {
         let (mut lifetime, start) = woken();
         lifetime.serving();
         assert_eq!(lifetime.due(), None);
@@ -241,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_whose_end_passed_while_it_served_what_does_not_extend_it_is_over_then() {
+    fn overdue_session_ends_after_non_extending_request() {
         let (mut lifetime, start) = woken();
         lifetime.serving();
         lifetime.served(start + millis(95), false);
@@ -249,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_serves_beyond_its_maximum_is_over_as_soon_as_it_has() {
+    fn session_past_maximum_ends_after_the_request() {
         let (mut lifetime, start) = woken();
         lifetime.serving();
         assert!(!lifetime.tick(start + millis(700)));
@@ -258,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_during_a_session_begins_it_anew() {
+    fn wake_restarts_the_session() {
         let (mut lifetime, start) = woken();
         lifetime.woken(start + millis(50), &CYCLES);
         assert_eq!(due(&lifetime, start), 140);
@@ -274,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_while_a_request_is_served_begins_a_session_that_waits_for_it() {
+    fn new_session_waits_for_request_in_progress() {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
         lifetime.serving();
         lifetime.woken(start, &CYCLES);
@@ -284,14 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_ends_the_session() {
+    fn forward_clock_jump_ends_the_session() {
         let (mut lifetime, start) = woken();
         serve(&mut lifetime, start + millis(10));
         assert!(lifetime.tick(start + Duration::from_secs(86_400)));
     }
 
     #[test]
-    fn a_clock_that_jumps_back_takes_nothing_away() {
+    fn backward_clock_jump_does_not_shorten_session() {
         let (mut lifetime, start) = woken();
         serve(&mut lifetime, start + millis(80));
         assert_eq!(due(&lifetime, start), 190);
@@ -304,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn without_cycles_a_session_lasts_for_its_maximum() {
+    fn session_without_cycles_lasts_for_its_maximum() {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
         let limits = Lifetimes::default();
         let maximum = millis(limits.maximum_ms.into());
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_maximum_within_the_first_guard_is_no_cycle_too_many() {
+    fn maximum_of_one_cycle_is_not_exceeded() {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
         let one_cycle = Lifetimes {
             maximum_ms: 100,
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_can_be_ended_at_any_time() {
+    fn session_can_be_ended_during_a_request() {
         let (mut lifetime, start) = woken();
         lifetime.serving();
         assert!(lifetime.end());

@@ -1,11 +1,9 @@
-//! Frames in, frames out, over one connection: to the proxy, or from a peer that exchanges units
-//! directly.
+//! Serves requests on one connection, from the proxy or from a direct peer.
 //!
-//! One task reads, answers and writes: answering never waits, so a second task
-//! would only add hops. Replies queue up in an outbox while there is more to
-//! read, and go out together in one vectored write once there is not, or once
-//! enough have gathered. Reading goes on while a write is stuck, until the
-//! outbox is full; then the proxy finds the connection full in its turn.
+//! A single task reads, executes and writes. Executing a request never blocks, so a second task
+//! would only add latency. Replies collect in an outbox and are sent in one vectored write when
+//! there is nothing more to read or the batch is large enough. While a write is blocked, reading
+//! continues until the outbox is full, which then applies backpressure to the peer.
 
 use std::{
     future::poll_fn,
@@ -37,57 +35,58 @@ use crate::{
     instance::Instance, session_timer::LinkActivity, spill, tokens::Tokens, transfer::Transfers,
 };
 
-/// Replies that may wait to be written before reading pauses.
+/// Maximum number of queued replies before reading pauses.
 const MAX_FRAMES: usize = 1024;
 
-/// Bytes of replies that may wait, payload included.
+/// Maximum bytes of queued replies, including payloads.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Replies worth a write of their own even if there is more to read. Eight
-/// units take about 0.3 ms to arrive, so no reply waits for longer than that.
+/// Number of queued replies that triggers a write even if there is more to read. Eight units arrive
+/// in about 0.3 ms, which bounds how long a reply waits.
 const BATCH_FRAMES: usize = 8;
 
-/// Bytes of replies worth a write of their own: a unit, or half of one.
+/// Bytes of queued replies that trigger a write, so that large units are sent immediately.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// How long the proxy may take nothing of what waits for it.
+/// How long the peer may make no progress before the link is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answers that may be deferred before reading pauses: so many copies of chunks.
+/// Maximum total weight of deferred replies before reading pauses. A chunk copy weighs 1.
 const MAX_DEFERRED: usize = 256;
 
-/// For how many of them an answer counts that waits for the disk: it holds a unit.
+/// Weight of a reply that waits for the disk. It is higher because the reply holds a unit.
 const DISK_WEIGHT: usize = 8;
 
-/// How long the last replies and the goodbye may take to be written.
+/// Timeout for writing the last replies and the `Bye`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a link is over.
+/// The reason why a link was lost.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("the other side closed it")]
+    #[error("connection closed by peer")]
     Closed,
-    #[error("the connection failed")]
+    #[error("connection failed")]
     Io(#[from] io::Error),
-    #[error("the other side sent what it may not ask for")]
+    #[error("peer sent an invalid or unauthorized request")]
     Frame(#[from] FrameError),
-    #[error("the other side made no progress for {STALL_TIMEOUT:?}")]
+    #[error("peer made no progress for {STALL_TIMEOUT:?}")]
     Stalled,
 }
 
-/// What the peer of a link may ask for.
+/// The permissions of a link's peer.
 #[derive(Debug)]
 pub(crate) enum Rights {
-    /// Everything; and it may be idle for as long as it likes.
+    /// May send any request, and may stay idle indefinitely.
     Proxy,
-    /// To put and get units, by order of a proxy of this epoch.
+    /// Another node, which may put and get units on behalf of the leader with this epoch.
     Peer { epoch: u64 },
-    /// To put and get those that there are tokens for.
+    /// A client, which may put and get the units that it has tokens for.
     Client(Tokens),
 }
 
 impl Rights {
-    /// Whether the other side may ask for such things at all.
+    /// Returns whether the peer may send this kind of request at all.
+    // RENAME cover allows_kind
     fn cover(&self, request: &Request) -> bool {
         match request {
             Request::Put { .. } | Request::Get { .. } => true,
@@ -95,17 +94,18 @@ impl Rights {
         }
     }
 
-    /// The epoch of the proxy that has the other side ask for this.
+    /// Returns the epoch of the leader on whose behalf the peer sends `request`.
     fn epoch(&self, request: &Request) -> u64 {
         match (self, request) {
             (Self::Peer { epoch }, _) => *epoch,
-            // Who opened a write has its client put the units.
+            // A client writes on behalf of the leader that opened the write.
             (_, Request::Put { chunk, .. }) => chunk.write.epoch,
             _ => 0,
         }
     }
 
-    /// Whether it may ask for this one now.
+    /// Returns whether the peer may send this particular request now.
+    // RENAME allow allows
     fn allow(&self, request: &Request) -> bool {
         match self {
             Self::Client(tokens) => tokens.allow(request),
@@ -120,13 +120,13 @@ pub(crate) struct Link {
     stream: Stream,
     decoder: Decoder,
     outbox: Outbox,
-    /// The weight of the answers that wait for other nodes, or for the disk.
+    /// Total weight of the replies that are waiting for other nodes or for the disk.
     deferred: usize,
-    /// When the other side made progress last.
+    /// When the peer last made progress.
     progress: Instant,
 }
 
-/// What a link hears of besides requests.
+/// An event, other than a request, that a link must handle.
 enum LinkNotice {
     Bye(ByeReason),
     StallCheck,
@@ -138,7 +138,7 @@ fn stall_check(after: Duration) -> BoxStream<'static, LinkNotice> {
 }
 
 impl Link {
-    /// A link over a connection of which `decoder` has read the handshake, and perhaps more.
+    /// Creates a link. `decoder` has consumed the handshake and may hold further bytes.
     pub(crate) fn new(stream: Stream, decoder: Decoder, rights: Rights) -> Self {
         Self {
             rights,
@@ -150,22 +150,22 @@ impl Link {
         }
     }
 
-    /// Answers requests until the link is lost, or the node goes.
+    /// Serves requests until the link is lost or the node exits.
     ///
     /// # Errors
     ///
-    /// When the link is lost. `Ok` only after `exit.now`.
+    /// Fails if the link is lost. Returns `Ok` only after `exit.now` is cancelled.
     pub(crate) async fn serve(
         mut self,
         instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
     ) -> Result<(), LinkError> {
         let exit = &instance.exit;
-        let mut attendance = instance.clock.attend();
-        // Dropped, and the copies of chunks with them, when the link ends.
+        let mut activity = instance.clock.attend();
+        // Dropping this when the link closes cancels the chunk copies.
         let mut deferred = JoinSet::new();
         let mut said_bye = false;
-        // A request does not pay for these: each is polled only when it has been woken.
+        // `select_all` polls only the streams that were woken, so these cost a request nothing.
         let mut notices = stream::select_all([
             once(exit.announced.cancelled())
                 .map(|()| LinkNotice::Bye(ByeReason::Terminated))
@@ -182,14 +182,14 @@ impl Link {
         ]);
         loop {
             let notice = poll_fn(|context| {
-                // A busy link never waits, so what comes seldom is looked at first.
+                // A busy link never yields, so check the rare events first.
                 if let Poll::Ready(Some(notice)) = notices.poll_next_unpin(context) {
                     return Poll::Ready(Ok(notice));
                 }
                 loop {
-                    self.answer(instance, transfers, &mut attendance, &mut deferred)?;
+                    self.answer(instance, transfers, &mut activity, &mut deferred)?;
                     if !self.outbox.has_remaining() && deferred.is_empty() {
-                        attendance.served();
+                        activity.served();
                     }
                     if let Err(error) = ready!(self.poll_step(context, &mut deferred)) {
                         return Poll::Ready(Err(error));
@@ -210,24 +210,25 @@ impl Link {
         if !said_bye {
             self.outbox.push(ByeReason::Terminated.to_frame());
         }
-        // Nothing is lost by giving up: the proxy notices that the link is gone.
+        // A timeout is harmless: the proxy notices that the link has closed.
         let _ = timeout(CLOSE_TIMEOUT, self.end()).await;
         Ok(())
     }
 
-    /// Answers what has been read, as far as there is room for replies.
+    /// Executes the buffered requests while there is capacity for their replies.
+    // RENAME answer handle_requests
     fn answer(
         &mut self,
         instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
-        attendance: &mut LinkActivity<'_>,
+        activity: &mut LinkActivity<'_>,
         deferred: &mut JoinSet<(Frame, usize)>,
     ) -> Result<(), FrameError> {
         let mut read_at = None;
         while self.has_room()
             && let Some(frame) = self.decoder.decode()?
         {
-            // Once for all that is answered now. An answer is what a proxy relies on.
+            // Once per batch. The proxy counts any reply as a lease renewal, so renew before replying.
             let now = *read_at.get_or_insert_with(|| {
                 let now = clock::now();
                 if matches!(self.rights, Rights::Proxy) {
@@ -246,8 +247,8 @@ impl Link {
             if !self.rights.cover(&request) {
                 return Err(FrameError::Unexpected(request.kind()));
             }
-            // Sessions of nodes that are asked for nothing but signs of life shall end.
-            attendance.serving(!matches!(request, Request::Ping { .. }));
+            // Pings do not extend the session, or it would never end.
+            activity.serving(!matches!(request, Request::Ping { .. }));
             let in_memory = |request| match &self.rights {
                 Rights::Proxy => instance.service.answer(now, request),
                 rights => {
@@ -290,7 +291,7 @@ impl Link {
         Ok(())
     }
 
-    /// For how much longer the other side may make no progress.
+    /// Returns the time left before the peer counts as stalled, or an error if it already does.
     fn until_stalled(&self) -> Result<Duration, LinkError> {
         if matches!(self.rights, Rights::Proxy) && !self.outbox.has_remaining() {
             return Ok(STALL_TIMEOUT);
@@ -299,7 +300,7 @@ impl Link {
         left.filter(|it| !it.is_zero()).ok_or(LinkError::Stalled)
     }
 
-    /// Takes a deferred answer, reads or writes once, whichever is due.
+    /// Takes one step: collects a deferred reply, reads, or writes.
     fn poll_step(
         &mut self,
         context: &mut Context<'_>,
@@ -336,7 +337,8 @@ impl Link {
         Poll::Pending
     }
 
-    /// That is progress unless replies wait: they have not moved by it.
+    /// Counts input as progress, unless replies are queued: a peer that does not read is stalled.
+    // RENAME took_in record_input
     fn took_in(&mut self) {
         if !self.outbox.has_remaining() {
             self.progress = clock::now();
@@ -350,18 +352,20 @@ impl Link {
         Poll::Ready(Ok(()))
     }
 
+    // RENAME has_room has_capacity
     fn has_room(&self) -> bool {
         self.outbox.frames() < MAX_FRAMES
             && self.outbox.remaining() < MAX_BYTES
             && self.deferred < MAX_DEFERRED
     }
 
-    /// Writes what waits and closes, so that the proxy reads it to the last byte.
+    /// Flushes the outbox and closes the connection gracefully, so that the peer reads every byte.
+    // RENAME end close
     async fn end(&mut self) -> io::Result<()> {
         self.stream.write_all_buf(&mut self.outbox).await?;
         self.stream.shutdown().await?;
-        // Closing over unread requests would reset the connection, and what
-        // the proxy has not read yet would be lost with it.
+        // Closing with unread requests would reset the connection and discard whatever the peer has
+        // not read yet.
         let mut ignored = Vec::with_capacity(64 << 10);
         while self.stream.read_buf(&mut ignored).await? > 0 {
             ignored.clear();

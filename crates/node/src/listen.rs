@@ -1,4 +1,4 @@
-//! Connections accepted, no more at once than may be open.
+//! An accept loop with a connection limit.
 
 use std::net::SocketAddr;
 
@@ -7,29 +7,30 @@ use infinicache_host::task;
 use infinicache_socket::{Listener, Stream};
 use tokio::task::JoinSet;
 
-/// How many of `most` connections a listener may have open that takes at most this fraction of the
-/// files which the system lets the process have open.
-pub(crate) fn affordable(most: usize, fraction: u64) -> usize {
+/// Returns a listener's connection limit: `max`, capped at `1 / fraction` of the process's limit on
+/// open files.
+// RENAME affordable connection_limit
+pub(crate) fn affordable(max: usize, fraction: u64) -> usize {
     let limit = files::limit() / fraction;
-    most.min(usize::try_from(limit).unwrap_or(usize::MAX))
+    max.min(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Gives each connection of `listener` to `attend`, on a task of its own and at most `most` at
-/// once, until dropped; the connections are dropped with it.
-pub(crate) async fn accept_each<Attending>(
+/// Runs `handle` in a new task for each connection, at most `max` at a time. Dropping the future
+/// closes all connections.
+pub(crate) async fn accept_each<Handler>(
     listener: Listener,
-    most: usize,
-    attend: impl Fn(Stream, SocketAddr) -> Attending,
+    max: usize,
+    handle: impl Fn(Stream, SocketAddr) -> Handler,
 ) where
-    Attending: Future<Output = ()> + Send + 'static,
+    Handler: Future<Output = ()> + Send + 'static,
 {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        if connections.len() >= most {
+        if connections.len() >= max {
             connections.join_next().await;
         }
         let (stream, peer) = infinicache_socket::accept(&listener).await;
-        connections.spawn(task::scoped(attend(stream, peer)));
+        connections.spawn(task::scoped(handle(stream, peer)));
     }
 }

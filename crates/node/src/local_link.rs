@@ -1,4 +1,4 @@
-//! A link to a node of the same process, without a socket: a simulation looks into it, frozen or not.
+//! In-process access to a node. The simulation uses it to inspect nodes, even frozen ones.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use infinicache_wire::{InstanceId, Reply, Request};
 
 use crate::{instance::Instance, store::on_disk};
 
-/// A link to a node of this process. Clones are handles to the same node.
+/// A link to a node in this process. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct LocalLink(Arc<Instance>);
 
@@ -16,13 +16,13 @@ impl LocalLink {
         Self(instance)
     }
 
-    /// What tells the node's process from any other of its name.
+    /// Returns the ID that distinguishes this process from other instances of the node.
     pub fn instance(&self) -> InstanceId {
         self.0.identity.instance
     }
 
-    /// Answers a request as the node does over any other link. It blocks while it reads a disk, and
-    /// writes to none.
+    /// Executes a request as if it came from the proxy. Disk reads block the calling thread, and
+    /// nothing is written to disk.
     pub fn call(&self, request: Request) -> Reply {
         if let Request::Get { chunk, unit, .. } = request
             && let Some((unit, checksum)) = on_disk::get(&self.0.service.store(), chunk, unit)

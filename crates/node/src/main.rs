@@ -1,10 +1,10 @@
-//! The node's process: logs, configuration, signals.
+//! The `infinicache-node` binary.
 
 use clap::Parser;
 use infinicache_daemon::{files, telemetry};
 use infinicache_node::Config;
 
-/// What is large is a run of pages of its own, which goes back to the system whatever lies beside it.
+/// jemalloc gives each large allocation its own pages, so freeing it returns them to the system.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

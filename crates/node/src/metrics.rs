@@ -1,4 +1,4 @@
-//! What the node counts, once: for its answers to pings and for `GET /metrics`.
+//! The node's counters, reported both in ping replies and by `GET /metrics`.
 
 use std::{
     sync::Mutex,
@@ -14,7 +14,7 @@ use prometheus_client::{
 
 use crate::deprecated;
 
-/// Everything that only grows.
+/// The node's monotonic counters.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) puts: Counter,
@@ -35,24 +35,20 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Everything as Prometheus reads it, with the sizes in `report`.
+    /// Renders the counters, and the gauges in `report`, in the Prometheus text format.
     pub(crate) fn render(&self, report: &NodeReport) -> String {
         let mut registry = Registry::with_prefix("infinicache_node");
         for (name, help, bytes) in [
-            (
-                "capacity",
-                "Bytes that the node may hold",
-                report.capacity_bytes,
-            ),
-            ("used", "Bytes of all chunks", report.used_bytes),
+            ("capacity", "Capacity of the node", report.capacity_bytes),
+            ("used", "Space used by all chunks", report.used_bytes),
             (
                 "pending",
-                "Bytes of chunks being written",
+                "Space used by chunks that are being written",
                 report.pending_bytes,
             ),
             (
                 "dead",
-                "Bytes of chunks deleted but not freed",
+                "Space used by chunks that are deleted but not yet freed",
                 report.dead_bytes,
             ),
             (
@@ -66,48 +62,56 @@ impl Counters {
         registry.register("chunks", "Complete chunks", gauge(report.chunks));
         for (name, help, counter) in [
             ("puts", "Units stored", &self.puts),
-            ("gets", "Units given back", &self.gets),
+            ("gets", "Units served", &self.gets),
             (
                 "not_found",
-                "Units asked for that the node did not hold",
+                "Units requested but not found",
                 &self.not_found,
             ),
-            ("full", "Units refused for want of room", &self.full),
+            (
+                "full",
+                "Units rejected because the node was full",
+                &self.full,
+            ),
             (
                 "disk_errors",
-                "Units that its disk failed to write or read",
+                "Failed disk reads and writes of units",
                 &self.disk_errors,
             ),
             (
                 "abandoned_chunks",
-                "Pending chunks that no proxy went on writing",
+                "Partially written chunks dropped after the pending timeout",
                 &self.abandoned,
             ),
-            ("received_bytes", "Bytes received in units", &self.bytes_in),
-            ("sent_bytes", "Bytes given back in units", &self.bytes_out),
-            ("accepted_wakes", "Wakes accepted", &self.wakes),
-            ("refused_wakes", "Wakes refused", &self.refused_wakes),
             (
-                "ended_sessions",
-                "Sessions that were over",
-                &self.ended_sessions,
+                "received_bytes",
+                "Bytes of unit data received",
+                &self.bytes_in,
             ),
+            ("sent_bytes", "Bytes of unit data sent", &self.bytes_out),
+            ("accepted_wakes", "Wakes accepted", &self.wakes),
+            ("refused_wakes", "Wakes rejected", &self.refused_wakes),
+            ("ended_sessions", "Sessions ended", &self.ended_sessions),
             (
                 "established_links",
-                "Links to a proxy established",
+                "Connections established to a proxy",
                 &self.links,
             ),
             (
                 "lost_links",
-                "Links lost other than by replacement",
+                "Proxy connections lost, excluding those replaced by a newer one",
                 &self.lost_links,
             ),
             (
                 "redial_attempts",
-                "Attempts to reach a proxy again after a failure",
+                "Attempts to reconnect to a proxy after a failure",
                 &self.redials,
             ),
-            ("refused_peers", "Direct links refused", &self.refused_peers),
+            (
+                "refused_peers",
+                "Direct connections rejected",
+                &self.refused_peers,
+            ),
         ] {
             registry.register(name, help, counter.clone());
         }
@@ -119,16 +123,16 @@ fn gauge(value: u64) -> ConstGauge<i64> {
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
-/// The resident memory of this process, as it was within the last second.
+/// The resident memory of this process, cached for one second.
 #[derive(Debug, Default)]
 pub(crate) struct Resident(Mutex<Option<(Instant, u64)>>);
 
 impl Resident {
     pub(crate) fn bytes(&self, now: Instant) -> u64 {
-        const FRESH: Duration = Duration::from_secs(1);
-        let mut last = self.0.lock().expect("it does not panic while it is read");
+        const MAX_AGE: Duration = Duration::from_secs(1);
+        let mut last = self.0.lock().expect("resident memory lock is poisoned");
         match *last {
-            Some((at, bytes)) if now.saturating_duration_since(at) < FRESH => bytes,
+            Some((at, bytes)) if now.saturating_duration_since(at) < MAX_AGE => bytes,
             _ => last.insert((now, resident_bytes())).1,
         }
     }
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_named_after_their_noun_and_unit() {
+    fn metric_names_have_prefix_and_unit() {
         let counters = Counters::default();
         counters.puts.inc();
         let report = NodeReport {
@@ -154,7 +158,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_process_is_resident_and_read_once_a_second() {
+    fn resident_memory_is_cached() {
         let resident = Resident::default();
         let now = Instant::now();
         let bytes = resident.bytes(now);

@@ -1,4 +1,4 @@
-//! The life of the process: a bound port, a session kept, a drain.
+//! The process lifecycle: binds the ports, serves, and drains on shutdown.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -26,10 +26,10 @@ use crate::{
     supervisor::Supervisor,
 };
 
-/// How often chunks that wait too long are looked for.
+/// Interval between checks for expired pending and dead chunks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A node whose port is bound, but which does not serve yet.
+/// A node that has bound its ports but is not serving yet.
 #[derive(Debug)]
 pub struct Node {
     listener: Listener,
@@ -39,23 +39,24 @@ pub struct Node {
     drain: Duration,
 }
 
-/// Runs a node as all that this process does, until a signal stops it.
+/// Runs a node as the whole process, until a signal stops it.
 ///
-/// It has one thread: a node is one link, and a second thread would only add hops.
+/// The runtime is single-threaded. A node mostly serves one link, so a second thread would only add
+/// latency.
 ///
 /// # Errors
 ///
-/// As of [`run`].
+/// Returns the errors of [`run`].
 pub fn run_process(config: Config) -> anyhow::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { run(config, signals::stop()?.boxed()).await })
 }
 
-/// Runs a node until `shutdown`, and then until it is emptied or its time to drain is over.
+/// Runs a node until `shutdown` completes, and then drains it.
 ///
 /// # Errors
 ///
-/// If the configuration is unusable or the port is taken, or see [`Node::run`].
+/// Returns the errors of [`Node::bind`] and [`Node::run`].
 pub fn run(
     config: Config,
     shutdown: BoxFuture<'static, ()>,
@@ -82,11 +83,11 @@ fn warn_of_large_pages() {
 }
 
 impl Node {
-    /// Checks the configuration and binds the port.
+    /// Validates the configuration and binds the ports.
     ///
     /// # Errors
     ///
-    /// If the configuration is unusable or the port is taken.
+    /// Fails if the configuration is invalid or a port cannot be bound.
     pub async fn bind(config: Config) -> anyhow::Result<Self> {
         let secret = config.secret.load()?;
         let bind = async |port| {
@@ -100,9 +101,10 @@ impl Node {
             DirectPort::Off => None,
             DirectPort::At(port) => Some(bind(port).await?),
         };
-        let reached = direct.as_ref().map(Listener::local_addr).transpose();
-        let reached = reached.context("the direct port has no address")?;
-        let instance = random::u64().context("no source of random numbers")?;
+        let direct_address = direct.as_ref().map(Listener::local_addr).transpose();
+        let direct_address =
+            direct_address.context("failed to get the direct listener's address")?;
+        let instance = random::u64().context("failed to generate an instance ID")?;
         let service = Service::new(config.limits()?);
         let disk = config.open_disk()?;
         let identity = Identity {
@@ -121,38 +123,39 @@ impl Node {
                     disk,
                     ..Instance::new(identity, service)
                 }),
-                reached,
+                direct_address,
             )),
             secret: config.secret,
             drain: config.drain,
         })
     }
 
-    /// The address of the wake endpoint.
+    /// Returns the address of the wake endpoint.
     ///
     /// # Errors
     ///
-    /// If the system does not know it.
+    /// Fails if the socket's address cannot be retrieved.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// A way to ask the node from within its process, now and once it runs.
+    /// Returns an in-process link to the node, usable both before and while it runs.
     pub fn local_link(&self) -> LocalLink {
         LocalLink::new(self.supervisor.instance.clone())
     }
 
-    /// Serves until `shutdown`, then drains: says Bye, goes on answering, and
-    /// returns once no chunk is held, no proxy is there to take any, or the
-    /// time to drain is over.
+    /// Serves until `shutdown` completes, and then drains.
+    ///
+    /// A draining node sends `Bye` and continues to serve requests. This returns once it has no
+    /// chunks left, no proxy is available to evacuate them, or the drain timeout expires.
     ///
     /// # Errors
     ///
-    /// If part of the node panicked: what is left of it would be woken in vain.
+    /// Fails if one of the node's tasks panics, because the node could no longer serve wakes.
     ///
     /// # Cancellation
     ///
-    /// Dropping the future ends everything at once.
+    /// Dropping the future stops the node immediately.
     pub fn run(self, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, anyhow::Result<()>> {
         self.serve(shutdown).boxed()
     }
@@ -169,12 +172,12 @@ impl Node {
         info!(
             name = %identity.name,
             instance = %identity.instance,
-            address = %listener.local_addr().context("the bound port has no address")?,
+            address = %listener.local_addr().context("failed to get the listener's address")?,
             capacity = supervisor.instance.service.capacity(),
             "node started"
         );
 
-        // Dropped, and their tasks with them, on return.
+        // Dropping these sets on return aborts their tasks.
         let mut helpers = JoinSet::new();
         helpers.spawn(task::scoped(http::serve(listener, Arc::clone(&supervisor))));
         helpers.spawn(task::scoped(tick(Arc::clone(&supervisor))));
@@ -193,27 +196,27 @@ impl Node {
         tokio::select! {
             biased;
             () = shutdown => {}
-            Some(ended) = helpers.join_next() => return ended.context("part of the node failed"),
-            Some(ended) = session.join_next() => return ended.context("part of the node failed"),
+            Some(ended) = helpers.join_next() => return ended.context("a node task failed"),
+            Some(ended) = session.join_next() => return ended.context("a node task failed"),
         }
 
-        info!(used = supervisor.instance.service.used(), "node drains");
+        info!(used = supervisor.instance.service.used(), "draining");
         supervisor.instance.exit.announced.cancel();
         let until_empty = supervisor.instance.service.until_empty();
         let used = || supervisor.instance.service.used();
         match drained(until_empty, supervisor.links(), DrainTimeouts::of(drain)).await {
-            Drained::Emptied => info!("node goes, emptied"),
+            Drained::Emptied => info!("drain complete; exiting"),
             Drained::NoProxy => warn!(
                 used = used(),
-                "node goes with what it holds: there is no proxy that could have it moved away"
+                "no proxy is available to evacuate chunks; exiting and dropping them"
             ),
             Drained::TimedOut => warn!(
                 used = used(),
-                "node goes with what it holds: time to drain is over"
+                "drain timed out; exiting and dropping the remaining chunks"
             ),
         }
         supervisor.instance.exit.now.cancel();
-        // Ends within the time that a link takes to say goodbye.
+        // Bounded by the link's close timeout.
         session.join_next().await;
         Ok(())
     }

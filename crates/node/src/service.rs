@@ -1,4 +1,4 @@
-//! One request answered: the store and the counters behind a link.
+//! Executes requests against the store and updates the counters.
 
 use std::{
     ops::Range,
@@ -28,11 +28,12 @@ pub(crate) struct Service {
     acceptor: Mutex<Acceptor>,
     pub(crate) counters: Counters,
     resident: Resident,
-    /// Told when the last chunk that counts has gone.
+    /// Notified when the last complete or pending chunk is removed.
     until_empty: Notify,
-    /// Whether the process ends, now that it has. Read and written while the store is locked.
+    /// True once the node is empty and exiting. Accessed only while the store is locked.
+    // RENAME is_gone is_exiting
     is_gone: AtomicBool,
-    /// The latest commit of the run that is followed whose value is known to be gone.
+    /// The current leader's latest commit whose value is known to have been removed.
     pub(crate) removed: AtomicU64,
 }
 
@@ -50,8 +51,11 @@ impl Service {
         }
     }
 
-    /// Answers a request that the proxy did not send, but had sent by another when it went by
-    /// `epoch`, and that may come later than what the proxy sent after it. Never waits.
+    /// Executes a request that a client or another node sent on behalf of the leader with `epoch`.
+    ///
+    /// It arrives on a separate connection, so later requests from the proxy may have overtaken it.
+    /// Never blocks.
+    // RENAME answer_late handle_direct
     pub(crate) fn answer_late(&self, now: Instant, request: Request, epoch: u64) -> Reply {
         match request {
             Request::Put { chunk, .. }
@@ -77,13 +81,14 @@ impl Service {
         }
     }
 
-    /// Answers a request. Never waits.
+    /// Executes a request. Never blocks.
+    // RENAME answer handle
     pub(crate) fn answer(&self, now: Instant, request: Request) -> Reply {
         match request {
             Request::Ping { now_ms, lease } => {
                 self.acceptor().pinged(now_ms, lease, now);
                 let report = serde_json::to_vec(&self.report(now));
-                let bytes = report.expect("plain data has a JSON form").into();
+                let bytes = report.expect("a report serializes to JSON").into();
                 Reply::Done { bytes, checksum: 0 }
             }
             Request::Put {
@@ -146,7 +151,7 @@ impl Service {
             Request::Duplicate { chunk, of, units } => {
                 self.duplicate(now, ChunkId { write: of, ..chunk }, chunk, units)
             }
-            // It takes a while: the link sees to it.
+            // A copy is asynchronous, so the link handles it.
             Request::Copy { .. } => Reply::Unreachable,
             Request::StoreView(view) => {
                 if self.acceptor().store_view(view) {
@@ -158,9 +163,10 @@ impl Service {
         }
     }
 
-    /// The answer to a request for a unit of `want` bytes at most.
+    /// Builds the reply to a `Get` for a unit of at most `want` bytes.
+    // RENAME give get_reply
     pub(crate) fn give(&self, held: Option<StoredUnit>, want: u32) -> Reply {
-        // A relay set aside as much as was asked for, so more is never sent.
+        // A relay has reserved only `want` bytes, so never send more.
         let Some(StoredUnit { bytes, checksum }) =
             held.filter(|it| it.bytes.len() <= want as usize)
         else {
@@ -172,17 +178,17 @@ impl Service {
         Reply::Done { bytes, checksum }
     }
 
-    /// Holds units of one chunk for those of another too. Long ones are not copied: both refer to the
-    /// same bytes, though each counts for them.
+    /// Duplicates `units` of the chunk `of` into `chunk`. Large units share their bytes instead of
+    /// being copied, but count against the capacity twice.
     fn duplicate(&self, now: Instant, of: ChunkId, chunk: ChunkId, units: Range<u32>) -> Reply {
         for number in units {
-            // The request is repeated while there is no room.
+            // The proxy retries the request while the node is full, so skip what is already done.
             if self.unit(chunk, number).is_some() {
                 continue;
             }
-            // What is broken must not be sealed anew.
-            let is_sound = |it: &StoredUnit| checksum(of, number, &it.bytes) == it.checksum;
-            let Some(StoredUnit { bytes, .. }) = self.unit(of, number).filter(is_sound) else {
+            // Verify first. A new checksum would hide existing corruption.
+            let is_valid = |it: &StoredUnit| checksum(of, number, &it.bytes) == it.checksum;
+            let Some(StoredUnit { bytes, .. }) = self.unit(of, number).filter(is_valid) else {
                 self.counters.not_found.inc();
                 return Reply::NotFound;
             };
@@ -199,7 +205,8 @@ impl Service {
         Reply::DONE
     }
 
-    /// Counts what became of a unit, and says it.
+    /// Counts the outcome of a put and converts it to a reply.
+    // RENAME told put_reply
     fn told(&self, put: Option<Put>, chunk: ChunkId, unit: u32) -> Reply {
         let Some(put) = put else {
             return Reply::Unreachable;
@@ -211,24 +218,25 @@ impl Service {
             }
             Put::Full => {
                 self.counters.full.inc();
-                debug!(%chunk, unit, "no room for a unit");
+                debug!(%chunk, unit, "rejected a unit: the node is full");
                 Reply::Full
             }
             Put::Conflict => Reply::Conflict,
         }
     }
 
-    /// Whether a complete chunk of exactly `units` units is held.
+    /// Returns whether `chunk` is complete and has exactly `units` units.
+    // RENAME is_whole is_complete
     pub(crate) fn is_whole(&self, chunk: ChunkId, units: u32) -> bool {
         self.store().is_whole(chunk, units)
     }
 
-    /// One unit of a chunk, to be passed on.
+    /// Returns one unit of a chunk, if it is in memory.
     pub(crate) fn unit(&self, chunk: ChunkId, number: u32) -> Option<StoredUnit> {
         self.store().get(chunk, number)
     }
 
-    /// What the node tells of itself.
+    /// Returns the node's current statistics.
     pub(crate) fn report(&self, now: Instant) -> NodeReport {
         let usage = self.store().usage();
         let counters = &self.counters;
@@ -250,46 +258,46 @@ impl Service {
         }
     }
 
-    /// Bytes that may be held.
+    /// Returns the capacity in bytes.
     pub(crate) fn capacity(&self) -> u64 {
         self.store().limits().capacity
     }
 
-    /// Bytes that are held.
+    /// Returns the number of bytes in use.
     pub(crate) fn used(&self) -> u64 {
         self.store().usage().used
     }
 
-    /// Lets go of what has been waiting too long.
+    /// Drops pending and dead chunks whose timeout has expired.
     pub(crate) fn expire(&self, now: Instant) {
         let expired = self.change(|store| store.expire(now));
         if expired.abandoned > 0 {
             self.counters.abandoned.inc_by(expired.abandoned);
             warn!(
                 chunks = expired.abandoned,
-                "dropped chunks that no proxy went on writing"
+                "dropped partially written chunks after the pending timeout"
             );
         }
         if expired.dead > 0 {
             debug!(
                 chunks = expired.dead,
-                "dropped dead chunks that no proxy freed"
+                "dropped deleted chunks that were never freed"
             );
         }
     }
 
-    /// Lets go of everything.
+    /// Drops all chunks.
     pub(crate) fn clear(&self) {
         self.change(Store::clear);
     }
 
-    /// Another proxy has taken over.
+    /// Records that a new leader has taken over, which makes all pending and dead chunks stale.
     pub(crate) fn begin_epoch(&self, now: Instant, epoch: u64) {
         self.change(|store| stale::begin_epoch(store, now, epoch));
     }
 
-    /// Waits until the node holds no chunk that a proxy could miss. Then it takes none: that would
-    /// be acknowledged, and go with the process.
+    /// Waits until the node has no complete or pending chunks. From then on it rejects puts, which
+    /// would otherwise be acknowledged and then lost when the process exits.
     pub(crate) async fn until_empty(&self) {
         while !self.close_if_empty() {
             self.until_empty.notified().await;
@@ -305,9 +313,10 @@ impl Service {
         is_vacant
     }
 
-    /// Has the store take something; `None` if the process ends.
-    fn take(&self, take: impl FnOnce(&mut Store) -> Put) -> Option<Put> {
-        self.change(|store| (!self.is_gone.load(Relaxed)).then(|| take(store)))
+    /// Runs a put on the store. Returns `None` if the node is exiting.
+    // RENAME take try_put
+    fn take(&self, put: impl FnOnce(&mut Store) -> Put) -> Option<Put> {
+        self.change(|store| (!self.is_gone.load(Relaxed)).then(|| put(store)))
     }
 
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Store) -> T) -> T {
@@ -320,16 +329,16 @@ impl Service {
     }
 
     pub(crate) fn acceptor(&self) -> MutexGuard<'_, Acceptor> {
-        self.acceptor.lock().expect("acceptor does not panic")
+        self.acceptor.lock().expect("acceptor lock is poisoned")
     }
 
     fn closed(&self) -> MutexGuard<'_, ClosedChunks> {
-        self.closed.lock().expect("what is closed does not panic")
+        self.closed.lock().expect("closed chunks lock is poisoned")
     }
 
     pub(crate) fn store(&self) -> MutexGuard<'_, Store> {
-        // A store that was left half changed must not be served from.
-        self.store.lock().expect("the store does not panic")
+        // After a panic the store may be inconsistent, and must not be served from.
+        self.store.lock().expect("store lock is poisoned")
     }
 }
 
@@ -376,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn every_outcome_has_its_reply_and_its_counter() {
+    fn each_outcome_has_a_reply_and_a_counter() {
         let (service, now) = (service(), Instant::now());
         let answer = |request| service.answer(now, request);
         let finish = |units| Request::Finish {
@@ -408,7 +417,7 @@ mod tests {
             now_ms: 1,
             lease: infinicache_wire::LeaseOffer::default(),
         }) else {
-            panic!("a ping is answered by a report");
+            panic!("expected a report in reply to a ping");
         };
         let report: NodeReport = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(report.puts, 1);
@@ -431,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_chunk_is_kept_in_one_go() {
+    fn store_request_is_atomic_and_idempotent() {
         let (service, now) = (service(), Instant::now());
         let store = |unit: &[u8]| Request::Store {
             chunk: CHUNK,
@@ -461,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn units_of_another_write_are_sealed_anew_unless_they_are_broken() {
+    fn duplicate_recomputes_checksums_of_valid_units() {
         let (service, now) = (service(), Instant::now());
         let copy = ChunkId {
             write: WriteId {
@@ -505,7 +514,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_goes_because_it_is_empty_takes_nothing_more() {
+    async fn emptied_node_rejects_new_units() {
         let (service, now) = (service(), Instant::now());
         let store = Request::Store {
             chunk: CHUNK,
@@ -534,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_chunk_becomes_one_of_another_write_where_there_is_no_room_for_both() {
+    fn stale_chunk_is_duplicated_without_space_for_both() {
         let limits = Limits {
             capacity: 550_000,
             ..service().store().limits()
@@ -566,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_given_than_was_asked_for() {
+    fn unit_larger_than_requested_is_not_sent() {
         let (service, now) = (service(), Instant::now());
         service.answer(now, put(0, 100));
         assert_eq!(service.answer(now, get(0, 99)), Reply::NotFound);

@@ -1,27 +1,28 @@
-//! Which proxy to be linked to: the decisions, without sockets or clocks.
+//! A pure state machine that decides which proxy the node connects to.
 //!
 //! ```text
 //!            woken                welcomed
-//! (idle) -----------> pursuing -------------> linked
+//! (idle) -----------> dialing --------------> linked
 //!    ^                 |  ^  ^                   |
-//!    |  out of         |  |  |       lost        |
-//!    |  time           |  |  +-------------------+
-//!    +-----------------+  | failed: later, with back-off
+//!    |  timed          |  |  |       lost        |
+//!    |  out            |  |  +-------------------+
+//!    +-----------------+  | failed: retry with backoff
 //! ```
 //!
-//! A wake of the session that is linked changes nothing: it keeps the platform
-//! from stopping the node. A wake of another one is pursued while the old link
-//! lives on, until the new one replaces it. Of several the last is pursued, and
-//! the one before it in turn: a platform that holds wakes back hands them over
-//! in any order, and only the proxy knows which it sent last.
+//! A wake for the linked session changes nothing. It only keeps Knative from stopping the node. On a
+//! wake for another session, the node dials that session's proxy and keeps the old link until the
+//! new one replaces it. After several wakes it alternates between the last two, because Knative may
+//! deliver queued wakes in any order and only the proxy knows which one it sent last.
 //!
-//! A wake is only an invitation. Who leads is settled by the epochs of
-//! welcomes: a node tells the highest so far in each hello, and a proxy of a lower
-//! one, whose time is over, then welcomes no node. A node refuses a wake of a lower
-//! one, so that the proxy learns it at once. Two runs may go by the same epoch: the node
-//! follows the first that welcomes it, and the other is treated as an earlier one, so
-//! that it goes on under a higher epoch. While the node is linked to a run that [leads](crate::acceptor), it turns to no
-//! other, and answers its wakes with that.
+//! A wake is only an invitation. The epochs in welcomes decide who leads: each hello carries the
+//! highest epoch that the node has seen, and a proxy with a lower one learns that it is superseded
+//! and stops welcoming nodes. The node also rejects wakes with a lower epoch, so that their sender
+//! finds out immediately.
+//!
+//! Two proxies may pick the same epoch. The node follows the first that welcomes it and treats the
+//! other as superseded, which makes that one retry with a higher epoch. While the node is linked to
+//! a [leader](crate::acceptor), it does not switch to another proxy, and rejects its wakes with that
+//! reason.
 
 use std::time::{Duration, Instant};
 
@@ -30,11 +31,11 @@ use infinicache_wire::{RunId, wake::Wake};
 
 use crate::acceptor::Acceptor;
 
-/// Waits between two attempts. A link that lasted longer than the longest counts as a
-/// fresh start; one that breaks sooner, again and again, is not redialled faster.
+/// Backoff between connection attempts. It resets only after a link has outlasted the longest delay,
+/// so a flapping link does not cause rapid reconnects.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// How long a proxy is dialled in vain before the next wake is waited for.
+/// How long the node retries a proxy before it gives up and waits for the next wake.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -44,24 +45,24 @@ pub(crate) struct Session {
     leader: Leader,
 }
 
-/// The run of the proxy that is followed: of the highest epoch so far.
+/// The proxy that the node follows: the one with the highest epoch so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leader {
     pub(crate) epoch: u64,
     pub(crate) run: RunId,
 }
 
-/// A proxy that is being dialled.
+/// The state of the attempts to connect to a proxy.
 #[derive(Debug)]
 struct Dialling {
     wake: Wake,
-    /// Another one of the same proxy, which is tried when this one has failed.
+    /// Another wake from the same proxy, to try if this one fails.
     other: Option<Wake>,
     /// When the next attempt is due.
     due: Instant,
     /// When to give up.
     until: Instant,
-    /// In a row.
+    /// Number of consecutive failures.
     failures: u32,
 }
 
@@ -69,27 +70,28 @@ struct Dialling {
 struct LinkedProxy {
     wake: Wake,
     since: Instant,
-    /// Before it was welcomed.
+    /// Number of failed attempts before this link was established.
     failures: u32,
 }
 
-/// Why a wake or a welcome is not followed.
+/// The reason why a wake or welcome is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FencedError {
-    /// It comes from a proxy that is fenced.
-    #[error("epoch {epoch} is not followed, but a run of epoch {highest}")]
+    /// The sender is fenced by another proxy with a higher or equal epoch.
+    #[error("epoch {epoch} is fenced by another proxy with epoch {highest}")]
     Fenced { epoch: u64, highest: u64 },
-    /// Another run leads, and is heard from.
-    #[error("epoch {epoch} is not followed while epoch {leader} leads")]
+    /// Another proxy leads and holds an unexpired lease.
+    #[error("epoch {epoch} is rejected while the leader with epoch {leader} holds the lease")]
     OtherLeader { epoch: u64, leader: u64 },
 }
 
 impl Session {
-    /// Takes a wake; `true` if its session is linked, so that nothing is to be done.
+    /// Handles a wake. Returns `true` if its session is already linked, so there is nothing to do.
     ///
     /// # Errors
     ///
-    /// If it must not be followed; then nothing changes.
+    /// Fails, without changing any state, if the node must not follow the sender.
+    // RENAME woken on_wake
     pub(crate) fn woken(
         &mut self,
         wake: Wake,
@@ -118,7 +120,7 @@ impl Session {
         Ok(false)
     }
 
-    /// Whether no other run leads that the node hears from.
+    /// Checks that no other linked leader holds an unexpired lease.
     pub(crate) fn check_leader(
         &self,
         epoch: u64,
@@ -134,7 +136,7 @@ impl Session {
         }
     }
 
-    /// Whether no other run of the same epoch was followed: the ids of their writes are the same.
+    /// Checks that the node has not followed another proxy with this epoch. Write IDs would collide.
     fn check_run(&self, other: Leader) -> Result<(), FencedError> {
         let Leader { epoch, run } = self.leader;
         if epoch != other.epoch || run == other.run || fail_point("distinct_epochs") {
@@ -144,28 +146,29 @@ impl Session {
         Err(FencedError::Fenced { epoch, highest })
     }
 
-    /// Whether there is a living link for that session.
+    /// Returns whether there is a live link for `session`.
     pub(crate) fn is_linked(&self, session: &str) -> bool {
         self.linked
             .as_ref()
             .is_some_and(|linked| linked.wake.session == session)
     }
 
-    /// The proxy to dial next, and when.
+    /// Returns the wake whose proxy should be dialed next, and when.
     pub(crate) fn next(&self) -> Option<(&Wake, Instant)> {
         let dialling = self.dialling.as_ref()?;
         Some((&dialling.wake, dialling.due))
     }
 
-    /// Who welcomed the node with the highest epoch so far.
+    /// Returns the proxy with the highest epoch that has welcomed the node.
     pub(crate) fn leader(&self) -> Leader {
         self.leader
     }
 
-    /// An attempt to reach the pursued proxy failed. `false` if it is given up with that.
+    /// Records a failed connection attempt. Returns `false` if the node gives up.
     ///
-    /// `random` spreads the next attempt, so that a proxy that comes back is
-    /// not dialled by the whole pool at once.
+    /// `random` jitters the next attempt, so that the whole pool does not dial a restarted proxy at
+    /// the same moment.
+    // RENAME failed on_failure
     pub(crate) fn failed(&mut self, now: Instant, random: u64) -> bool {
         let Some(dialling) = &mut self.dialling else {
             return false;
@@ -182,11 +185,12 @@ impl Session {
         true
     }
 
-    /// The pursued proxy welcomed the node: its link replaces any other. Gives the wake back.
+    /// Handles a welcome from the dialed proxy, whose link replaces any other. Returns its wake.
     ///
     /// # Errors
     ///
-    /// If it must not be followed; then nothing changes.
+    /// Fails, without changing any state, if the node must not follow the sender.
+    // RENAME welcomed on_welcome
     pub(crate) fn welcomed(
         &mut self,
         leader: Leader,
@@ -207,7 +211,8 @@ impl Session {
         Ok(Some(wake))
     }
 
-    /// The link is gone. Its proxy is dialled again, unless another is pursued already.
+    /// Handles a lost link. Schedules a reconnect, unless another proxy is already being dialed.
+    // RENAME lost on_link_lost
     pub(crate) fn lost(&mut self, now: Instant, random: u64) {
         let Some(LinkedProxy {
             wake,
@@ -233,8 +238,9 @@ impl Session {
 }
 
 impl Dialling {
-    /// The wake that is still worth a try besides a newer one: of another session, and of the
-    /// same proxy, for which of two proxies is meant is not for the order of wakes to say.
+    /// Returns a wake to keep as a fallback for `newer`: one for another session of the same proxy.
+    /// Wakes from different proxies are not alternated, because epochs decide between those.
+    // RENAME besides fallback_for
     fn besides(self, newer: &Wake) -> Option<Wake> {
         let wakes = [Some(self.wake), self.other];
         let is_another = |wake: &Wake| wake.session != newer.session && wake.proxy == newer.proxy;
@@ -263,7 +269,8 @@ mod tests {
         }
     }
 
-    /// What a node remembers that has granted no lease.
+    /// Returns an acceptor that has granted no lease.
+    // RENAME free no_lease
     fn free() -> Acceptor {
         Acceptor::default()
     }
@@ -292,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_is_dialled_at_once() {
+    fn wake_is_dialed_immediately() {
         let (mut session, now) = (Session::default(), Instant::now());
         assert!(session.next().is_none());
         assert_eq!(session.woken(wake("s"), &free(), now), Ok(false));
@@ -300,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_of_the_linked_session_changes_nothing() {
+    fn wake_for_linked_session_changes_nothing() {
         let now = Instant::now();
         let mut session = linked("s", now);
         assert_eq!(session.woken(wake("s"), &free(), now), Ok(true));
@@ -308,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn another_session_is_pursued_while_the_old_link_lives() {
+    fn old_link_stays_while_new_session_is_dialed() {
         let now = Instant::now();
         let mut session = linked("old", now);
         assert_eq!(session.woken(wake("new"), &free(), now), Ok(false));
@@ -318,7 +325,7 @@ mod tests {
         assert_eq!(
             dialled(&session),
             Some("new"),
-            "the old one is not redialled"
+            "the old session is not redialed"
         );
 
         session.welcomed(leader(1), &free(), now).unwrap();
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn wakes_that_come_in_any_order_are_tried_in_turn() {
+    fn reordered_wakes_are_tried_alternately() {
         let (mut session, now) = (Session::default(), Instant::now());
         session.woken(wake("later"), &free(), now).unwrap();
         session.woken(wake("earlier"), &free(), now).unwrap();
@@ -338,16 +345,24 @@ mod tests {
         assert_eq!(dialled(&session), Some("earlier"));
         session.woken(wake("earlier"), &free(), now).unwrap();
         session.failed(now, 0);
-        assert_eq!(dialled(&session), Some("later"), "it came again");
+        assert_eq!(
+            dialled(&session),
+            Some("later"),
+            "a repeated wake keeps the fallback"
+        );
 
         session.welcomed(leader(1), &free(), now).unwrap();
         session.lost(now, 0);
         session.failed(now, 0);
-        assert_eq!(dialled(&session), Some("later"), "it was the one");
+        assert_eq!(
+            dialled(&session),
+            Some("later"),
+            "only the welcomed session is redialed"
+        );
     }
 
     #[test]
-    fn of_two_proxies_the_one_that_woke_last_is_pursued() {
+    fn only_the_last_waking_proxy_is_dialed() {
         let (mut session, now) = (Session::default(), Instant::now());
         session.woken(wake("s"), &free(), now).unwrap();
         let elsewhere = Wake {
@@ -360,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_come_ever_later_up_to_a_limit_until_the_time_is_up() {
+    fn retries_back_off_and_eventually_give_up() {
         let (mut session, start) = (Session::default(), Instant::now());
         session.woken(wake("s"), &free(), start).unwrap();
         let mut now = start;
@@ -379,12 +394,12 @@ mod tests {
         assert_eq!(
             session.next(),
             Some((&wake("s"), now)),
-            "a wake starts anew"
+            "a wake resets the backoff"
         );
     }
 
     #[test]
-    fn a_lost_link_is_redialled_and_faster_if_it_had_lasted() {
+    fn long_lived_link_resets_the_backoff() {
         let start = Instant::now();
         let mut session = linked("s", start);
         let mut waits = Vec::new();
@@ -400,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_of_an_earlier_epoch_is_refused_even_if_its_session_is_linked() {
+    fn lower_epoch_is_rejected_even_for_linked_session() {
         let now = Instant::now();
         let mut session = linked("s", now);
         session.welcomed(leader(7), &free(), now).unwrap();
@@ -417,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_runs_of_one_epoch_the_first_is_followed_until_the_other_has_a_higher_one() {
+    fn second_proxy_with_same_epoch_is_fenced() {
         let now = Instant::now();
         let mut session = linked("s", now);
         let other = |epoch| Wake {
@@ -431,14 +446,14 @@ mod tests {
         assert_eq!(session.woken(other(1), &free(), now), Err(refused));
         let run = RunId(2);
         let welcomed = session.welcomed(Leader { epoch: 1, run }, &free(), now);
-        assert_eq!(welcomed, Err(refused), "by a wake of before");
+        assert_eq!(welcomed, Err(refused), "a welcome is checked too");
         assert_eq!(session.woken(other(2), &free(), now), Ok(false));
         let welcomed = session.welcomed(Leader { epoch: 2, run }, &free(), now);
         assert!(welcomed.is_ok());
     }
 
     #[test]
-    fn a_node_that_hears_from_a_leader_turns_to_no_other_run_until_its_link_ends() {
+    fn leader_is_kept_until_its_link_is_lost() {
         let now = Instant::now();
         let mut session = linked("s", now);
         let mut led = Acceptor::default();

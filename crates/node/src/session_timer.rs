@@ -1,8 +1,7 @@
-//! The clock of the session: a [`Lifetime`] with a real timer.
+//! Drives a session's [`Lifetime`] with a real timer.
 //!
-//! The wake endpoint begins sessions, links tell when they serve, and both
-//! learn here when a session is over: the one to end the response that it held
-//! open, the others to say goodbye.
+//! The wake endpoint starts sessions, and links report when they are serving requests. Both are
+//! notified when a session ends: the endpoint finishes its held response, and the links send `Bye`.
 
 use std::{
     sync::{Mutex, MutexGuard},
@@ -18,16 +17,16 @@ use tracing::debug;
 
 use crate::lifetime::Lifetime;
 
-/// What is known of the latest session.
+/// The state of the latest session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SessionPhase {
-    /// How many wakes there were.
+    /// Number of wakes so far.
     wakes: u64,
-    /// Why it is over, if it is.
+    /// The reason why the session ended, or `None` while it is running.
     over: Option<ByeReason>,
 }
 
-/// A lifetime, and for when the timer is set.
+/// A lifetime and the time that its timer is set for.
 #[derive(Debug, Default)]
 struct Timed {
     lifetime: Lifetime,
@@ -38,12 +37,12 @@ struct Timed {
 pub(crate) struct SessionTimer {
     timed: Mutex<Timed>,
     phase: watch::Sender<SessionPhase>,
-    /// Told when the session may be over sooner than the timer tells.
+    /// Notified when the session may end before the timer fires.
     changed: Notify,
 }
 
 impl SessionTimer {
-    /// A wake begins a session; what comes when it is over is why.
+    /// Starts a session. Returns a future that resolves to the reason why it ended.
     pub(crate) fn begin(
         &self,
         lifetimes: &Lifetimes,
@@ -59,13 +58,15 @@ impl SessionTimer {
             let is_over = |phase: &SessionPhase| phase.wakes != wakes || phase.over.is_some();
             match phase.wait_for(is_over).await {
                 Ok(phase) if phase.wakes != wakes => SessionEnd::renewed(),
-                Ok(phase) => SessionEnd::because(phase.over.as_ref().expect("it is over")),
+                Ok(phase) => {
+                    SessionEnd::because(phase.over.as_ref().expect("the session has ended"))
+                }
                 Err(_) => SessionEnd::because(&ByeReason::Terminated),
             }
         }
     }
 
-    /// Ends sessions in time, and the last when the node is `leaving`.
+    /// Ends each session when it is due, and the last one when `leaving` is cancelled.
     pub(crate) async fn run(&self, leaving: &CancellationToken, ended: impl Fn()) {
         loop {
             let due = {
@@ -93,7 +94,7 @@ impl SessionTimer {
                 timed.lifetime.tick(clock::now())
             };
             if is_over {
-                debug!(reason = reason.as_str(), "session over");
+                debug!(reason = reason.as_str(), "session ended");
                 ended();
                 let over = |phase: &mut SessionPhase| phase.over = Some(reason);
                 self.phase.send_modify(over);
@@ -104,10 +105,10 @@ impl SessionTimer {
         }
     }
 
-    /// The ends of sessions, other than because the node goes.
+    /// Returns a stream that yields whenever a session ends, except on shutdown.
     pub(crate) fn ends(&self) -> impl Stream<Item = ()> + Send + use<> {
         let mut phase = self.phase.subscribe();
-        // A link that comes after the end of the session says goodbye as well.
+        // A link established after the session has ended must send `Bye` too.
         phase.mark_changed();
         stream::unfold(phase, async |mut phase| {
             loop {
@@ -119,7 +120,8 @@ impl SessionTimer {
         })
     }
 
-    /// For one link, to tell when it serves.
+    /// Returns a handle through which one link reports its activity.
+    // RENAME attend track_link
     pub(crate) fn attend(&self) -> LinkActivity<'_> {
         LinkActivity {
             clock: self,
@@ -129,11 +131,11 @@ impl SessionTimer {
     }
 
     fn timed(&self) -> MutexGuard<'_, Timed> {
-        self.timed.lock().expect("a lifetime does not panic")
+        self.timed.lock().expect("session timer lock is poisoned")
     }
 }
 
-/// What one link tells the clock. When it is dropped, nothing is being served.
+/// Reports one link's activity to the timer. Dropping it marks the link as idle.
 #[derive(Debug)]
 pub(crate) struct LinkActivity<'a> {
     clock: &'a SessionTimer,
@@ -142,7 +144,7 @@ pub(crate) struct LinkActivity<'a> {
 }
 
 impl LinkActivity<'_> {
-    /// A request is being served. `extends`: it is a reason for the session to go on.
+    /// Records that a request is in progress. If `extends` is true, it extends the session.
     pub(crate) fn serving(&mut self, extends: bool) {
         self.extends |= extends;
         if !self.serving {
@@ -151,7 +153,7 @@ impl LinkActivity<'_> {
         }
     }
 
-    /// All replies have been written.
+    /// Records that all replies have been written.
     pub(crate) fn served(&mut self) {
         if !self.serving {
             return;
@@ -159,8 +161,8 @@ impl LinkActivity<'_> {
         let now = clock::now();
         let mut timed = self.clock.timed();
         timed.lifetime.served(now, self.extends);
-        // A timer that is set too early sets itself anew. While something was
-        // served it may not have been set at all.
+        // A timer that fires too early rearms itself. Wake it only if it would fire too late, or was
+        // never set because a request was in progress.
         let due = timed.lifetime.due();
         let is_late = due.is_some_and(|due| timed.timer.is_none_or(|timer| due < timer));
         drop(timed);

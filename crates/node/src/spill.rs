@@ -1,7 +1,8 @@
-//! Spilling: how a node with a disk answers.
+//! Executes requests on a node that stores its units on disk.
 //!
-//! Each request changes the store at once, so requests keep their order. Only the answer waits for the
-//! disk, beside the link. A write that fails is `Full`; a read that fails is `NotFound`, an erasure.
+//! Each request updates the store immediately, which preserves request order. Only the reply waits
+//! for the disk, in a separate task. A failed write is reported as `Full`. A failed read is reported
+//! as `NotFound`, which the reader treats as an erasure.
 
 use std::{io, sync::Arc};
 
@@ -19,7 +20,7 @@ use crate::{
     store::{StoredUnit, on_disk, stale},
 };
 
-/// Whether a node with a disk answers this otherwise than one without.
+/// Returns whether a disk node handles `request` differently from a memory node.
 pub(crate) fn needs_disk(request: &Request) -> bool {
     matches!(
         request,
@@ -30,7 +31,9 @@ pub(crate) fn needs_disk(request: &Request) -> bool {
     )
 }
 
-/// Answers such a request. `in_memory` does what a node without a disk would, before this returns.
+/// Executes a request for which [`needs_disk`] is true. `in_memory` applies a write to the store as
+/// a memory node would, and is called before this returns.
+// RENAME answer handle
 pub(crate) fn answer(
     instance: Arc<Instance>,
     disk: Arc<Disk>,
@@ -62,7 +65,7 @@ pub(crate) fn answer(
             }
             .boxed();
         }
-        // It duplicates nothing: the proxy reads the value, and sends it again.
+        // Disk nodes do not support `Duplicate`. The proxy then reads the value and rewrites it.
         _ => return ready(Reply::NotFound).boxed(),
     };
     let Some(buffer) = disk.admit(bytes.len()) else {
@@ -73,7 +76,7 @@ pub(crate) fn answer(
     if reply != Reply::DONE {
         return ready(reply).boxed();
     }
-    // The unit has to leave memory even if its link ends.
+    // Spawned, so that the unit leaves memory even if the link closes.
     let writing = task::spawn(async move {
         let written = counted(&instance, disk.write(bytes).await);
         let reply = if written.is_some() {
@@ -90,7 +93,7 @@ pub(crate) fn answer(
     writing.map(|reply| reply.unwrap_or(Reply::Full)).boxed()
 }
 
-/// A unit as it is now, wherever that is.
+/// Reads the current contents of a unit, from memory or from disk.
 pub(crate) fn read(
     instance: &Arc<Instance>,
     chunk: ChunkId,
@@ -103,28 +106,29 @@ pub(crate) fn read(
     );
     let instance = instance.clone();
     async move {
-        let Some((unit, sealed)) = on_disk else {
+        let Some((unit, expected)) = on_disk else {
             return in_memory;
         };
         let verified = unit.read().await.and_then(|bytes| {
-            let is_sound = checksum(chunk, number, &bytes) == sealed;
-            is_sound
+            let is_valid = checksum(chunk, number, &bytes) == expected;
+            is_valid
                 .then_some(bytes)
-                .ok_or_else(|| io::Error::other("wrong checksum"))
+                .ok_or_else(|| io::Error::other("checksum mismatch"))
         });
         counted(&instance, verified).map(|bytes| StoredUnit {
             bytes,
-            checksum: sealed,
+            checksum: expected,
         })
     }
 }
 
-/// Counts a failure, and logs ever fewer of them.
+/// Counts a disk error. Logs only when the count is a power of two, to limit the log volume.
+// RENAME counted record_error
 fn counted<T>(instance: &Instance, outcome: io::Result<T>) -> Option<T> {
     if let Err(error) = &outcome {
         let errors = instance.service.counters.disk_errors.inc() + 1;
         if errors.is_power_of_two() {
-            error!(%error, errors, "the disk fails");
+            error!(%error, errors, "disk I/O failed");
         }
     }
     outcome.ok()
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_unit_fits_into_the_gaps_that_short_ones_leave() {
+    async fn large_unit_fits_into_fragmented_space() {
         let file = tempfile::tempfile().unwrap();
         let (node, mut count) = (DiskNode::on(&file), 0);
         while node.put(count, 9_001).await == Reply::DONE {
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_unit_that_is_freed_on_its_way_to_the_disk_takes_no_room_there() {
+    async fn unit_freed_during_write_releases_its_space() {
         let node = DiskNode::on(&tempfile::tempfile().unwrap());
         for sequence in 0..20 {
             let writing = node.put(sequence, 200_000);
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_disk_that_is_behind_takes_no_more_until_it_has_caught_up() {
+    async fn slow_disk_rejects_writes_until_it_catches_up() {
         let node = DiskNode::on(&tempfile::tempfile().unwrap());
         let [first, _, third] = [1, 2, 3].map(|it| node.put(it, 200_000));
         assert_eq!([third.await, first.await], [Reply::Full, Reply::DONE]);
@@ -253,14 +257,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_full_disk_does_not_take_does_not_stay_in_memory() {
+    async fn failed_write_does_not_stay_in_memory() {
         let node = DiskNode::on(&File::options().write(true).open("/dev/full").unwrap());
         assert_eq!(node.put(1, 100_000).await, Reply::Full);
         assert_eq!(node.0.service.used(), 0);
     }
 
     #[tokio::test]
-    async fn what_a_disk_has_changed_or_lost_is_not_found() {
+    async fn corrupt_or_truncated_unit_is_not_found() {
         let file = tempfile::tempfile().unwrap();
         let node = DiskNode::on(&file);
         node.put(1, 1_000).await;
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_reads_while_answers_hold_all_buffers() {
+    async fn transfer_reads_while_replies_hold_all_buffers() {
         let node = DiskNode::on(&tempfile::tempfile().unwrap());
         node.put(1, 200_000).await;
         let unsent = node.get(1).await;

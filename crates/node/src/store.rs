@@ -1,24 +1,24 @@
-//! The chunks that a node holds, in bounded memory.
+//! Stores a node's chunks within a fixed capacity.
 //!
 //! ```text
 //!            Put                 Finish                Delete
 //! (nothing) -----> Pending -------------> Complete -------------> Dead
 //!                     |                       |                     |
 //!                     | Delete, Free,         | Free                | Free, dead timeout,
-//!                     | pending timeout       |                     | want of room
+//!                     | pending timeout       |                     | store is full
 //!                     +-----------------------+---------------------+----> (nothing)
 //! ```
 //!
-//! Each chunk weighs its [`footprint`](infinicache_wire::footprint()), by which
-//! the proxy plans as well; the sum never exceeds the capacity. What a chunk
-//! weighs is about what it takes of the process's memory: labels and short
-//! units lie densely in slabs, long units are whole pages. When room is wanted
-//! dead chunks go first, oldest first; nothing else is ever thrown out to make
-//! room, since the pool decides what is evicted.
+//! Each chunk is charged its [`footprint`](infinicache_wire::footprint()), or weight, which the
+//! proxy also uses for planning. The total never exceeds the capacity. The weight approximates real
+//! memory use: labels and small units are packed into slabs, and large units take whole pages. When
+//! space is needed, dead chunks are dropped, oldest first. Nothing else is ever dropped to make
+//! space, because eviction is the proxy's decision.
 //!
-//! Every chunk can be read in every state, because the pool decides who may:
-//! pending ones are read to rebuild what another node lost, dead ones by reads
-//! that had begun. What an earlier proxy leaves unfinished is dead too (`stale`).
+//! Chunks are readable in every state, because the proxy controls access. Pending chunks are read to
+//! rebuild what another node lost, and dead ones by reads that were already in progress. Chunks that
+//! a previous leader left unfinished also count as dead (see `stale`).
+//!
 //! The store does no I/O and reads no clock.
 
 mod chunk;
@@ -55,68 +55,68 @@ use self::{
     units::{Held, Medium, Payload, Units},
 };
 
-/// Units are numbered below this: 128 GiB of one chunk.
+/// Exclusive upper bound on unit numbers. With 256 KiB units, that is 256 GiB per chunk.
 pub const MAX_UNITS: u32 = 1 << 20;
 
-// What shares pages is what is in slabs.
+// The footprint formula must agree on which units are packed into slabs.
 const _: () = assert!(SHARED_PAGES_MAX == RECORD_MAX as u64);
 
-/// How much a store may hold, and for how long.
+/// The capacity and timeouts of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes of all chunks together, overheads included.
+    /// Maximum total size of all chunks in bytes, including overhead.
     pub capacity: u64,
     /// How long a pending chunk waits for its next unit.
     pub pending_timeout: Duration,
-    /// How long a dead chunk waits to be freed.
+    /// How long a dead chunk is kept if it is not freed.
     pub dead_timeout: Duration,
 }
 
-/// What a store holds.
+/// The space used by a store and its chunk counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of all chunks.
+    /// Bytes used by all chunks.
     pub used: u64,
-    /// Bytes of those being written.
+    /// Bytes used by pending chunks.
     pub pending: u64,
-    /// Bytes of those that are dead.
+    /// Bytes used by dead chunks.
     pub dead: u64,
-    /// How many are complete.
+    /// Number of complete chunks.
     pub complete_chunks: u64,
-    /// How many are being written.
+    /// Number of pending chunks.
     pub pending_chunks: u64,
-    /// How many are dead.
+    /// Number of dead chunks.
     pub dead_chunks: u64,
 }
 
-/// What became of a unit.
+/// The outcome of storing a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// It is held.
+    /// The unit was stored.
     Stored,
-    /// There is no room for it.
+    /// There is no space for the unit.
     Full,
     /// The chunk is complete or dead.
     Conflict,
 }
 
-/// What became of a chunk that was to be completed.
+/// The outcome of completing a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finish {
-    /// It is complete.
+    /// The chunk is complete.
     Done,
-    /// Not exactly the named units are held, or the chunk is dead.
+    /// The stored units are not exactly the expected ones, or the chunk is dead.
     Incomplete,
-    /// There is no room for its label.
+    /// There is no space for the label.
     Full,
 }
 
-/// What time took away.
+/// The numbers of chunks dropped by [`Store::expire`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expired {
-    /// Pending chunks that no proxy went on writing.
+    /// Pending chunks that received no unit within the timeout.
     pub abandoned: u64,
-    /// Dead chunks that no proxy freed.
+    /// Dead chunks that were not freed within the timeout.
     pub dead: u64,
 }
 
@@ -125,18 +125,18 @@ pub struct Expired {
 pub struct Store {
     limits: Limits,
     chunks: IdMap<ChunkId, Chunk>,
-    /// Labels and short units.
+    /// Labels and small units.
     slabs: Slabs<Owner>,
     usage: Usage,
     pending: Deadlines,
     dead: Deadlines,
     listing: Listing,
-    /// When a proxy took over last, and its epoch.
+    /// The time of the last leader change, and the new leader's epoch.
     takeover: Option<(Instant, u64)>,
 }
 
 impl Store {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -150,22 +150,22 @@ impl Store {
         }
     }
 
-    /// How much it holds.
+    /// Returns the current usage.
     pub fn usage(&self) -> Usage {
         self.usage
     }
 
-    /// How much it may hold.
+    /// Returns the capacity and timeouts.
     pub fn limits(&self) -> Limits {
         self.limits
     }
 
-    /// Whether the store holds nothing that a proxy could miss: no complete chunk and no pending one.
+    /// Returns whether the store has no complete or pending chunks. Dead chunks do not count.
     pub fn is_vacant(&self) -> bool {
         self.usage.complete_chunks == 0 && self.usage.pending_chunks == 0
     }
 
-    /// Keeps one unit of a chunk that is being written, in place of the one with the same number.
+    /// Stores one unit of a pending chunk, replacing any unit with the same number.
     pub fn put(
         &mut self,
         now: Instant,
@@ -181,18 +181,18 @@ impl Store {
             self.free(id);
         }
         let weight = unit_weight(bytes.len() as u64);
-        let (more, less) = match self.chunks.get(&id) {
+        let (added, removed) = match self.chunks.get(&id) {
             None => (CHUNK_OVERHEAD + weight, 0),
             Some(chunk) if !matches!(chunk.state, ChunkState::Pending { .. }) => {
                 return Put::Conflict;
             }
             Some(chunk) => {
                 let replaced = chunk.units.get(number);
-                let less = replaced.map_or(0, |unit| unit_weight(unit.length() as u64));
-                (weight, less)
+                let removed = replaced.map_or(0, |unit| unit_weight(unit.length() as u64));
+                (weight, removed)
             }
         };
-        if !self.make_room(more, less) {
+        if !self.make_room(added, removed) {
             return Put::Full;
         }
 
@@ -216,23 +216,23 @@ impl Store {
             chunk: id,
             part: Part::Unit(number),
         };
-        // What is packed may be a slice of the decoder's buffer, which it does not hold on to.
+        // A small unit may be a slice of the decoder's buffer. Copying it releases that buffer.
         let payload = if bytes.len() <= RECORD_MAX {
             Payload::Packed(self.slabs.insert(&bytes, owner))
         } else {
             Payload::Own(Medium::Memory(bytes))
         };
         let replaced = chunk.units.put(number, Held { payload, checksum });
-        chunk.weight = chunk.weight + more - less;
-        self.usage.used = self.usage.used + more - less;
-        self.usage.pending = self.usage.pending + more - less;
+        chunk.weight = chunk.weight + added - removed;
+        self.usage.used = self.usage.used + added - removed;
+        self.usage.pending = self.usage.pending + added - removed;
         if let Some(replaced) = replaced {
             self.let_go(replaced.payload);
         }
         Put::Stored
     }
 
-    /// One unit in memory, whatever state its chunk is in; a copy, if it is short.
+    /// Returns a unit that is in memory, whatever its chunk's state. A small unit is copied.
     pub fn get(&self, id: ChunkId, number: u32) -> Option<StoredUnit> {
         let held = self.chunks.get(&id)?.units.get(number)?;
         let bytes = match &held.payload {
@@ -246,14 +246,15 @@ impl Store {
         })
     }
 
-    /// Whether a chunk is held that only clients of an earlier proxy know of.
+    /// Returns whether a chunk is stale: known only to clients of a previous leader.
     pub fn is_stale(&self, id: ChunkId) -> bool {
         let state = || self.chunks.get(&id).map(|chunk| &chunk.state);
         self.usage.dead_chunks > 0
             && matches!(state(), Some(ChunkState::Dead { is_stale: true, .. }))
     }
 
-    /// Whether a complete chunk of exactly `count` units is held.
+    /// Returns whether a chunk is complete and has exactly `count` units.
+    // RENAME is_whole is_complete
     pub fn is_whole(&self, id: ChunkId, count: u32) -> bool {
         let chunk = self.chunks.get(&id);
         chunk.is_some_and(|chunk| {
@@ -261,13 +262,13 @@ impl Store {
         })
     }
 
-    /// Whether a chunk is held that is complete, or was.
+    /// Returns whether a chunk exists and is not pending, that is, complete or dead.
     pub fn is_finished(&self, id: ChunkId) -> bool {
         let chunk = self.chunks.get(&id);
         chunk.is_some_and(|chunk| !matches!(chunk.state, ChunkState::Pending { .. }))
     }
 
-    /// What a complete chunk was labelled with.
+    /// Returns the label of a complete chunk.
     pub fn label(&self, id: ChunkId) -> Option<&[u8]> {
         match &self.chunks.get(&id)?.state {
             ChunkState::Complete { label, .. } => Some(self.label_bytes(label)),
@@ -282,10 +283,10 @@ impl Store {
         }
     }
 
-    /// Completes a chunk if exactly the units `0..count` of it are held.
+    /// Completes a chunk if it has exactly the units `0..count`.
     ///
-    /// A chunk that was completed with the same count keeps its label. With a
-    /// count of 0 a chunk that is not known becomes an empty complete one.
+    /// A chunk that is already complete with the same count keeps its label. With a count of 0, an
+    /// unknown chunk is created empty and complete.
     pub fn finish(&mut self, id: ChunkId, count: u32, label: Bytes) -> Finish {
         if self.is_stale(id) {
             self.free(id);
@@ -302,8 +303,8 @@ impl Store {
             },
         };
         let overhead = if known { 0 } else { CHUNK_OVERHEAD };
-        let more = overhead + label_weight(label.len());
-        if !self.make_room(more, 0) {
+        let added = overhead + label_weight(label.len());
+        if !self.make_room(added, 0) {
             return Finish::Full;
         }
 
@@ -333,16 +334,17 @@ impl Store {
             label,
             expiry: Expiry::default(),
         };
-        chunk.weight += more;
-        self.usage.used += more;
+        chunk.weight += added;
+        self.usage.used += added;
         self.usage.complete_chunks += 1;
         Finish::Done
     }
 
-    /// Keeps a chunk of one unit, and completes it; one that is complete already stays as it is.
+    /// Stores and completes a single-unit chunk atomically.
     ///
-    /// It is kept as a whole or not at all.
-    pub fn keep(&mut self, now: Instant, id: ChunkId, whole: &LabelledUnit, checksum: u64) -> Put {
+    /// A chunk that is already complete is left unchanged.
+    // RENAME keep put_and_finish
+    pub fn keep(&mut self, now: Instant, id: ChunkId, unit: &LabelledUnit, checksum: u64) -> Put {
         if self.is_whole(id, 1) {
             return Put::Stored;
         }
@@ -350,11 +352,11 @@ impl Store {
         if !self.is_stale(id) && self.chunks.get(&id).is_some_and(is_longer) {
             return Put::Conflict;
         }
-        match self.put(now, id, 0, whole.unit(), checksum) {
+        match self.put(now, id, 0, unit.unit(), checksum) {
             Put::Stored => {}
             refused => return refused,
         }
-        match self.finish(id, 1, whole.label()) {
+        match self.finish(id, 1, unit.label()) {
             Finish::Done => Put::Stored,
             Finish::Full | Finish::Incomplete => {
                 self.free(id);
@@ -363,7 +365,7 @@ impl Store {
         }
     }
 
-    /// Changes when a complete chunk expires, unless a later change is known; whether there is one.
+    /// Sets a complete chunk's expiry, unless a later change is known. Returns whether it exists.
     pub fn set_expiry(&mut self, id: ChunkId, change: Expiry) -> bool {
         let chunk = self.chunks.get_mut(&id).map(|chunk| &mut chunk.state);
         let Some(ChunkState::Complete { expiry, .. }) = chunk else {
@@ -375,7 +377,7 @@ impl Store {
         true
     }
 
-    /// Holds a complete chunk for dead, and frees a pending one.
+    /// Marks a complete chunk as dead, or frees a pending one.
     pub fn delete(&mut self, now: Instant, id: ChunkId) {
         match self.chunks.get(&id).map(|chunk| &chunk.state) {
             Some(ChunkState::Pending { .. }) => self.free(id),
@@ -393,7 +395,7 @@ impl Store {
         }
     }
 
-    /// Gives a chunk another state, if it is held.
+    /// Moves a chunk to a new state, if it exists.
     fn change_state(&mut self, id: ChunkId, state: ChunkState) {
         let Some(chunk) = self.chunks.get_mut(&id) else {
             return;
@@ -416,7 +418,7 @@ impl Store {
         }
     }
 
-    /// Lets go of a chunk, whatever state it is in.
+    /// Frees a chunk, whatever its state.
     pub fn free(&mut self, id: ChunkId) {
         while let Some(place) = self.chunks.get_mut(&id).and_then(Chunk::unpack) {
             self.let_go::<()>(Payload::Packed(place));
@@ -428,7 +430,7 @@ impl Store {
         self.leave_state(id, chunk.state, chunk.weight);
     }
 
-    /// A chunk counts no longer for the state that it had.
+    /// Removes a chunk from the accounting and deadlines of its former state.
     fn leave_state(&mut self, id: ChunkId, state: ChunkState, weight: u64) {
         match state {
             ChunkState::Pending { due, .. } => {
@@ -448,12 +450,12 @@ impl Store {
         }
     }
 
-    /// Lets go of everything.
+    /// Frees all chunks.
     pub fn clear(&mut self) {
         *self = Self::new(self.limits);
     }
 
-    /// Lets go of what has been waiting too long. Costs what it lets go.
+    /// Frees the chunks whose timeout has expired. Visits only chunks whose deadline has passed.
     pub fn expire(&mut self, now: Instant) -> Expired {
         let mut expired = Expired::default();
         while let Some(id) = self.pending.due(now) {
@@ -470,7 +472,8 @@ impl Store {
         expired
     }
 
-    /// Lets go of bytes that no chunk refers to any more.
+    /// Frees a payload that no chunk refers to, and updates the owner of any record that moves.
+    // RENAME let_go release_payload
     fn let_go<T>(&mut self, payload: Payload<T>) {
         let Payload::Packed(place) = payload else {
             return;
@@ -480,13 +483,14 @@ impl Store {
         };
         let chunk = self.chunks.get_mut(&moved.chunk);
         let at = chunk.and_then(|chunk| chunk.place_mut(moved.part));
-        let at = at.expect("a record belongs to a chunk");
+        let at = at.expect("every slab record belongs to a chunk");
         *at = at.in_place_of(place);
     }
 
-    /// Moves the deadline of a pending chunk to where its last unit has put it, if that is to come.
+    /// Moves a pending chunk's deadline to one timeout after its last unit. Returns `false` if that
+    /// time has already passed.
     ///
-    /// Units do not move it themselves: this happens once a timeout, units come many times a second.
+    /// This runs once per timeout, which is cheaper than moving the deadline on every put.
     fn postpone(&mut self, now: Instant, id: ChunkId) -> bool {
         let timeout = self.limits.pending_timeout;
         let Some(chunk) = self.chunks.get_mut(&id) else {
@@ -505,16 +509,17 @@ impl Store {
         true
     }
 
-    /// Whether `more` bytes fit once `less` are gone; dead chunks go for it, oldest first.
-    fn make_room(&mut self, more: u64, less: u64) -> bool {
+    /// Frees dead chunks, oldest first, until `added` bytes fit in place of `removed` bytes.
+    /// Returns `false` if that is not possible.
+    fn make_room(&mut self, added: u64, removed: u64) -> bool {
         let fits = |usage: &Usage, reclaimed: u64| {
-            usage.used - less - reclaimed + more <= self.limits.capacity
+            usage.used - removed - reclaimed + added <= self.limits.capacity
         };
-        // Reads that go on from dead chunks are not cut short for nothing.
+        // Do not break reads of dead chunks if freeing them all would not be enough.
         if !fits(&self.usage, self.usage.dead) {
             return false;
         }
-        while self.usage.used - less + more > self.limits.capacity {
+        while self.usage.used - removed + added > self.limits.capacity {
             let Some(oldest) = self.dead.first() else {
                 return false;
             };
@@ -524,7 +529,7 @@ impl Store {
     }
 }
 
-/// Gives the table's memory back when most of it is empty, since only chunks that are held are accounted for.
+/// Shrinks the table when it is mostly empty, because empty slots are not accounted for.
 fn shrink_table(chunks: &mut IdMap<ChunkId, Chunk>) {
     const SMALL: usize = 4096;
     let held = chunks.len();
@@ -566,7 +571,7 @@ mod tests {
         })
     }
 
-    /// Room for so many chunks of one unit.
+    /// Returns a store with space for `chunks` single-unit chunks.
     fn room_for(chunks: u64) -> Store {
         store(chunks * (CHUNK_OVERHEAD + UNIT_WEIGHT))
     }
@@ -581,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_read_while_the_chunk_is_pending_complete_and_dead() {
+    fn units_are_readable_in_every_state() {
         let (mut store, now) = (room_for(3), Instant::now());
         put_one(&mut store, now, chunk(1));
         let held = || {
@@ -601,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_unit_or_label_does_not_hold_on_to_the_buffer_it_was_read_in() {
+    fn small_units_and_labels_release_the_read_buffer() {
         let (mut store, now) = (store(1 << 20), Instant::now());
         let buffer = Arc::new([7; 30_000]);
         let read = Bytes::from_owner(Shared(Arc::clone(&buffer)));
@@ -609,7 +614,7 @@ mod tests {
         store.finish(chunk(1), 1, read.slice(..10));
         store.put(now, chunk(2), 0, read.slice(..=RECORD_MAX), 1);
         drop(read);
-        assert_eq!(Arc::strong_count(&buffer), 2, "a long one is not copied");
+        assert_eq!(Arc::strong_count(&buffer), 2, "a large unit is not copied");
         store.free(chunk(2));
         assert_eq!(Arc::strong_count(&buffer), 1);
         assert_eq!(store.get(chunk(1), 0).unwrap().bytes, buffer[..RECORD_MAX]);
@@ -625,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_finished_only_when_exactly_its_units_are_held() {
+    fn finish_requires_exactly_the_expected_units() {
         let (mut store, now) = (room_for(4), Instant::now());
         let finish = |store: &mut Store, count| store.finish(chunk(1), count, "l".into());
         assert_eq!(finish(&mut store, 1), Finish::Incomplete);
@@ -644,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_without_units_can_be_complete() {
+    fn empty_chunk_can_be_finished() {
         let mut store = room_for(1);
         assert_eq!(store.finish(chunk(1), 0, Bytes::new()), Finish::Done);
         assert_eq!(store.usage().complete_chunks, 1);
@@ -653,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_proxy_plans_fits_to_the_last_byte() {
+    fn footprint_matches_usage_exactly() {
         let (mut store, now) = (
             store(footprint(3 * UNIT as u64, UNIT as u64, 0)),
             Instant::now(),
@@ -667,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_unit_replaces_the_one_before() {
+    fn repeated_put_replaces_the_unit() {
         let (mut store, now) = (room_for(2), Instant::now());
         for _ in 0..3 {
             assert_eq!(put_one(&mut store, now, chunk(1)), Put::Stored);
@@ -679,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_and_dead_chunks_take_no_unit() {
+    fn put_to_complete_or_dead_chunk_conflicts() {
         let (mut store, now) = (room_for(2), Instant::now());
         complete_one(&mut store, now, chunk(1));
         assert_eq!(put_one(&mut store, now, chunk(1)), Put::Conflict);
@@ -688,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_refuses_and_holds_on_to_what_it_has() {
+    fn full_store_rejects_puts_and_keeps_its_chunks() {
         let (mut store, now) = (room_for(2), Instant::now());
         complete_one(&mut store, now, chunk(1));
         put_one(&mut store, now, chunk(2));
@@ -699,14 +704,14 @@ mod tests {
         assert_eq!(
             put_one(&mut store, now, chunk(2)),
             Put::Stored,
-            "takes no more"
+            "replacing a unit needs no extra space"
         );
         assert_eq!(store.usage().used, store.limits().capacity);
         assert!(store.get(chunk(1), 0).is_some());
     }
 
     #[test]
-    fn dead_chunks_make_room_oldest_first_and_only_as_many_as_needed() {
+    fn oldest_dead_chunks_are_freed_as_needed() {
         let (mut store, now) = (room_for(3), Instant::now());
         for sequence in 1..=3 {
             complete_one(&mut store, now, chunk(sequence));
@@ -719,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_chunks_stay_when_they_would_not_make_enough_room() {
+    fn dead_chunks_stay_if_freeing_them_is_not_enough() {
         let (mut store, now) = (room_for(2), Instant::now());
         complete_one(&mut store, now, chunk(1));
         complete_one(&mut store, now, chunk(2));
@@ -730,7 +735,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_and_freeing_the_unknown_changes_nothing() {
+    fn delete_and_free_ignore_unknown_chunks() {
         let mut store = room_for(1);
         store.delete(Instant::now(), chunk(1));
         store.free(chunk(1));
@@ -738,7 +743,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_chunk_that_is_deleted_is_gone() {
+    fn delete_frees_a_pending_chunk() {
         let (mut store, now) = (room_for(1), Instant::now());
         put_one(&mut store, now, chunk(1));
         store.delete(now, chunk(1));
@@ -747,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_chunk_is_abandoned_a_timeout_after_its_last_unit() {
+    fn pending_timeout_counts_from_the_last_unit() {
         let (mut store, start) = (room_for(4), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         put_one(&mut store, at(0), chunk(1));
@@ -764,7 +769,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_chunk_is_freed_a_timeout_after_its_death_and_a_complete_one_never() {
+    fn dead_chunks_expire_and_complete_ones_do_not() {
         let (mut store, start) = (room_for(2), Instant::now());
         complete_one(&mut store, start, chunk(1));
         complete_one(&mut store, start, chunk(2));
@@ -786,7 +791,7 @@ mod tests {
     }
 
     #[test]
-    fn units_beyond_the_greatest_number_are_refused() {
+    fn unit_numbers_beyond_the_limit_are_rejected() {
         let (mut store, now) = (room_for(2), Instant::now());
         let mut put = |number| store.put(now, chunk(1), number, bytes(1), 0);
         assert_eq!(put(MAX_UNITS), Put::Full);
@@ -795,7 +800,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_vacant_when_only_dead_chunks_are_left() {
+    fn store_with_only_dead_chunks_is_vacant() {
         let (mut store, now) = (room_for(2), Instant::now());
         assert!(store.is_vacant());
         put_one(&mut store, now, chunk(1));
@@ -807,7 +812,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_changes_of_its_expiry_the_latest_counts() {
+    fn latest_expiry_change_wins() {
         let (mut store, now) = (room_for(2), Instant::now());
         let change = |sequence, at_ms| Expiry { sequence, at_ms };
         put_one(&mut store, now, chunk(1));
@@ -816,38 +821,38 @@ mod tests {
         assert!(store.set_expiry(chunk(1), change(2, 7)));
         assert!(store.set_expiry(chunk(1), change(1, 5)));
         let page = store.inventory(None).into_bytes();
-        let told = infinicache_wire::inventory::read_page(page).unwrap();
-        assert_eq!(told[0].expiry, change(2, 7));
+        let entries = infinicache_wire::inventory::read_page(page).unwrap();
+        assert_eq!(entries[0].expiry, change(2, 7));
         store.delete(now, chunk(1));
         assert!(!store.set_expiry(chunk(1), change(3, 9)), "dead");
     }
 
     #[test]
-    fn an_inventory_tells_complete_chunks_in_pages_until_an_empty_one() {
+    fn inventory_pages_list_all_complete_chunks() {
         const CHUNKS: u64 = 10_000;
         let (mut store, now) = (store(1 << 30), Instant::now());
         for sequence in (0..CHUNKS).rev() {
             complete_one(&mut store, now, chunk(sequence));
         }
         put_one(&mut store, now, chunk(CHUNKS));
-        let (mut told, mut pages, mut after) = (Vec::new(), 0, None);
+        let (mut listed, mut pages, mut after) = (Vec::new(), 0, None);
         loop {
             let page = store.inventory(after).into_bytes();
             let entries = infinicache_wire::inventory::read_page(page).unwrap();
             let Some(last) = entries.last() else { break };
             after = Some(last.chunk);
-            told.extend(entries.into_iter().map(|entry| entry.chunk));
+            listed.extend(entries.into_iter().map(|entry| entry.chunk));
             pages += 1;
-            // One that goes in between is left out.
+            // A chunk that is freed between pages is omitted.
             store.free(chunk(CHUNKS - 1));
         }
         let expected: Vec<ChunkId> = (0..CHUNKS - 1).map(chunk).collect();
-        assert!(told == expected, "{} told", told.len());
+        assert!(listed == expected, "{} listed", listed.len());
         assert!(pages > 1);
     }
 
     #[test]
-    fn the_table_gives_its_memory_back() {
+    fn table_shrinks_when_mostly_empty() {
         let (mut store, now) = (store(1 << 30), Instant::now());
         for sequence in 0..20_000 {
             store.finish(chunk(sequence), 0, Bytes::new());

@@ -1,9 +1,8 @@
-//! The sockets around the decisions of a [`Session`]: dials, serves, redials.
+//! Drives a [`Session`] with real sockets: connects to the proxy, serves it, and reconnects.
 //!
-//! At any time there is at most one attempt to reach a proxy and at most one
-//! link. Both are futures of this one task, so that dropping one ends it
-//! before anything else happens: no request of an old link is served after a
-//! new one has been welcomed.
+//! There is at most one connection attempt and one link at a time. Both are futures within a single
+//! task, so dropping one stops it before anything else runs. As a result, no request from an old
+//! link is served after a new one has been welcomed.
 
 use std::{
     error::Error,
@@ -29,28 +28,28 @@ use crate::{
     transfer::Transfers,
 };
 
-/// What the wake endpoint and the supervisor share.
+/// The owner of the node's link to the proxy. Shared with the wake endpoint.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     pub(crate) instance: Arc<Instance>,
     pub(crate) transfers: Arc<Transfers>,
-    /// Where other nodes reach this one.
+    /// The address of the direct listener.
     direct: Option<SocketAddr>,
     session: Mutex<Session>,
     woken: Notify,
-    /// Whether there is a link to a proxy.
+    /// True while there is a link to a proxy.
     linked: watch::Sender<bool>,
 }
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// An attempt to reach the proxy of a wake.
+/// An attempt to connect to the proxy that sent a wake.
 struct Attempt {
     wake: Wake,
     dial: Task<Result<Dialled, DialError>>,
 }
 
-/// A link, until it is over.
+/// A future that serves a link until it closes.
 type Serving = Task<Result<(), LinkError>>;
 
 impl Supervisor {
@@ -65,16 +64,17 @@ impl Supervisor {
         }
     }
 
-    /// Whether there is a link to a proxy, now and later.
+    /// Returns a receiver that tracks whether there is a link to a proxy.
+    // RENAME links watch_linked
     pub(crate) fn links(&self) -> watch::Receiver<bool> {
         self.linked.subscribe()
     }
 
-    /// Takes a wake: whether its session is linked already, and what waits for its end.
+    /// Handles a wake. Returns whether its session is already linked, and a future for its end.
     ///
     /// # Errors
     ///
-    /// If it comes from a proxy that is fenced, or while another leads.
+    /// Fails if the sender is fenced, or if another proxy leads.
     pub(crate) fn wake(
         &self,
         wake: Wake,
@@ -90,14 +90,14 @@ impl Supervisor {
         Ok((linked, self.instance.clock.begin(&lifetimes)))
     }
 
-    /// Whether a wake would be followed; nothing changes.
+    /// Checks that no other leader would block `wake`, without changing any state.
     pub(crate) fn would_follow(&self, wake: &Wake) -> Result<(), FencedError> {
         let acceptor = self.instance.service.acceptor();
         self.session()
             .check_leader(wake.epoch, &acceptor, clock::now())
     }
 
-    /// Ends sessions in time, until the node is about to go.
+    /// Ends each session when it is due, until the node starts shutting down.
     pub(crate) async fn end_sessions(self: Arc<Self>) {
         let ended = || {
             self.instance.service.counters.ended_sessions.inc();
@@ -108,20 +108,21 @@ impl Supervisor {
             .await;
     }
 
-    /// Keeps the node linked to whom it was woken by, until it goes.
+    /// Keeps the node connected to the proxy that woke it, until the node exits.
+    // RENAME keep maintain_link
     pub(crate) async fn keep(self: Arc<Self>) {
         let mut attempt: Option<Attempt> = None;
         let mut link: Option<Serving> = None;
         loop {
             let next = self.next();
-            // An attempt goes on only while its wake is the one that is pursued.
+            // Cancel the attempt if its wake is no longer the one to dial.
             attempt = attempt.filter(|attempt| {
                 let dialled = next.as_ref().map(|(wake, _)| wake);
                 dialled == Some(&attempt.wake)
             });
             let due = next.as_ref().map(|&(_, due)| due);
             tokio::select! {
-                // A busy link never waits, so what comes seldom is looked at first.
+                // A busy link never yields, so check the rare events first.
                 biased;
                 () = self.instance.exit.now.cancelled(), if link.is_none() => return,
                 () = self.woken.notified() => {}
@@ -200,7 +201,8 @@ impl Supervisor {
         }
     }
 
-    /// Replaces the link, if the proxy that welcomed the node may be followed.
+    /// Replaces the current link, if the node may follow the proxy that welcomed it.
+    // RENAME welcomed on_welcome
     fn welcomed(self: &Arc<Self>, dialled: Dialled, link: &mut Option<Serving>) {
         let Dialled {
             stream,
@@ -216,13 +218,13 @@ impl Supervisor {
         };
         let wake = match outcome {
             Ok(wake) => wake,
-            Err(disobeyed) => return self.failed(&disobeyed),
+            Err(fenced) => return self.failed(&fenced),
         };
         let Some(Wake { proxy, session, .. }) = wake else {
             return;
         };
 
-        // A proxy that welcomes the node relies on it from then on.
+        // The welcome grants a lease, which the proxy relies on from now on.
         let lease = Duration::from_millis(welcome.lease_ms.into());
         let service = &self.instance.service;
         service
@@ -235,7 +237,7 @@ impl Supervisor {
             0
         };
         if welcome.epoch > before {
-            // It counts its commits anew.
+            // A new leader restarts its commit counter.
             self.instance.service.removed.store(0, Relaxed);
         }
         if welcome.fresh {
@@ -253,7 +255,7 @@ impl Supervisor {
             epoch = welcome.epoch,
             replaced,
             dropped_bytes,
-            "linked"
+            "connected to proxy"
         );
 
         let supervisor = Arc::clone(self);
@@ -266,17 +268,22 @@ impl Supervisor {
         self.linked.send_replace(true);
     }
 
+    // RENAME failed on_failure
     fn failed(&self, error: &(dyn Error + 'static)) {
         if self.session().failed(clock::now(), random()) {
             self.instance.service.counters.redials.inc();
-            warn!(error, "proxy not reached, will be dialled again");
+            warn!(error, "failed to connect to proxy; retrying");
         } else {
-            warn!(error, "proxy not reached, given up until the next wake");
+            warn!(
+                error,
+                "failed to connect to proxy; giving up until the next wake"
+            );
         }
     }
 
+    // RENAME lost on_link_lost
     fn lost(&self, error: &(dyn Error + 'static)) {
-        warn!(error, "link lost");
+        warn!(error, "lost connection to proxy");
         self.linked.send_replace(false);
         self.instance.service.counters.lost_links.inc();
         self.instance.service.counters.redials.inc();
@@ -284,10 +291,11 @@ impl Supervisor {
     }
 
     fn session(&self) -> MutexGuard<'_, Session> {
-        self.session.lock().expect("the session does not panic")
+        self.session.lock().expect("session lock is poisoned")
     }
 }
 
+// RENAME maybe await_or_pending
 async fn maybe<T>(task: Option<&mut Task<T>>) -> T {
     match task {
         Some(task) => task.await,
@@ -295,6 +303,7 @@ async fn maybe<T>(task: Option<&mut Task<T>>) -> T {
     }
 }
 
+// RENAME until sleep_or_pending
 async fn until(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due.into()).await,
@@ -302,7 +311,7 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// A random number; without a source of them, back-offs are merely not spread.
+/// Returns a random number for jitter. Falls back to 0, which only disables the jitter.
 fn random() -> u64 {
     random::u64().unwrap_or(0)
 }

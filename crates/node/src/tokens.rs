@@ -1,4 +1,4 @@
-//! What a client has shown that it may do, over one link.
+//! The access tokens that a client has presented on one link.
 
 use infinicache_host::{clock, hash::HashMap};
 use infinicache_wire::{
@@ -8,23 +8,25 @@ use infinicache_wire::{
 
 use crate::instance::Identity;
 
-/// Tokens that are remembered. A client that shows more begins anew.
+/// Maximum number of tokens per link. If this many are unexpired, all are forgotten.
+// RENAME MOST MAX_TOKENS
 const MOST: usize = 4096;
 
-/// The tokens of one link: until when each is good, in milliseconds since 1970.
+/// The tokens of one link, each with its expiry time in Unix milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens(HashMap<(WriteId, Permission), u64>);
 
 impl Tokens {
-    /// Takes note of a token.
+    /// Validates the token in `frame` and records it.
     ///
     /// # Errors
     ///
-    /// If the frame is none, or it is no good: then the link is of no use.
-    pub(crate) fn show(&mut self, frame: &Frame, to: &Identity) -> Result<(), FrameError> {
+    /// Fails if the frame is not a valid token. The caller must then close the link.
+    // RENAME show add
+    pub(crate) fn show(&mut self, frame: &Frame, identity: &Identity) -> Result<(), FrameError> {
         let token = Token::from_frame(frame)?;
         let now_ms = clock::unix_ms();
-        if !token.is_good(&to.secret, to.instance, now_ms) {
+        if !token.is_good(&identity.secret, identity.instance, now_ms) {
             return Err(FrameError::Malformed(Kind::Token));
         }
         if self.0.len() >= MOST {
@@ -37,7 +39,8 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether one of them covers a request.
+    /// Returns whether an unexpired token permits `request`.
+    // RENAME allow allows
     pub(crate) fn allow(&self, request: &Request) -> bool {
         let until_ms = Permission::needed(request).and_then(|needed| self.0.get(&needed));
         until_ms.is_some_and(|until_ms| clock::unix_ms() < *until_ms)
@@ -88,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_a_token_for_is_allowed_and_nothing_else() {
+    fn only_requests_with_a_token_are_allowed() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
         assert!(!tokens.allow(&get(1)));
         tokens
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_the_past_or_for_another_instance_is_refused() {
+    fn expired_or_foreign_token_is_rejected() {
         let mut tokens = Tokens::default();
         let old = token(1, Permission::Get, clock::unix_ms());
         assert!(tokens.show(&old, &identity()).is_err());
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_take_bounded_memory() {
+    fn token_count_is_bounded() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
         for sequence in 0..=MOST as u64 {
             tokens

@@ -1,12 +1,10 @@
-//! Transfers: chunks on their way to another node.
+//! Copies chunks to other nodes.
 //!
-//! There is one for each node that something goes to: a task with a connection
-//! that stays open for a while. It puts the units of one chunk after the other,
-//! with a bounded window of them unacknowledged, across chunks, so that many
-//! small ones take hardly longer than one large one. Payload is referred to where
-//! the store holds it, and never copied. A caller that wants a chunk moved waits
-//! until the other node has acknowledged every unit, or their time is over: then
-//! the rest is not sent.
+//! Each destination has one task, whose connection stays open until it has been idle for a while.
+//! The task sends chunks one after another, with a bounded window of unacknowledged units that spans
+//! chunks, so many small chunks take barely longer than one large one. Payloads are shared with the
+//! store rather than copied. A caller waits until the destination has acknowledged every unit or the
+//! deadline passes, after which the remaining units are not sent.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
@@ -33,42 +31,42 @@ use crate::{
     spill,
 };
 
-/// Bytes that may be unacknowledged by one node: 8 units.
+/// Maximum unacknowledged bytes per destination: 8 full units.
 const WINDOW_BYTES: usize = 8 * MAX_PAYLOAD;
 
-/// Units that may be.
+/// Maximum unacknowledged units per destination.
 const WINDOW_UNITS: usize = 256;
 
-/// Chunks that may wait for one transfer task.
+/// Maximum number of chunks queued for one transfer task.
 const QUEUE: usize = 256;
 
-/// Nodes that chunks may be on their way to at once.
+/// Maximum number of concurrent destinations.
 const MAX_TRANSFERS: usize = 64;
 
-/// How long a transfer task without work stays, and how long one waits for the other side to move.
+/// How long a transfer task waits for new work, or for the destination to make progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// All transfer tasks, by whom they go to.
+/// The node's transfer tasks.
 #[derive(Debug)]
 pub(crate) struct Transfers {
-    /// Whose chunks they carry.
+    /// The instance whose chunks are copied.
     from: Arc<Instance>,
-    /// For each proxy that has ordered some, by epoch: the other side goes by that.
+    /// Tasks by destination and leader epoch. The destination ties each connection to one epoch.
     running: Mutex<HashMap<(InstanceId, u64), mpsc::Sender<TransferJob>>>,
 }
 
-/// A chunk that is to be put elsewhere.
+/// A request to copy one chunk.
 #[derive(Debug)]
 struct TransferJob {
     chunk: ChunkId,
     units: u32,
     longest: u32,
-    /// Closed once the caller waits no more.
+    /// Closed once the caller stops waiting.
     done: oneshot::Sender<Reply>,
 }
 
 impl Transfers {
-    /// None yet.
+    /// Creates an empty set of transfers.
     pub(crate) fn new(from: Arc<Instance>) -> Self {
         Self {
             from,
@@ -76,7 +74,7 @@ impl Transfers {
         }
     }
 
-    /// Puts a complete chunk on another node; what became of it.
+    /// Copies a complete chunk to another node, and returns the reply for the proxy.
     pub(crate) async fn copy(self: Arc<Self>, chunk: ChunkId, units: u32, target: Target) -> Reply {
         if !self.from.service.is_whole(chunk, units) {
             return Reply::NotFound;
@@ -101,7 +99,7 @@ impl Transfers {
         timeout(deadline, asking).await.unwrap_or(Reply::Late)
     }
 
-    /// The transfer task to a node; a new one if there is none.
+    /// Returns the queue of the task for `target`, starting one if needed. `None` if at the limit.
     fn transfer(self: &Arc<Self>, target: Target) -> Option<mpsc::Sender<TransferJob>> {
         let epoch = self.from.service.acceptor().epoch();
         let route = (target.instance, epoch);
@@ -126,20 +124,23 @@ impl Transfers {
         Some(sender)
     }
 
+    // RENAME go run
     async fn go(&self, target: Target, epoch: u64, jobs: mpsc::Receiver<TransferJob>) {
         let (address, instance) = (&target.address, target.instance);
         let dialling = self.dial_node(address, instance, epoch);
         let dialling = timeout(HANDSHAKE_DEADLINE, dialling).await;
         let (stream, decoder) = match dialling.unwrap_or(Err(HandshakeError::Late)) {
             Ok(dialled) => dialled,
-            // Callers that wait learn it from the end of the queue.
-            Err(error) => return warn!(address, %instance, %error, "node not reached"),
+            // Dropping the queue fails the waiting callers.
+            Err(error) => {
+                return warn!(address, %instance, %error, "failed to connect to destination node");
+            }
         };
         match TransferTask::new(&self.from, jobs)
             .go(stream, decoder)
             .await
         {
-            Ok(()) => debug!(address, %instance, "transfer is idle and ends"),
+            Ok(()) => debug!(address, %instance, "closed idle transfer connection"),
             Err(error) => warn!(address, %instance, %error, "transfer failed"),
         }
     }
@@ -161,16 +162,18 @@ impl Transfers {
     }
 }
 
-/// The work of one transfer task.
+/// The state of one transfer task.
 struct TransferTask<'a> {
     from: &'a Arc<Instance>,
     jobs: mpsc::Receiver<TransferJob>,
-    /// By number: chunks that are not acknowledged to their last unit.
+    /// Chunks that are not fully acknowledged, by transfer number.
     transfers_by_number: HashMap<u64, ChunkTransfer>,
-    /// Those of which not every unit has been sent, in the order of their arrival.
+    /// Numbers of the transfers that have unsent units, in arrival order.
     unsent: VecDeque<u64>,
-    /// By request: which order each unit belongs to that is not acknowledged, and its length.
+    /// The transfer number and length of each unacknowledged unit, by request ID.
+    // RENAME flying in_flight
     flying: HashMap<u32, (u64, usize)>,
+    // RENAME flying_bytes in_flight_bytes
     flying_bytes: usize,
     outbox: Outbox,
     last_transfer: u64,
@@ -202,7 +205,8 @@ impl<'a> TransferTask<'a> {
         }
     }
 
-    /// Works until there is nothing to do for a while.
+    /// Runs transfers until the task has been idle for [`IDLE_TIMEOUT`].
+    // RENAME go run
     async fn go(mut self, stream: Stream, mut decoder: Decoder) -> Result<(), HandshakeError> {
         let (mut reader, mut writer) = stream.into_split();
         let mut due = Instant::now() + IDLE_TIMEOUT;
@@ -240,14 +244,16 @@ impl<'a> TransferTask<'a> {
         }
     }
 
+    // RENAME take enqueue
     fn take(&mut self, job: TransferJob) {
         self.last_transfer += 1;
-        let order = ChunkTransfer {
+        let transfer = ChunkTransfer {
             job,
             sent: 0,
             acknowledged: 0,
         };
-        self.transfers_by_number.insert(self.last_transfer, order);
+        self.transfers_by_number
+            .insert(self.last_transfer, transfer);
         self.unsent.push_back(self.last_transfer);
     }
 
@@ -257,29 +263,29 @@ impl<'a> TransferTask<'a> {
             && self.flying.len() < WINDOW_UNITS
             && let Some(number) = self.unsent.front().copied()
         {
-            let Some(order) = self.transfers_by_number.get_mut(&number) else {
+            let Some(transfer) = self.transfers_by_number.get_mut(&number) else {
                 self.unsent.pop_front();
                 continue;
             };
-            let (chunk, unit) = (order.job.chunk, order.sent);
-            if order.job.done.is_closed() {
+            let (chunk, unit) = (transfer.job.chunk, transfer.sent);
+            if transfer.job.done.is_closed() {
                 self.end(number, Reply::Late);
                 continue;
             }
-            if unit == order.job.units {
+            if unit == transfer.job.units {
                 self.unsent.pop_front();
-                if order.acknowledged == unit {
+                if transfer.acknowledged == unit {
                     self.end(number, Reply::DONE);
                 }
                 continue;
             }
             let held = spill::read(self.from, chunk, unit).await;
-            let held = held.filter(|held| held.bytes.len() <= order.job.longest as usize);
+            let held = held.filter(|held| held.bytes.len() <= transfer.job.longest as usize);
             let Some(held) = held else {
                 self.end(number, Reply::NotFound);
                 continue;
             };
-            order.sent += 1;
+            transfer.sent += 1;
             self.last_request = self.last_request.wrapping_add(1);
             let length = held.bytes.len();
             self.flying.insert(self.last_request, (number, length));
@@ -295,28 +301,29 @@ impl<'a> TransferTask<'a> {
         }
     }
 
+    // RENAME answered on_reply
     fn answered(&mut self, request: u32, reply: Reply) {
         let Some((number, length)) = self.flying.remove(&request) else {
             return;
         };
         self.flying_bytes -= length;
-        let Some(order) = self.transfers_by_number.get_mut(&number) else {
+        let Some(transfer) = self.transfers_by_number.get_mut(&number) else {
             return;
         };
         if !matches!(reply, Reply::Done { .. }) {
             return self.end(number, reply);
         }
-        order.acknowledged += 1;
+        transfer.acknowledged += 1;
         self.from.service.counters.bytes_out.inc_by(length as u64);
-        if order.acknowledged == order.job.units {
+        if transfer.acknowledged == transfer.job.units {
             self.end(number, Reply::DONE);
         }
     }
 
     fn end(&mut self, number: u64, reply: Reply) {
-        if let Some(order) = self.transfers_by_number.remove(&number) {
-            // The caller may have left.
-            let _ = order.job.done.send(reply);
+        if let Some(transfer) = self.transfers_by_number.remove(&number) {
+            // The caller may have timed out.
+            let _ = transfer.job.done.send(reply);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Units between nodes, and between clients and nodes, without the proxy in between.
+//! Tests direct transfers between nodes, and between clients and nodes.
 
 mod support;
 
@@ -27,7 +27,7 @@ fn copy(sequence: u64, units: u32, to: &Link) -> Request {
     }
 }
 
-/// Stores a complete chunk of units of 50,000 bytes.
+/// Stores a complete chunk whose units have 50,000 bytes each.
 async fn store(link: &mut Link, sequence: u64, units: u32) {
     for unit in 0..units {
         assert_eq!(link.ask(put(sequence, unit, 50_000)).await, Reply::DONE);
@@ -36,7 +36,7 @@ async fn store(link: &mut Link, sequence: u64, units: u32) {
 }
 
 #[tokio::test]
-async fn a_copied_chunk_is_whole_and_pending_on_the_other_node() {
+async fn copied_chunk_is_pending_on_the_destination() {
     let (source, target) = (TestNode::start(&[]).await, TestNode::start(&[]).await);
     let ((_one, mut from), (_other, mut to)) = (source.linked().await, target.linked().await);
     store(&mut from, 1, 30).await;
@@ -53,7 +53,7 @@ async fn a_copied_chunk_is_whole_and_pending_on_the_other_node() {
 }
 
 #[tokio::test]
-async fn many_chunks_are_copied_at_once() {
+async fn many_chunks_are_copied_concurrently() {
     let (source, target) = (TestNode::start(&[]).await, TestNode::start(&[]).await);
     let ((_one, mut from), (_other, mut to)) = (source.linked().await, target.linked().await);
     for sequence in 1..=100 {
@@ -68,7 +68,7 @@ async fn many_chunks_are_copied_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_says_why_it_did_not_copy_a_chunk() {
+async fn failed_copy_reports_the_reason() {
     let (source, target) = (
         TestNode::start(&[]).await,
         TestNode::start(&["--memory=1MiB"]).await,
@@ -96,7 +96,7 @@ async fn a_node_says_why_it_did_not_copy_a_chunk() {
 }
 
 #[tokio::test]
-async fn a_target_that_takes_nothing_is_waited_for_no_longer_than_was_said() {
+async fn copy_to_unresponsive_node_times_out() {
     let source = TestNode::start(&[]).await;
     let (_proxy, mut from) = source.linked().await;
     store(&mut from, 1, 1).await;
@@ -115,13 +115,13 @@ async fn a_target_that_takes_nothing_is_waited_for_no_longer_than_was_said() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_direct_port_says_so() {
+async fn disabled_direct_port_is_not_advertised() {
     let node = TestNode::start(&["--direct-port=off"]).await;
     let (_proxy, link) = node.linked().await;
     assert_eq!(link.hello.direct, "");
 }
 
-/// A direct link by hand, sealed with `secret`.
+/// Opens a direct link as another node would, authenticating with the secret `with`.
 async fn dial(link: &Link, with: &Secret) -> (TcpStream, Decoder) {
     let mut stream = TcpStream::connect(&link.hello.direct).await.unwrap();
     let mut decoder = Decoder::new();
@@ -129,7 +129,9 @@ async fn dial(link: &Link, with: &Secret) -> (TcpStream, Decoder) {
     send(&mut stream, call.to_frame()).await;
     let answer = next(&mut stream, &mut decoder).await.expect("an answer");
     let answer = DirectAnswer::from_frame(&answer).unwrap();
-    let mut seal = call.seal(&answer, &secret()).expect("a genuine answer");
+    let mut seal = call
+        .seal(&answer, &secret())
+        .expect("a correctly signed answer");
     if with.prove("", &[]) != secret().prove("", &[]) {
         seal.proof = with.prove("direct seal", &[]);
     }
@@ -165,7 +167,7 @@ async fn ask(stream: &mut TcpStream, decoder: &mut Decoder, request: Request) ->
 }
 
 #[tokio::test]
-async fn over_a_direct_link_units_move_and_nothing_is_decided() {
+async fn peer_may_only_put_and_get_units() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;
@@ -197,7 +199,7 @@ async fn over_a_direct_link_units_move_and_nothing_is_decided() {
 }
 
 #[tokio::test]
-async fn a_caller_without_the_secret_gets_nothing() {
+async fn peer_without_the_secret_is_disconnected() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;
@@ -212,12 +214,12 @@ async fn a_caller_without_the_secret_gets_nothing() {
     );
     let mut outbox = Outbox::new();
     outbox.push(flood);
-    // It may be closed before all of it is written.
+    // The node may close the connection before all of it is written.
     let _ = soon(stream.write_all_buf(&mut outbox)).await;
     assert_eq!(next(&mut stream, &mut Decoder::new()).await, None);
 }
 
-/// A client's link, with a token for one write.
+/// Opens a client link with a token for one write.
 async fn client(
     link: &Link,
     sequence: u64,
@@ -236,7 +238,7 @@ fn token(link: &Link, sequence: u64, right: Permission, with: &Secret) -> Token 
 }
 
 #[tokio::test]
-async fn a_client_exchanges_the_units_that_it_has_tokens_for() {
+async fn client_may_access_only_units_it_has_tokens_for() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;
@@ -257,11 +259,11 @@ async fn a_client_exchanges_the_units_that_it_has_tokens_for() {
     assert_eq!(stored, Some(Reply::DONE));
     assert_eq!(link.ask(finish(2, 1)).await, Reply::DONE);
     let decided = ask(&mut stream, &mut decoder, finish(2, 1)).await;
-    assert_eq!(decided, None, "what exists is not a client's to decide");
+    assert_eq!(decided, None, "a client must not finish a chunk");
 }
 
 #[tokio::test]
-async fn a_client_s_unit_that_comes_after_its_chunk_was_freed_is_not_kept() {
+async fn late_client_unit_for_freed_chunk_is_rejected() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
@@ -275,13 +277,13 @@ async fn a_client_s_unit_that_comes_after_its_chunk_was_freed_is_not_kept() {
     let late = ask(&mut stream, &mut decoder, put(1, 1, 1000)).await;
     assert_eq!(late, Some(Reply::Conflict));
     assert_eq!(link.report().await.used_bytes, 0);
-    // What the proxy sends after it has freed the chunk is meant.
+    // The proxy's requests are ordered, so it may rewrite a chunk that it has freed.
     assert_eq!(link.ask(put(1, 0, 1000)).await, Reply::DONE);
     assert_eq!(link.ask(finish(1, 1)).await, Reply::DONE);
 }
 
 #[tokio::test]
-async fn what_a_client_puts_for_an_earlier_proxy_counts_as_dead() {
+async fn client_write_for_previous_leader_counts_as_dead() {
     let node = TestNode::start(&[]).await;
     let (mut proxy, link) = node.linked().await;
     let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
@@ -299,14 +301,14 @@ async fn what_a_client_puts_for_an_earlier_proxy_counts_as_dead() {
 }
 
 #[tokio::test]
-async fn a_client_whose_token_is_no_good_gets_nothing() {
+async fn client_with_invalid_token_is_disconnected() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1, 1).await;
     let stranger = Secret::new(b"a secret of somebody else").unwrap();
     let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &stranger).await;
     assert_eq!(next(&mut stream, &mut decoder).await, None);
-    // One more that is no good ends a link that has been used.
+    // An invalid token also closes an established link.
     let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &secret()).await;
     let given = ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await;
     assert_eq!(given, Some(held(1, 0, 50_000)));

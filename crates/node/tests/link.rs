@@ -1,4 +1,4 @@
-//! A node and a proxy that is a test, over real sockets.
+//! Tests a node against a fake proxy over real sockets.
 
 mod support;
 
@@ -18,13 +18,14 @@ async fn store(link: &mut Link, sequence: u64) {
     assert_eq!(link.ask(finish(sequence, 1)).await, Reply::DONE);
 }
 
-/// Whether that chunk is there.
+/// Returns whether the node has the chunk written by `store`.
+// RENAME is_there has_chunk
 async fn is_there(link: &mut Link, sequence: u64) -> bool {
     link.ask(get(sequence, 0, 1000)).await == held(sequence, 0, 1000)
 }
 
 #[tokio::test]
-async fn units_of_every_length_come_back_bit_for_bit() {
+async fn units_of_every_length_round_trip() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     for (unit, length) in (0..).zip(LENGTHS) {
@@ -56,7 +57,7 @@ async fn units_of_every_length_come_back_bit_for_bit() {
 }
 
 #[tokio::test]
-async fn small_units_do_not_hold_on_to_the_buffer_they_came_in() {
+async fn small_units_release_the_read_buffer() {
     let node = TestNode::start(&["--memory=1MiB"]).await;
     let (_proxy, mut link) = node.linked().await;
     let puts = (0..).map(|unit| put(1, unit, 10)).take(2000).collect();
@@ -71,7 +72,7 @@ async fn small_units_do_not_hold_on_to_the_buffer_they_came_in() {
 }
 
 #[tokio::test]
-async fn a_full_node_refuses_units_and_keeps_what_it_has() {
+async fn full_node_rejects_puts_and_keeps_its_chunks() {
     let node = TestNode::start(&["--memory=600KiB"]).await;
     let (_proxy, mut link) = node.linked().await;
     for unit in 0..2 {
@@ -89,7 +90,7 @@ async fn a_full_node_refuses_units_and_keeps_what_it_has() {
 }
 
 #[tokio::test]
-async fn a_free_without_an_id_is_done_before_the_next_and_gets_no_reply() {
+async fn piggybacked_free_runs_in_order_without_a_reply() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -101,7 +102,7 @@ async fn a_free_without_an_id_is_done_before_the_next_and_gets_no_reply() {
 }
 
 #[tokio::test]
-async fn many_requests_under_way_are_all_answered() {
+async fn pipelined_requests_all_get_replies() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     let mut requests = Vec::new();
@@ -117,13 +118,13 @@ async fn many_requests_under_way_are_all_answered() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_reads_late_gets_every_reply() {
+async fn slow_reader_gets_every_reply() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     for unit in 0..16 {
         link.ask(put(1, unit, MAX_PAYLOAD)).await;
     }
-    // 250 MiB of replies, far more than may wait in the node and in the kernel.
+    // 250 MiB of replies, far more than the node and the kernel can buffer.
     let gets = (0..1000).map(|n| get(1, n % 16, MAX_PAYLOAD)).collect();
     for (n, reply) in (0..).zip(link.ask_all(gets).await) {
         assert!(reply == held(1, n % 16, MAX_PAYLOAD), "reply {n}");
@@ -131,7 +132,7 @@ async fn a_proxy_that_reads_late_gets_every_reply() {
 }
 
 #[tokio::test]
-async fn frames_that_come_in_pieces_are_put_together() {
+async fn fragmented_frames_are_reassembled() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     let Request::Put { bytes, .. } = put(1, 0, 20_000) else {
@@ -149,7 +150,7 @@ async fn frames_that_come_in_pieces_are_put_together() {
 }
 
 #[tokio::test]
-async fn requests_right_behind_the_welcome_are_answered() {
+async fn request_sent_with_the_welcome_is_served() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     node.wake(&proxy.wake("s1")).await;
@@ -172,7 +173,7 @@ async fn requests_right_behind_the_welcome_are_answered() {
 }
 
 #[tokio::test]
-async fn what_is_no_request_closes_the_link_and_costs_no_chunk() {
+async fn invalid_frame_closes_link_but_keeps_chunks() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -185,14 +186,14 @@ async fn what_is_no_request_closes_the_link_and_costs_no_chunk() {
     assert!(link.hello.used > 1000);
     let reply = Frame::new(Header::of(Kind::Reply), Bytes::new());
     link.send_frame(reply).await;
-    assert!(link.closes().await, "a reply to nothing");
+    assert!(link.closes().await, "an unsolicited reply");
 
     let mut link = proxy.accept(false).await;
     assert!(is_there(&mut link, 1).await);
 }
 
 #[tokio::test]
-async fn a_lost_link_is_redialled_and_every_chunk_is_still_there() {
+async fn node_reconnects_and_keeps_its_chunks() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -204,11 +205,11 @@ async fn a_lost_link_is_redialled_and_every_chunk_is_still_there() {
     assert_eq!(link.hello.instance, instance);
     assert_eq!(link.hello.epoch, 1);
     assert!(is_there(&mut link, 1).await);
-    assert!(is_there(&mut link, 2).await, "pending ones as well");
+    assert!(is_there(&mut link, 2).await, "pending chunks are kept too");
 }
 
 #[tokio::test]
-async fn a_fresh_welcome_drops_every_chunk() {
+async fn fresh_welcome_drops_all_chunks() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -219,7 +220,7 @@ async fn a_fresh_welcome_drops_every_chunk() {
 }
 
 #[tokio::test]
-async fn a_new_session_replaces_the_link_once_it_is_welcomed() {
+async fn new_session_replaces_link_after_welcome() {
     let node = TestNode::start(&[]).await;
     let (_old, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -230,7 +231,7 @@ async fn a_new_session_replaces_the_link_once_it_is_welcomed() {
     assert_eq!(greeted.hello.session, "s2");
     assert!(
         is_there(&mut link, 1).await,
-        "the old link lives on meanwhile"
+        "the old link still works before the welcome"
     );
 
     let welcome = new.welcome(false).signed(&secret(), &greeted.hello);
@@ -240,7 +241,7 @@ async fn a_new_session_replaces_the_link_once_it_is_welcomed() {
 }
 
 #[tokio::test]
-async fn only_a_genuine_welcome_of_our_protocol_is_followed() {
+async fn forged_or_incompatible_welcome_is_rejected() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     store(&mut link, 1).await;
@@ -270,7 +271,7 @@ async fn only_a_genuine_welcome_of_our_protocol_is_followed() {
 }
 
 #[tokio::test]
-async fn a_node_tells_a_proxy_the_highest_epoch_that_it_has_followed() {
+async fn hello_reports_the_highest_epoch() {
     let node = TestNode::start(&[]).await;
     let mut proxy = Proxy::bind().await;
     proxy.epoch = 7;
@@ -286,7 +287,7 @@ async fn a_node_tells_a_proxy_the_highest_epoch_that_it_has_followed() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_comes_up_late_is_reached() {
+async fn node_retries_until_the_proxy_listens() {
     let node = TestNode::start(&[]).await;
     let absent = Proxy::bind().await;
     let wake = absent.wake("s1");

@@ -1,4 +1,4 @@
-//! Sessions that end, in both modes: wakes answered at once, and held open.
+//! Tests how sessions end, with both immediate and held wake responses.
 
 mod support;
 
@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-/// A session that ends 100 ms before the end of each half second, and after 5 s at the latest.
+/// Limits with 500 ms cycles, a 100 ms guard and a maximum of 5 s.
 const SHORT: Lifetimes = Lifetimes {
     held: false,
     cycle_ms: 500,
@@ -30,7 +30,7 @@ const HELD: Lifetimes = Lifetimes {
     ..SHORT
 };
 
-/// Of a session that nothing ends within a test.
+/// Limits for a session that outlasts any test.
 const LONG: Lifetimes = Lifetimes {
     held: true,
     cycle_ms: 0,
@@ -48,11 +48,11 @@ fn wake(proxy: &Proxy, session: &str, lifetimes: Lifetimes) -> Wake {
 }
 
 async fn says_session_over(link: &mut Link) -> bool {
-    let frame = link.frame().await.expect("a goodbye");
+    let frame = link.frame().await.expect("a Bye frame");
     ByeReason::from_frame(&frame) == Some(ByeReason::SessionOver)
 }
 
-/// A response that was held open, of which the head and the answer have been read.
+/// A held wake response whose headers and first line have been read.
 struct Response {
     stream: BufReader<TcpStream>,
     answer: WakeAnswer,
@@ -91,7 +91,7 @@ impl Response {
         .await
     }
 
-    /// Why it ended.
+    /// Waits for the response to end, and returns the reason.
     async fn ended(mut self) -> String {
         soon(async {
             let last = chunk(&mut self.stream).await.expect("a last line");
@@ -117,7 +117,7 @@ async fn chunk(stream: &mut BufReader<TcpStream>) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_session_without_traffic_ends_with_a_goodbye_and_costs_no_chunk() {
+async fn idle_session_ends_with_bye_and_keeps_chunks() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let before = Instant::now();
@@ -129,23 +129,26 @@ async fn a_session_without_traffic_ends_with_a_goodbye_and_costs_no_chunk() {
     assert!(before.elapsed() >= Duration::from_millis(400));
 
     assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
-    assert_eq!(link.report().await.chunks, 1, "the link lives on");
+    assert_eq!(link.report().await.chunks, 1, "the link stays open");
     assert_eq!(http(node.address, "GET", "/readyz", b"").await.0, 200);
 
     let (status, body) = node.wake(&wake(&proxy, "s1", SHORT)).await;
     assert_eq!(status, 200);
     assert!(body.contains("\"linked\":true"), "{body}");
-    assert!(says_session_over(&mut link).await, "a session of its own");
+    assert!(
+        says_session_over(&mut link).await,
+        "the wake starts a new session"
+    );
     assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
 }
 
 #[tokio::test]
-async fn traffic_keeps_a_session_from_ending_and_pings_do_not() {
+async fn requests_extend_a_session_but_pings_do_not() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     node.wake(&wake(&proxy, "s1", SHORT)).await;
     let mut link = proxy.accept(true).await;
-    // Served every 100 ms, it is never without a reason to go on; `ask` fails on a goodbye.
+    // A request every 100 ms keeps the session alive. `ask` panics if it receives a `Bye`.
     let until = Instant::now() + Duration::from_millis(1500);
     while Instant::now() < until {
         assert_eq!(link.ask(put(1, 0, 1000)).await, Reply::DONE);
@@ -164,13 +167,13 @@ async fn traffic_keeps_a_session_from_ending_and_pings_do_not() {
             break;
         }
         pings += 1;
-        assert!(pings < 400, "pings keep a session from ending");
+        assert!(pings < 400, "pings kept the session alive");
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }
 
 #[tokio::test]
-async fn a_node_that_rests_says_so_again_over_a_new_link() {
+async fn idle_node_repeats_bye_on_a_new_link() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     node.wake(&wake(&proxy, "s1", SHORT)).await;
@@ -183,7 +186,7 @@ async fn a_node_that_rests_says_so_again_over_a_new_link() {
 }
 
 #[tokio::test]
-async fn a_wake_held_open_is_answered_at_once_and_ends_with_its_session() {
+async fn held_wake_responds_early_and_ends_with_session() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let before = Instant::now();
@@ -197,7 +200,7 @@ async fn a_wake_held_open_is_answered_at_once_and_ends_with_its_session() {
 }
 
 #[tokio::test]
-async fn a_later_wake_takes_over_the_session_of_one_held_open() {
+async fn later_wake_renews_a_held_session() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let first = Response::to(&node, &wake(&proxy, "s1", LONG)).await;
@@ -209,7 +212,7 @@ async fn a_later_wake_takes_over_the_session_of_one_held_open() {
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_ends_the_wake_that_it_holds_open() {
+async fn shutdown_ends_a_held_wake() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let response = Response::to(&node, &wake(&proxy, "s1", LONG)).await;
@@ -228,7 +231,7 @@ async fn a_node_that_shuts_down_ends_the_wake_that_it_holds_open() {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_when_the_caller_that_held_its_wake_open_leaves() {
+async fn session_outlives_a_dropped_wake_connection() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let response = Response::to(&node, &wake(&proxy, "s1", HELD)).await;
@@ -239,7 +242,7 @@ async fn a_session_goes_on_when_the_caller_that_held_its_wake_open_leaves() {
 }
 
 #[tokio::test]
-async fn while_replies_wait_to_be_written_a_session_does_not_end() {
+async fn session_does_not_end_while_replies_are_queued() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     let response = Response::to(&node, &wake(&proxy, "s1", HELD)).await;
@@ -247,11 +250,14 @@ async fn while_replies_wait_to_be_written_a_session_does_not_end() {
     for unit in 0..16 {
         link.ask(put(1, unit, 128 << 10)).await;
     }
-    // Far more replies than the kernel takes, and the proxy does not read them.
+    // Request far more than the kernel can buffer, and do not read the replies.
     link.send((0..200).map(|n| get(1, n % 16, 128 << 10))).await;
     let mut response = Box::pin(response.ended());
     let early = tokio::time::timeout(Duration::from_secs(2), &mut response).await;
-    assert!(early.is_err(), "it ended while it served");
+    assert!(
+        early.is_err(),
+        "the session ended with replies still queued"
+    );
     for _ in 0..200 {
         assert!(matches!(link.reply().await.1, Reply::Done { .. }));
     }

@@ -1,4 +1,4 @@
-//! What SIGTERM does.
+//! Tests draining after SIGTERM.
 
 mod support;
 
@@ -6,13 +6,13 @@ use infinicache_wire::{Reply, Request, wake_answer::WakeRefusalKind};
 use support::{TestNode, chunk, finish, get, held, http, is_bye, put, refusal, soon};
 
 #[tokio::test]
-async fn a_node_that_was_never_woken_goes_at_once() {
+async fn node_that_was_never_woken_exits_immediately() {
     let node = TestNode::start(&[]).await;
     soon(node.terminate()).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn an_empty_node_says_goodbye_and_goes() {
+async fn empty_node_sends_bye_and_exits() {
     let node = TestNode::start(&[]).await;
     let (_proxy, mut link) = node.linked().await;
     link.report().await;
@@ -23,7 +23,7 @@ async fn an_empty_node_says_goodbye_and_goes() {
 }
 
 #[tokio::test]
-async fn a_node_answers_until_it_is_emptied_and_then_goes() {
+async fn draining_node_serves_until_empty() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     let address = node.address;
@@ -54,7 +54,7 @@ async fn a_node_answers_until_it_is_emptied_and_then_goes() {
 }
 
 #[tokio::test]
-async fn a_node_that_no_proxy_empties_goes_when_its_time_is_over() {
+async fn node_exits_after_the_drain_timeout() {
     let node = TestNode::start(&["--drain=300ms"]).await;
     let (_proxy, mut link) = node.linked().await;
     link.ask(put(1, 0, 1000)).await;
@@ -65,7 +65,7 @@ async fn a_node_that_no_proxy_empties_goes_when_its_time_is_over() {
 }
 
 #[tokio::test]
-async fn a_draining_node_that_loses_its_link_redials_and_says_goodbye_again() {
+async fn draining_node_reconnects_and_repeats_bye() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     link.ask(put(1, 0, 1000)).await;
@@ -86,7 +86,7 @@ async fn a_draining_node_that_loses_its_link_redials_and_says_goodbye_again() {
 }
 
 #[tokio::test]
-async fn the_last_words_are_read_even_if_requests_are_left_unanswered() {
+async fn bye_is_delivered_despite_unread_requests() {
     let node = TestNode::start(&["--drain=0s"]).await;
     let (_proxy, mut link) = node.linked().await;
     for unit in 0..16 {

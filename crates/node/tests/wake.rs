@@ -1,4 +1,4 @@
-//! The wake endpoint over real HTTP.
+//! Tests the wake endpoint over real HTTP.
 
 mod support;
 
@@ -10,7 +10,7 @@ use infinicache_wire::{
 use support::{Proxy, TestNode, http, refusal, secret};
 
 #[tokio::test]
-async fn a_genuine_wake_is_answered_at_once_and_dialled() {
+async fn valid_wake_gets_a_response_and_a_connection() {
     let node = TestNode::start(&["--host=h", "--zone=z", "--pod=p"]).await;
     let proxy = Proxy::bind().await;
     let wake = proxy.wake("s1");
@@ -28,7 +28,7 @@ async fn a_genuine_wake_is_answered_at_once_and_dialled() {
 }
 
 #[tokio::test]
-async fn a_wake_of_the_linked_session_only_answers() {
+async fn wake_for_linked_session_keeps_the_link() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     link.report().await;
@@ -39,7 +39,7 @@ async fn a_wake_of_the_linked_session_only_answers() {
 }
 
 #[tokio::test]
-async fn what_is_no_wake_for_this_node_is_refused_with_its_reason() {
+async fn invalid_wakes_are_rejected_with_a_reason() {
     let node = TestNode::start(&[]).await;
     let wake = Proxy::bind().await.wake("s1");
 
@@ -94,11 +94,11 @@ async fn what_is_no_wake_for_this_node_is_refused_with_its_reason() {
     assert_eq!(status, 409);
     let refused = refusal(&body);
     assert_eq!(refused.refused, WakeRefusalKind::OtherNode);
-    assert_eq!(refused.reason, "wake for \"m\", but this is \"n\"");
+    assert_eq!(refused.reason, "wake is for node \"m\", but this is \"n\"");
 }
 
 #[tokio::test]
-async fn a_wake_of_an_earlier_epoch_is_refused_with_proof_of_the_later_one() {
+async fn lower_epoch_is_rejected_with_proof_of_fencing() {
     let node = TestNode::start(&[]).await;
     let mut proxy = Proxy::bind().await;
     proxy.epoch = 7;
@@ -119,7 +119,7 @@ async fn a_wake_of_an_earlier_epoch_is_refused_with_proof_of_the_later_one() {
 }
 
 #[tokio::test]
-async fn of_two_proxies_that_go_by_the_same_epoch_one_is_followed() {
+async fn second_proxy_with_same_epoch_is_fenced() {
     let node = TestNode::start(&[]).await;
     let (first, mut second) = (Proxy::bind().await, Proxy::bind().await);
     node.wake(&first.wake("s1")).await;
@@ -139,7 +139,7 @@ async fn of_two_proxies_that_go_by_the_same_epoch_one_is_followed() {
 }
 
 #[tokio::test]
-async fn a_second_proxy_is_refused_while_the_first_one_leads_and_is_heard_from() {
+async fn second_proxy_is_rejected_while_leader_has_lease() {
     let node = TestNode::start(&[]).await;
     let first = Proxy::bind().await;
     node.wake(&first.wake("s1")).await;
@@ -159,13 +159,13 @@ async fn a_second_proxy_is_refused_while_the_first_one_leads_and_is_heard_from()
     assert_eq!(refusal(&body).fencing_epoch(&wake, &secret()), None);
     assert_eq!(node.wake(&first.wake("s1")).await.0, 200);
 
-    // A run that has lost its majority leads no more.
+    // A proxy that has lost its majority no longer leads.
     link.ask(ping(false)).await;
     assert_eq!(node.wake(&second.wake("s3")).await.0, 200);
     let mut other = second.accept(false).await;
     other.ask(ping(true)).await;
     assert!(link.closes().await);
-    // One that has died is not waited for.
+    // The node does not wait for the lease of a leader that has disconnected.
     drop(other);
     let mut third = Proxy::bind().await;
     third.epoch = 8;
@@ -174,7 +174,7 @@ async fn a_second_proxy_is_refused_while_the_first_one_leads_and_is_heard_from()
 }
 
 #[tokio::test]
-async fn garbage_and_endless_bodies_are_refused() {
+async fn malformed_and_oversized_bodies_are_rejected() {
     let node = TestNode::start(&[]).await;
     let post = async |body: &[u8]| http(node.address, "POST", "/wake", body).await.0;
     assert_eq!(post(b"").await, 400);
@@ -186,7 +186,7 @@ async fn garbage_and_endless_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn a_node_serves_its_health_and_metrics() {
+async fn node_serves_health_and_metrics() {
     let node = TestNode::start(&[]).await;
     let (proxy, mut link) = node.linked().await;
     link.ask(support::put(1, 0, 100)).await;
@@ -208,7 +208,7 @@ async fn a_node_serves_its_health_and_metrics() {
         "infinicache_node_established_links_total 1",
     ] {
         assert!(
-            metrics.lines().any(|told| told == line),
+            metrics.lines().any(|actual| actual == line),
             "{line}: {metrics}"
         );
     }
@@ -224,7 +224,7 @@ async fn a_node_serves_its_health_and_metrics() {
 }
 
 #[tokio::test]
-async fn a_wake_without_proof_starts_nothing() {
+async fn unsigned_wake_has_no_effect() {
     let node = TestNode::start(&[]).await;
     let (stranger, proxy) = (Proxy::bind().await, Proxy::bind().await);
     let other_secret = Secret::new(b"some other secret").unwrap();
@@ -239,7 +239,7 @@ async fn a_wake_without_proof_starts_nothing() {
     for wake in [forged.signed(&other_secret), unsigned] {
         assert_eq!(node.wake(&wake).await.0, 401);
     }
-    // It has heard of no epoch, and no session.
+    // The rejected wakes left no epoch or session behind.
     assert_eq!(node.wake(&proxy.wake("s1")).await.0, 200);
     let link = proxy.greeted().await;
     assert_eq!((link.hello.epoch, &*link.hello.session), (0, "s1"));

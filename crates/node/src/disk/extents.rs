@@ -1,4 +1,4 @@
-//! Which parts of a file are free: best fit, and several extents where no single one fits.
+//! A best-fit allocator for file space. Splits an allocation if no single free extent fits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,16 +7,17 @@ use std::{
 
 use infinicache_wire::footprint::UNIT_OVERHEAD;
 
-/// Extents are multiples of this. A unit weighs more than it takes then, so what the store admits fits.
+/// Extent sizes are multiples of this. It does not exceed the per-unit overhead, so every unit that
+/// the store admits fits in the file.
 const GRAIN: u64 = 64;
 const _: () = assert!(GRAIN <= UNIT_OVERHEAD);
 
-/// The free extents of a file. No two of them touch.
+/// The free extents of a file. Adjacent extents are always merged.
 #[derive(Debug, Default)]
 pub(super) struct FreeExtents {
-    /// Their ends, by their starts.
+    /// Maps each extent's start to its end.
     by_start: BTreeMap<u64, u64>,
-    /// Their lengths and starts.
+    /// Each extent's length and start.
     by_length: BTreeSet<(u64, u64)>,
     bytes: u64,
 }
@@ -28,7 +29,7 @@ impl FreeExtents {
         free
     }
 
-    /// Takes extents for so many bytes; `None` if fewer are free.
+    /// Allocates extents for `bytes` bytes. Returns `None` if there is not enough free space.
     pub(super) fn allocate(&mut self, bytes: u64) -> Option<Box<[Range<u64>]>> {
         let mut left = Some(bytes.next_multiple_of(GRAIN)).filter(|it| *it <= self.bytes)?;
         let mut taken = Vec::with_capacity(1);
@@ -81,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_free_can_be_had_once_and_comes_back_in_one_piece(steps in vec((0..2_000u64, 0..24usize), 0..200)) {
+        fn extents_never_overlap_and_merge_on_release(steps in vec((0..2_000u64, 0..24usize), 0..200)) {
             const CAPACITY: u64 = 100 * GRAIN;
             let (mut free, mut held) = (FreeExtents::new(CAPACITY), Vec::<Range<u64>>::new());
             let sum = |all: &[Range<u64>]| all.iter().map(|it| it.end - it.start).sum::<u64>();

@@ -1,4 +1,4 @@
-//! One chunk: its units, its state, and what it weighs.
+//! A chunk's units, state and memory footprint.
 
 use std::time::Instant;
 
@@ -17,18 +17,18 @@ use super::{
 pub(super) struct Chunk {
     pub(super) units: Units,
     pub(super) state: ChunkState,
-    /// What it counts for in the node's memory, overheads included.
+    /// Bytes charged against the node's capacity, including overhead.
     pub(super) weight: u64,
 }
 
-/// Whose a record in a slab is.
+/// The owner of a slab record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Owner {
     pub(super) chunk: ChunkId,
     pub(super) part: Part,
 }
 
-/// What of a chunk a record is.
+/// The part of a chunk that a slab record holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part {
     Label,
@@ -36,7 +36,7 @@ pub(super) enum Part {
 }
 
 impl Chunk {
-    /// Where a part of it is, if in a slab.
+    /// Returns the slab location of `part`, if it is packed.
     pub(super) fn place_mut(&mut self, part: Part) -> Option<&mut Place> {
         match part {
             Part::Unit(number) => match &mut self.units.get_mut(number)?.payload {
@@ -53,7 +53,9 @@ impl Chunk {
         }
     }
 
-    /// Takes its label and units away until one was in a slab: there. `None` once all are gone.
+    /// Removes the label and then units until it finds a packed one, and returns that one's location.
+    /// Returns `None` once all are removed.
+    // RENAME unpack pop_packed
     pub(super) fn unpack(&mut self) -> Option<Place> {
         if let ChunkState::Complete { label, .. } = &mut self.state
             && let Payload::Packed(place) = std::mem::replace(label, Payload::Own(Box::default()))
@@ -72,34 +74,33 @@ impl Chunk {
 pub(super) enum ChunkState {
     /// Being written.
     Pending {
-        /// When the last unit came.
+        /// When the last unit arrived.
         touched: Instant,
-        /// Its entry among the deadlines, never later than the true one.
+        /// The chunk's entry in the deadline set. Never later than its actual deadline.
         due: Instant,
     },
-    /// Whole.
+    /// Fully written.
     Complete {
-        /// What its writer wants to be remembered with it.
+        /// Opaque metadata that the writer stored with the chunk.
         label: Payload<Box<[u8]>>,
-        /// The last change of when it expires. That it does is the pool's business.
+        /// The latest expiry change. The node only stores it; the proxy enforces it.
         expiry: Expiry,
     },
-    /// Deleted, but reads that began before may go on.
+    /// Deleted, but still readable by reads that are in progress.
     Dead {
-        /// When its memory is let go unasked.
+        /// When the chunk is freed if the proxy has not freed it.
         due: Instant,
-        /// Whether the proxy knows nothing of it, and may want another chunk of its id here.
+        /// True if the leader does not know this chunk, and may write another with the same ID.
         is_stale: bool,
     },
 }
 
-// The overheads are agreed with the proxy; here is why they are honest. A slot
-// of the table is a chunk, its id and a byte of control, and between 7/16 and
-// 7/8 of the slots are in use.
+// The overheads are shared with the proxy. These assertions check that they cover the real cost. A
+// table slot holds a chunk, its ID and a control byte, and the load factor is between 7/16 and 7/8.
 const SLOT: u64 = 16 * (size_of::<ChunkId>() + size_of::<Chunk>() + 1) as u64 / 11;
-// A label of a usual key takes 64 bytes; a deadline takes less, and a chunk that has one has no label.
+// A typical label takes 64 bytes. A deadline takes less, and a chunk never has both.
 const LABEL: u64 = 64 + size_of::<Owner>() as u64;
-// A record of a slab has an owner; a unit that is not alone in its chunk has a place there too.
+// Each slab record has an owner. In a multi-unit chunk, each unit also has a vector entry.
 const ALONE: u64 = size_of::<Owner>() as u64;
 const AMONG_OTHERS: u64 = (size_of::<Owner>() + size_of::<Held>()) as u64;
 const _: () = assert!(SLOT + LABEL + ALONE < CHUNK_OVERHEAD + UNIT_OVERHEAD);

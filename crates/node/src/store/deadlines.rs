@@ -1,8 +1,7 @@
-//! Which chunk is due next.
+//! Chunk deadlines, ordered by time.
 //!
-//! A set ordered by time, with one entry per chunk that has a deadline. Finding
-//! what is due costs only what is due, and an entry whose chunk moves on is
-//! removed at once, so that the set is never larger than the chunks it is about.
+//! There is one entry per chunk that has a deadline, so finding the expired chunks visits no others.
+//! An entry is removed as soon as its chunk changes state, so the set never outgrows the chunks.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -24,12 +23,12 @@ impl Deadlines {
         self.0.iter().map(|&(_, chunk)| chunk)
     }
 
-    /// The chunk whose deadline is the earliest.
+    /// Returns the chunk with the earliest deadline.
     pub(crate) fn first(&self) -> Option<ChunkId> {
         self.0.first().map(|&(_, chunk)| chunk)
     }
 
-    /// A chunk whose deadline has come.
+    /// Returns a chunk whose deadline has passed, if any.
     pub(crate) fn due(&self, now: Instant) -> Option<ChunkId> {
         let &(at, chunk) = self.0.first()?;
         (at <= now).then_some(chunk)

@@ -1,17 +1,18 @@
-//! The complete chunks, told a page at a time.
+//! Lists the complete chunks, one page at a time.
 //!
-//! The ids are put in order once, when the first page is asked for; a chunk that
-//! is completed later is not told, one that has gone by then is left out.
+//! The IDs are collected and sorted when the first page is requested. Chunks that are completed
+//! after that are not listed, and chunks that are removed before their page are omitted.
 
 use infinicache_wire::{ChunkId, inventory::Page};
 
 use super::{Store, chunk::ChunkState, listing::Listing};
 
-/// Each look-up misses the processor's cache: in a loop of their own they wait at the same time.
+/// Lookups per batch. Each misses the CPU cache, and a tight loop lets those misses overlap.
+// RENAME LOOKED_UP_TOGETHER LOOKUP_BATCH
 const LOOKED_UP_TOGETHER: usize = 128;
 
 impl Store {
-    /// The page of the inventory that follows `after`; without it a new inventory begins.
+    /// Returns the inventory page that follows `after`. `None` starts a new inventory.
     pub fn inventory(&mut self, after: Option<ChunkId>) -> Page {
         if after.is_none() {
             self.listing.0 = self.complete_chunks();

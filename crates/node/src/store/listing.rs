@@ -1,7 +1,7 @@
-//! What is left to be told of an inventory.
+//! The state of an inventory between pages.
 
 use infinicache_wire::ChunkId;
 
-/// The ids of an inventory that is being told.
+/// The sorted chunk IDs of the inventory in progress.
 #[derive(Debug, Default)]
 pub(super) struct Listing(pub(super) Vec<ChunkId>);

@@ -1,4 +1,4 @@
-//! The store against a naive model: random requests, every answer and the accounting compared after each.
+//! Compares the store with a naive model, checking results and accounting after each random step.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ struct Chunk {
 impl Chunk {
     fn weight(&self) -> u64 {
         let units = self.units.values().map(|(bytes, _)| bytes.len() as u64);
-        // A long one takes whole pages.
+        // A large unit takes whole pages.
         let taken = units.map(|length| match length {
             ..=16_384 => length,
             _ => length.div_ceil(4096) * 4096,
@@ -45,7 +45,7 @@ impl Chunk {
     }
 }
 
-/// Chunks by sequence number, and everything else computed from them each time.
+/// Chunks by sequence number. Everything else is recomputed from them on demand.
 struct Model {
     capacity: u64,
     chunks: BTreeMap<u64, Chunk>,
@@ -73,7 +73,7 @@ impl Model {
         }
     }
 
-    /// Makes the change if it fits, once as many dead chunks as needed are gone.
+    /// Applies the change if it fits, after dropping as many dead chunks as necessary.
     fn try_change(&mut self, id: u64, changed: Chunk) -> bool {
         let before = self.chunks.clone();
         self.chunks.insert(id, changed);
@@ -120,10 +120,10 @@ impl Model {
             label: Vec::new(),
             state: State::Pending { touched: 0 },
         });
-        let whole = chunk.units.keys().copied().eq(0..count);
+        let has_all_units = chunk.units.keys().copied().eq(0..count);
         match chunk.state {
-            State::Complete if whole => return Finish::Done,
-            State::Pending { .. } if whole => {}
+            State::Complete if has_all_units => return Finish::Done,
+            State::Pending { .. } if has_all_units => {}
             _ => return Finish::Incomplete,
         }
         chunk.state = State::Complete;
@@ -202,7 +202,7 @@ fn id(sequence: u64) -> ChunkId {
 
 proptest! {
     #[test]
-    fn the_store_answers_and_accounts_as_the_model_does(
+    fn store_matches_the_model(
         steps in prop::collection::vec(step(), 1..200),
         capacity in prop_oneof![Just(8000), Just(100_000)],
     ) {

@@ -1,4 +1,4 @@
-//! Units whose bytes are on a disk. Each comes into the store as any other, and moves when it is written.
+//! Units stored on disk. A unit enters the store in memory, and moves once it has been written.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::disk::DiskUnit;
 
-/// A unit and its checksum, if it is on the disk.
+/// Returns a unit and its checksum, if the unit is on disk.
 pub(crate) fn get(store: &Store, id: ChunkId, number: u32) -> Option<(Arc<DiskUnit>, u64)> {
     let held = store.chunks.get(&id)?.units.get(number)?;
     match &held.payload {
@@ -19,8 +19,9 @@ pub(crate) fn get(store: &Store, id: ChunkId, number: u32) -> Option<(Arc<DiskUn
     }
 }
 
-/// The unit with this checksum leaves memory, if it still is there: for the place at which it was
-/// `written`, or else with its whole chunk.
+/// Releases the memory of the unit with this checksum, if it is still in memory. The unit then
+/// refers to its `written` location. If the write failed, its whole chunk is freed.
+// RENAME settle finish_write
 pub(crate) fn settle(
     store: &mut Store,
     id: ChunkId,

@@ -1,25 +1,25 @@
-//! Small records, held densely.
+//! A compacting slab allocator for small records.
 //!
-//! A slab is memory for records of one size class, and only the last slab of a class has room:
+//! Each slab holds records of one size class, and only the last slab of a class has free slots:
 //!
 //! ```text
 //!   records of up to 1088 bytes      slab 0               slab 1               slab 2
 //!                                    ■ ■ ■ ■ ■ ■ ... ■    ■ ■ ■ ■ ■ ■ ... ■    ■ ■ ■ . . .
 //! ```
 //!
-//! The last record of a class moves to where one was removed. An allocator cannot do that: once
-//! most of many small allocations have been freed, what is left of them holds nearly every page.
-//! Here what is left takes as much memory as if the others had never been.
+//! When a record is removed, the last record of its class moves into the gap. A general-purpose
+//! allocator cannot move data, so after most small allocations are freed, the survivors still pin
+//! nearly every page. Here they use no more memory than if the others had never existed.
 //!
-//! Classes are a sixteenth apart, so that a record takes 3 % more than its bytes on average.
+//! Size classes are 1/16 apart, so a record wastes 3% on average.
 
-/// Longest record, in bytes.
+/// Maximum record size in bytes.
 pub(super) const RECORD_MAX: usize = 16 * 1024;
 
-/// Bytes of a slab, at most.
+/// Maximum slab size in bytes.
 const SLAB: usize = 64 * 1024;
 
-/// Where a record is.
+/// The location of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     index: u32,
@@ -27,7 +27,7 @@ pub(super) struct Place {
     class: u8,
 }
 
-/// Records of up to [`RECORD_MAX`] bytes, each with its owner's name.
+/// A set of records of up to [`RECORD_MAX`] bytes, each tagged with its owner.
 #[derive(Debug)]
 pub(super) struct Slabs<O> {
     classes: Vec<Class<O>>,
@@ -35,7 +35,7 @@ pub(super) struct Slabs<O> {
 
 #[derive(Debug)]
 struct Class<O> {
-    /// Bytes of a record.
+    /// Slot size in bytes.
     size: usize,
     slabs: Vec<Slab<O>>,
 }
@@ -43,7 +43,7 @@ struct Class<O> {
 #[derive(Debug)]
 struct Slab<O> {
     bytes: Vec<u8>,
-    /// Whose the records are, in the same order.
+    /// The owner of each record, in slot order.
     owners: Vec<O>,
 }
 
@@ -56,13 +56,17 @@ impl<O> Default for Slabs<O> {
 }
 
 impl<O: Copy> Slabs<O> {
-    /// Copies a record.
+    /// Copies `record` into a slab and returns its location.
     ///
     /// # Panics
     ///
-    /// If it is longer than [`RECORD_MAX`].
+    /// Panics if `record` is longer than [`RECORD_MAX`].
     pub(super) fn insert(&mut self, record: &[u8], owner: O) -> Place {
-        assert!(record.len() <= RECORD_MAX, "{} bytes", record.len());
+        assert!(
+            record.len() <= RECORD_MAX,
+            "record of {} bytes is too large",
+            record.len()
+        );
         let number = class_of(record.len());
         for class in self.classes.len()..=number {
             self.classes.push(Class {
@@ -77,14 +81,14 @@ impl<O: Copy> Slabs<O> {
         }
     }
 
-    /// The bytes of a record.
+    /// Returns the bytes of a record.
     pub(super) fn get(&self, place: Place) -> &[u8] {
         let class = &self.classes[usize::from(place.class)];
         &class.room(place.index)[..usize::from(place.length)]
     }
 
-    /// Lets go of a record. The owner that is returned has another one, and that is now at `place`,
-    /// with the length it had.
+    /// Removes a record. If another record moves into `place`, returns its owner, which must then
+    /// update its location with [`Place::in_place_of`].
     #[must_use]
     pub(super) fn remove(&mut self, place: Place) -> Option<O> {
         self.classes[usize::from(place.class)].remove(place.index)
@@ -92,12 +96,12 @@ impl<O: Copy> Slabs<O> {
 }
 
 impl Place {
-    /// Bytes of the record.
+    /// Returns the record's length in bytes.
     pub(super) fn length(self) -> usize {
         self.length.into()
     }
 
-    /// This place with the length of the record that moved to it.
+    /// Returns this record's location after it has moved into the slot of `removed`.
     pub(super) fn in_place_of(self, removed: Self) -> Self {
         Self {
             length: self.length,
@@ -107,7 +111,7 @@ impl Place {
 }
 
 impl<O: Copy> Class<O> {
-    /// How many records a slab has room for.
+    /// Returns the number of slots in a slab.
     fn per_slab(&self) -> usize {
         SLAB / self.size
     }
@@ -133,6 +137,7 @@ impl<O: Copy> Class<O> {
         index as u32
     }
 
+    // RENAME room slot
     fn room(&self, index: u32) -> &[u8] {
         let (slab, at) = self.locate(index);
         &self.slabs[slab].bytes[at * self.size..][..self.size]
@@ -171,7 +176,7 @@ impl<O: Copy> Class<O> {
     }
 }
 
-/// The class of records of `length` bytes: sixteen up to 256, and sixteen for each doubling beyond.
+/// Returns the size class for `length` bytes. There are 16 up to 256 bytes, and 16 per doubling.
 fn class_of(length: usize) -> usize {
     let last = length.saturating_sub(1);
     match last.checked_ilog2() {
@@ -183,7 +188,7 @@ fn class_of(length: usize) -> usize {
     }
 }
 
-/// Bytes of a record of that class.
+/// Returns the slot size of `class` in bytes.
 fn size_of_class(class: usize) -> usize {
     match class / 16 {
         0 => 16 * (class + 1),
@@ -200,7 +205,7 @@ mod tests {
     use super::*;
 
     impl<O> Slabs<O> {
-        /// Bytes of all slabs.
+        /// Returns the total size of all slabs in bytes.
         fn held(&self) -> usize {
             let slabs = self.classes.iter().flat_map(|class| &class.slabs);
             slabs.map(|slab| slab.bytes.capacity()).sum()
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_is_the_smallest_that_fits_and_little_larger() {
+    fn size_class_is_the_smallest_that_fits() {
         for length in 1..=RECORD_MAX {
             let class = class_of(length);
             let size = size_of_class(class);
@@ -225,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_after_most_was_removed_takes_no_more_than_it_would_alone() {
+    fn removal_leaves_no_fragmentation() {
         let mut slabs = Slabs::default();
         let mut places: HashMap<usize, Place> = (0..20_000)
             .map(|owner| (owner, slabs.insert(&[1; 1000], owner)))
@@ -250,13 +255,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_record_is_found_wherever_it_has_moved(
+        fn records_stay_readable_after_compaction(
             steps in prop::collection::vec((any::<prop::sample::Index>(), 0..=RECORD_MAX, any::<bool>()), 1..400),
         ) {
             let mut slabs = Slabs::default();
             let (mut places, mut records) = (HashMap::new(), HashMap::new());
             for (owner, (which, length, insert)) in steps.into_iter().enumerate() {
-                // Few lengths, so that there are many of a class.
+                // Use few distinct lengths, so that each class has many records.
                 let length = length % 5 * 3300;
                 if insert || records.is_empty() {
                     let record = vec![owner as u8; length];

@@ -1,8 +1,8 @@
-//! Stale chunks: those that no proxy knows of, though a client of an earlier one may still use them.
+//! Stale chunks: unknown to the current leader, but possibly in use by clients of a previous one.
 //!
-//! A front goes on with its reads and writes while another proxy takes over. The new one has planned
-//! that room for others, so a stale chunk counts as dead: it is in no inventory, is never completed,
-//! and goes when room is wanted or it was not used for [`GRACE`].
+//! A front continues its reads and writes during a failover. The new leader considers that space
+//! free, so a stale chunk counts as dead: it appears in no inventory, is never completed, and is
+//! freed when space is needed or after it has been unused for [`GRACE`].
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +11,10 @@ use infinicache_wire::{ChunkId, MAX_PAYLOAD, footprint::SHARED_PAGES_MAX};
 
 use super::{Put, Store, chunk::ChunkState};
 
-/// For how long a stale chunk waits to be used: as long as a client may stall by default.
+/// How long an unused stale chunk is kept. Matches the default time that a client may stall.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Another proxy has taken over: all that is not complete is stale.
+/// Records a leader change, and marks all pending and dead chunks as stale.
 pub(crate) fn begin_epoch(store: &mut Store, now: Instant, epoch: u64) {
     store.takeover = Some((now, epoch));
     let unfinished: Vec<ChunkId> = store.pending.all().chain(store.dead.all()).collect();
@@ -23,8 +23,8 @@ pub(crate) fn begin_epoch(store: &mut Store, now: Instant, epoch: u64) {
     }
 }
 
-/// Keeps a unit of a write that an earlier proxy has opened, if there is room to spare. A chunk
-/// that the new one has begun takes it as any other.
+/// Stores a unit of a write that a previous leader opened, if there is spare capacity. If the new
+/// leader has started writing the same chunk, this is an ordinary put.
 pub(crate) fn put(
     store: &mut Store,
     now: Instant,
@@ -35,6 +35,7 @@ pub(crate) fn put(
 ) -> Put {
     let is_stale = store.is_stale(id) || !store.chunks.contains_key(&id);
     if is_stale {
+        // Dead chunks reject puts, so make it pending for the duration of this one.
         let due = now + store.limits.pending_timeout;
         store.change_state(id, ChunkState::Pending { touched: now, due });
     }
@@ -45,32 +46,32 @@ pub(crate) fn put(
     put
 }
 
-/// A client reads a chunk: if it is stale, it stays for that.
+/// Records a read by a client, which extends the grace period of a stale chunk.
 pub(crate) fn touch(store: &mut Store, now: Instant, id: ChunkId) {
     if store.is_stale(id) {
         make_stale(store, now, id);
     }
 }
 
-/// Lets go of a chunk that the proxy knows no reader of. It does not know those that its predecessor
-/// has sent here, so for a while long chunks of that time become stale instead.
+/// Frees a chunk of which the leader knows no readers. It cannot know about reads that its
+/// predecessor started, so shortly after a failover, large inherited chunks become stale instead.
 pub(crate) fn release(store: &mut Store, now: Instant, id: ChunkId) {
     let is_inherited = |(since, epoch)| now < since + GRACE && id.write.epoch < epoch;
-    let is_long = || {
+    let is_large = || {
         store
             .chunks
             .get(&id)
             .is_some_and(|it| it.weight > SHARED_PAGES_MAX)
     };
-    if store.takeover.is_some_and(is_inherited) && is_long() {
+    if store.takeover.is_some_and(is_inherited) && is_large() {
         make_stale(store, now, id);
     } else {
         store.free(id);
     }
 }
 
-/// A unit is about to be duplicated. If its chunk is stale and room is scarce, the unit goes first, or
-/// the whole chunk would.
+/// Empties a stale unit that is about to be duplicated, if space is scarce. Otherwise, making space
+/// for the duplicate would free the whole source chunk.
 pub(crate) fn yield_unit(store: &mut Store, now: Instant, id: ChunkId, number: u32) {
     let spare = store.limits.capacity - store.usage.used;
     if spare < 2 * MAX_PAYLOAD as u64 && store.is_stale(id) {
@@ -111,8 +112,8 @@ mod tests {
         vec![1; UNIT].into()
     }
 
-    /// A store with room for four units, of which the proxy of epoch 1 has left a pending chunk, a
-    /// complete and a dead one.
+    /// Returns a store with space for four units, in which the leader with epoch 1 has left a
+    /// pending, a complete and a dead chunk.
     fn taken_over() -> (Store, Instant) {
         let now = Instant::now();
         let mut store = Store::new(Limits {
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_an_earlier_proxy_goes_on_and_is_never_completed() {
+    fn previous_leaders_write_continues_but_cannot_finish() {
         let (mut store, now) = taken_over();
         assert_eq!(put(&mut store, now, chunk(1, 1), 1, unit(), 0), Put::Stored);
         assert!((0..2).all(|number| store.get(chunk(1, 1), number).is_some()));
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_chunks_take_no_room_from_the_new_proxy() {
+    fn stale_chunks_yield_space_to_the_new_leader() {
         let (mut store, now) = taken_over();
         put(&mut store, now, chunk(1, 4), 0, unit(), 0);
         for sequence in 1..=3 {
@@ -159,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn the_new_proxy_rebuilds_a_chunk_where_a_stale_one_is() {
+    fn new_leader_can_overwrite_a_stale_chunk() {
         let (mut store, now) = taken_over();
         assert_eq!(store.put(now, chunk(1, 3), 0, unit(), 0), Put::Stored);
         assert_eq!(store.finish(chunk(1, 3), 1, Bytes::new()), Finish::Done);
     }
 
     #[test]
-    fn a_stale_chunk_stays_for_as_long_as_it_is_read() {
+    fn reads_keep_a_stale_chunk_alive() {
         let (mut store, now) = taken_over();
         release(&mut store, now, chunk(1, 2));
         assert!(store.is_vacant() && store.inventory(None).is_empty());
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn long_after_a_takeover_a_chunk_is_freed_at_once() {
+    fn release_frees_immediately_after_the_grace_period() {
         let (mut store, now) = taken_over();
         release(&mut store, now + GRACE, chunk(1, 2));
         assert!(store.get(chunk(1, 2), 0).is_none());

@@ -1,10 +1,9 @@
-//! The units of one chunk, in whatever order they came.
+//! The units of one chunk, which may arrive in any order.
 //!
-//! A writer sends units in order, so they are kept densely, by number. Only
-//! when one comes out of order - the writer took this node over from a failed
-//! one in the middle, and rebuilds the part before - do they move to a tree,
-//! whose size follows the units that are held and not the numbers that a peer
-//! names. A chunk whose units turn out to be whole is made dense again.
+//! Writers normally send units in order, so they are stored in a vector. They arrive out of order
+//! when this node replaces a failed one mid-write and the earlier units are rebuilt afterwards. They
+//! then move to a tree, whose size depends on the number of units rather than on the unit numbers
+//! that a peer chooses. Completing the chunk converts it back to a vector.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,40 +12,41 @@ use bytes::Bytes;
 use super::slab::Place;
 use crate::disk::DiskUnit;
 
-/// One unit as its writer sealed it.
+/// A unit and the checksum that its writer computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredUnit {
-    /// Its bytes.
+    /// The unit's data.
     pub bytes: Bytes,
-    /// What its writer sealed it with; not looked at here.
+    /// The writer's checksum. The store does not verify it.
     pub checksum: u64,
 }
 
-/// A unit as it is kept.
+/// The internal representation of a unit.
 #[derive(Debug)]
+// RENAME Held UnitEntry
 pub(super) struct Held {
     pub(super) payload: Payload<Medium>,
     pub(super) checksum: u64,
 }
 
-/// Where a unit is that is in no slab.
+/// The location of a unit that is not in a slab.
 #[derive(Debug)]
 pub(super) enum Medium {
     Memory(Bytes),
     Disk(Arc<DiskUnit>),
 }
 
-/// Bytes that are kept.
+/// The storage of a unit's or label's bytes.
 #[derive(Debug)]
 pub(super) enum Payload<T> {
-    /// In an allocation of their own.
+    /// In a separate allocation.
     Own(T),
     /// In a slab.
     Packed(Place),
 }
 
 impl Held {
-    /// Bytes of the unit.
+    /// Returns the unit's length in bytes.
     pub(super) fn length(&self) -> usize {
         match &self.payload {
             Payload::Own(Medium::Memory(bytes)) => bytes.len(),
@@ -58,11 +58,11 @@ impl Held {
 
 #[derive(Debug)]
 pub(super) enum Units {
-    /// Unit 0 alone. Most chunks have one unit: they need no vector.
+    /// Only unit 0. Most chunks have one unit, and this avoids a vector for them.
     One(Held),
     /// Units 0, 1, 2, ... without a gap.
     Dense(Vec<Held>),
-    /// Any others.
+    /// Any other set of units.
     #[expect(
         clippy::box_collection,
         reason = "rare, and must not make every chunk larger"
@@ -91,7 +91,7 @@ impl Units {
         }
     }
 
-    /// Keeps a unit in place of the one with the same number, which is returned.
+    /// Inserts a unit. Returns the unit with the same number that it replaces, if any.
     pub(super) fn put(&mut self, number: u32, unit: Held) -> Option<Held> {
         if let Some(held) = self.get_mut(number) {
             return Some(std::mem::replace(held, unit));
@@ -114,7 +114,7 @@ impl Units {
         None
     }
 
-    /// Takes any unit away, the last one of those in order.
+    /// Removes and returns the unit with the highest number.
     pub(super) fn pop(&mut self) -> Option<Held> {
         match self {
             Self::Dense(units) => units.pop(),
@@ -126,18 +126,18 @@ impl Units {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of units.
     pub(super) fn count(&self) -> u32 {
         let count = match self {
             Self::One(_) => 1,
             Self::Dense(units) => units.len(),
             Self::Sparse(units) => units.len(),
         };
-        // Their numbers are below `MAX_UNITS`.
+        // Cannot truncate: unit numbers are below `MAX_UNITS`.
         count as u32
     }
 
-    /// Whether these are exactly the units `0..count`.
+    /// Returns whether these are exactly the units `0..count`.
     pub(super) fn is_exactly(&self, count: u32) -> bool {
         self.count() == count
             && match self {
@@ -146,7 +146,7 @@ impl Units {
             }
     }
 
-    /// Packs units that are without a gap; none will be added.
+    /// Converts to the most compact form. The units must have no gaps, and none may be added later.
     pub(super) fn pack(&mut self) {
         match self {
             Self::One(_) => {}
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_unit_needs_no_vector() {
+    fn single_unit_needs_no_vector() {
         let mut units = Units::new();
         for byte in 0..2 {
             units.put(0, unit(byte));
@@ -219,12 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn units_out_of_order_are_found_and_packed_once_whole() {
+    fn out_of_order_units_are_packed_when_complete() {
         let mut units = Units::new();
         for number in [0, 3, 2] {
             units.put(number.into(), unit(number));
         }
-        assert!(!units.is_exactly(3), "1 is missing and 3 is too many");
+        assert!(
+            !units.is_exactly(3),
+            "unit 1 is missing and unit 3 is extra"
+        );
         assert!(!units.is_exactly(4));
         units.put(1, unit(1));
         assert!(units.is_exactly(4));
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_number_takes_no_more_room_than_a_small_one() {
+    fn huge_unit_number_allocates_one_entry() {
         let mut units = Units::new();
         units.put(u32::MAX, unit(1));
         assert!(matches!(&units, Units::Sparse(units) if units.len() == 1));
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn all_units_can_be_taken_away() {
+    fn pop_removes_all_units() {
         for numbers in [&[0][..], &[0, 1, 2], &[4, 1]] {
             let mut units = Units::new();
             for &number in numbers {

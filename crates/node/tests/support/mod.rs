@@ -1,5 +1,5 @@
-//! A node under test, a proxy that is a test, and HTTP by hand.
-#![allow(dead_code, reason = "each test file uses its part")]
+//! Test helpers: an in-process node, a fake proxy and a minimal HTTP client.
+#![allow(dead_code, reason = "each test file uses only some helpers")]
 
 use std::{collections::HashMap, net::SocketAddr, time::Duration};
 
@@ -28,11 +28,11 @@ pub(crate) fn secret() -> Secret {
     Secret::new(SECRET.as_bytes()).unwrap()
 }
 
-/// Ends a test that would hang. Nothing else depends on it.
+/// Panics if `future` takes more than a minute. This only guards against hangs.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(60), future)
         .await
-        .expect("it hangs")
+        .expect("timed out")
 }
 
 pub(crate) struct TestNode {
@@ -69,9 +69,9 @@ impl TestNode {
         }
     }
 
-    /// What SIGTERM does; what is given back ends with the node.
+    /// Simulates SIGTERM. Returns a handle that completes when the node exits.
     pub(crate) fn terminate(self) -> JoinHandle<anyhow::Result<()>> {
-        self.shutdown.send(()).expect("the node runs");
+        self.shutdown.send(()).expect("the node should be running");
         self.running
     }
 
@@ -80,7 +80,7 @@ impl TestNode {
         http(self.address, "POST", "/wake", &body).await
     }
 
-    /// A proxy that has woken the node, and its link.
+    /// Wakes the node from a new fake proxy, and returns the proxy and its link.
     pub(crate) async fn linked(&self) -> (Proxy, Link) {
         let proxy = Proxy::bind().await;
         assert_eq!(self.wake(&proxy.wake("s1")).await.0, 200);
@@ -102,12 +102,12 @@ pub(crate) async fn http(
             "{method} {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.unwrap();
-        // A body that is refused unread ends in an error here, and in the answer anyway.
+        // The write fails if the node rejects the body unread, but the response still arrives.
         let _ = stream.write_all(body).await;
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer).await;
         let answer = String::from_utf8(answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP answer");
+        let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
         (status, body.to_owned())
     })
@@ -130,9 +130,10 @@ impl Proxy {
         }
     }
 
-    /// Whether no node has dialled.
+    /// Returns whether no node has connected.
+    // RENAME is_left_alone has_no_connections
     pub(crate) async fn is_left_alone(&self) -> bool {
-        // Looks once: who has dialled by now is in the backlog.
+        // One poll is enough: any connection made so far is in the backlog.
         let dialled = timeout(Duration::ZERO, self.listener.accept());
         dialled.await.is_err()
     }
@@ -166,7 +167,8 @@ impl Proxy {
         }
     }
 
-    /// A connection of the node, up to its hello.
+    /// Accepts a connection from the node and reads its hello.
+    // RENAME greeted accept_hello
     pub(crate) async fn greeted(&self) -> Link {
         soon(async {
             let (stream, _) = self.listener.accept().await.unwrap();
@@ -185,7 +187,7 @@ impl Proxy {
         .await
     }
 
-    /// A connection of the node, welcomed.
+    /// Accepts a connection from the node and welcomes it.
     pub(crate) async fn accept(&self, fresh: bool) -> Link {
         let mut link = self.greeted().await;
         let welcome = self.welcome(fresh).signed(&secret(), &link.hello);
@@ -208,7 +210,7 @@ impl Link {
         soon(self.stream.write_all_buf(&mut outbox)).await.unwrap();
     }
 
-    /// Sends requests back to back, numbered from the number that is given back.
+    /// Pipelines `requests` with consecutive IDs, and returns the first ID.
     pub(crate) async fn send(&mut self, requests: impl IntoIterator<Item = Request>) -> u32 {
         let first = self.next;
         let mut outbox = Outbox::new();
@@ -220,7 +222,7 @@ impl Link {
         first
     }
 
-    /// The next frame, or nothing when the node has closed.
+    /// Returns the next frame, or `None` if the node has closed the connection.
     pub(crate) async fn frame(&mut self) -> Option<Frame> {
         soon(read(&mut self.stream, &mut self.decoder)).await
     }
@@ -237,17 +239,17 @@ impl Link {
         reply
     }
 
-    /// Sends many requests before it reads the first reply; gives the replies by request.
+    /// Sends all requests before reading any reply. Returns the replies in request order.
     pub(crate) async fn ask_all(&mut self, requests: Vec<Request>) -> Vec<Reply> {
         let count = requests.len();
         let first = self.send(requests).await;
         let mut replies = HashMap::new();
         for _ in 0..count {
             let (id, reply) = self.reply().await;
-            assert!(replies.insert(id, reply).is_none(), "answered twice");
+            assert!(replies.insert(id, reply).is_none(), "duplicate reply");
         }
         (first..self.next)
-            .map(|id| replies.remove(&id).expect("every request is answered"))
+            .map(|id| replies.remove(&id).expect("a reply to every request"))
             .collect()
     }
 
@@ -259,7 +261,7 @@ impl Link {
             })
             .await
         else {
-            panic!("a ping is answered by a report");
+            panic!("expected a report in reply to a ping");
         };
         serde_json::from_slice(&bytes).unwrap()
     }
@@ -288,7 +290,7 @@ pub(crate) fn chunk(sequence: u64) -> ChunkId {
     }
 }
 
-/// Bytes that tell chunk, unit and position apart.
+/// Returns pseudo-random bytes that differ by chunk, unit and position.
 pub(crate) fn payload(sequence: u64, unit: u32, length: usize) -> Bytes {
     let mut state = sequence << 32 | u64::from(unit) << 1 | 1;
     let mut bytes = Vec::with_capacity(length + 8);
@@ -317,7 +319,8 @@ pub(crate) fn get(sequence: u64, unit: u32, length: usize) -> Request {
     }
 }
 
-/// What a get of that unit gives.
+/// Returns the expected reply to a `Get` of this unit.
+// RENAME held unit_reply
 pub(crate) fn held(sequence: u64, unit: u32, length: usize) -> Reply {
     Reply::Done {
         bytes: payload(sequence, unit, length),
@@ -337,7 +340,7 @@ pub(crate) fn is_bye(frame: &Frame) -> bool {
     ByeReason::from_frame(frame) == Some(ByeReason::Terminated)
 }
 
-/// The refusal in the body of an answer.
+/// Parses the refusal in a response body.
 pub(crate) fn refusal(body: &str) -> WakeRefusal {
     WakeRefusal::parse(body.as_bytes()).expect("a refusal")
 }
