@@ -8,11 +8,9 @@
 //! - `secrets`: the Secrets that are made once;
 //! - `network`: which pods may talk to each other;
 //! - [`part`]: one object, and how it is marked;
-//! - [`merge`]: what users merge into pods.
 
 pub(crate) mod access;
 pub mod doorman;
-pub mod merge;
 mod network;
 mod nodes;
 pub mod part;

@@ -13,7 +13,7 @@ use infinicache_manifests::{Map, budget, hosts, map, proxy::ADMIN_PORT};
 use serde_json::{Value, json};
 
 use crate::{
-    desired::{PROXY_ROLE, doorman::DOORMAN, merge::merge},
+    desired::{PROXY_ROLE, doorman::DOORMAN},
     resource::crd,
 };
 
@@ -218,7 +218,7 @@ impl Program {
             "topologySpreadConstraints": hosts::spread(&self.selector()),
             "tolerations": hosts::tolerations(),
         });
-        merge(&mut pod, &self.pod);
+        json_patch::merge(&mut pod, &self.pod);
         for (field, value) in place.pod.as_object().into_iter().flatten() {
             pod[field] = value.clone();
         }
@@ -265,7 +265,7 @@ impl Program {
                 "capabilities": { "drop": ["ALL"] },
             },
         });
-        merge(&mut container, &self.container);
+        json_patch::merge(&mut container, &self.container);
         container
     }
 }

@@ -6,10 +6,7 @@ use infinicache_wire::{NodeClass, cache_report::MAX_NODES_ANNOTATION};
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::{
-    CachePart, Desired,
-    merge::{merge, merge_fields},
-};
+use super::{CachePart, Desired};
 use crate::{kinds::Kind, quantity, resource::nodes::ClassNodes};
 
 /// What is requested for Knative's sidecar in a node's pod.
@@ -31,7 +28,7 @@ impl Desired<'_> {
         let min_scale = template["metadata"]["annotations"][MIN_SCALE].take();
         *template = model.data["spec"]["template"].clone();
         let patch = json!({ "metadata": { "annotations": { MIN_SCALE: min_scale } } });
-        merge(template, &patch);
+        json_patch::merge(template, &patch);
         self.part(Kind::NODE, document)
     }
 
@@ -45,7 +42,7 @@ impl Desired<'_> {
         }
         let own = self.class(class).and_then(|it| it.pod_template.as_ref());
         for patch in self.cache.spec.nodes.pod_template.iter().chain(own) {
-            merge_fields(&mut document["spec"]["template"], patch);
+            json_patch::merge(&mut document["spec"]["template"], &json!(patch));
         }
         document
     }

@@ -8,7 +8,7 @@ use infinicache_manifests::{
 use infinicache_node::config::capacity_within;
 use serde_json::json;
 
-use super::{CachePart, Desired, IDLE_WINDOW, merge::merge_fields, tiers};
+use super::{CachePart, Desired, IDLE_WINDOW, tiers};
 use crate::{kinds::Kind, quantity, resource::access::ServiceKind};
 
 /// The label that tells with which version a proxy was made.
@@ -72,7 +72,7 @@ impl Desired<'_> {
             &mut spec["template"],
         );
         if let Some(patch) = &self.cache.spec.proxies.pod_template {
-            merge_fields(&mut spec["template"], patch);
+            json_patch::merge(&mut spec["template"], &json!(patch));
         }
         self.part(Kind::DEPLOYMENT, document)
     }

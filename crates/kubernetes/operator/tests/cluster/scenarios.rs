@@ -53,7 +53,7 @@ scenarios![
 /// The smallest cache that survives a loss, with more in its spec.
 fn small(max: i32, more: &Value) -> Value {
     let mut spec = json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": max } });
-    infinicache_operator::desired::merge::merge(&mut spec, more);
+    json_patch::merge(&mut spec, more);
     spec
 }
 

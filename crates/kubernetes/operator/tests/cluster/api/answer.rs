@@ -249,7 +249,7 @@ impl State {
             fields::apply(&live, patch, manager)
         } else {
             let mut object = live.clone();
-            infinicache_operator::desired::merge::merge(&mut object, patch);
+            json_patch::merge(&mut object, patch);
             object
         };
         // Each subresource changes its own part, and what is asked of the object no other's.

@@ -6,10 +6,7 @@ use std::{
 };
 
 use infinicache_operator::{
-    desired::{
-        merge::merge_fields,
-        secrets::{POOL_SECRET, entry},
-    },
+    desired::secrets::{POOL_SECRET, entry},
     kinds::Kind,
     proxies::Proxies,
 };
@@ -196,7 +193,7 @@ impl Pool {
             released: released.into_iter().cloned().collect(),
             ..CacheReport::default()
         });
-        merge_fields(&mut report, &self.overrides);
+        json_patch::merge(&mut report, &json!(self.overrides));
         serde_json::from_value(report).unwrap()
     }
 }
