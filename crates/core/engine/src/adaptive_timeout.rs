@@ -1,46 +1,50 @@
-//! How long an answer is waited for, from how long such answers took lately.
+//! A timeout that adapts to recent latencies.
 //!
-//! On a quiet machine an answer takes a fraction of a millisecond, on one with too much to do a
-//! hundred times that. A fixed time-out would either take live peers for late ones whenever the
-//! machine is busy, or take its time over dead ones when it is not. So it is a multiple of a high
-//! percentile of recent latencies, within bounds: one slow answer among many changes nothing.
+//! A reply takes a fraction of a millisecond on an idle machine, and a hundred times longer on an
+//! overloaded one. A fixed timeout would either fire for healthy peers under load, or be slow to
+//! detect dead ones otherwise. This one is a multiple of a high percentile of recent latencies,
+//! clamped to a range, so a single outlier does not affect it.
 //!
-//! Nothing here reads a clock.
+//! The caller supplies the time; this module never reads a clock.
 
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
 };
 
-/// The percentile of recent latencies that counts, and how many times it is waited for.
+/// The timeout is `FACTOR` times this percentile of recent latencies.
 const PERCENTILE: usize = 95;
 const FACTOR: u32 = 4;
 
-/// Between what a time-out adapts, and to which latencies.
+/// The range of an [`AdaptiveTimeout`], and the samples that it considers.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Before anything is known.
+    /// The timeout while there are no recent samples.
+    // RENAME first initial
     pub first: Duration,
-    /// Never less.
+    /// The minimum timeout.
+    // RENAME least min
     pub least: Duration,
-    /// Never more.
+    /// The maximum timeout.
+    // RENAME most max
     pub most: Duration,
-    /// How many latencies count.
+    /// The maximum number of samples.
     pub window: usize,
-    /// For how long each does.
+    /// The age at which a sample is ignored.
+    // RENAME recent max_age
     pub recent: Duration,
 }
 
-/// A time-out that follows recent latencies.
+/// A timeout that follows recent latencies.
 #[derive(Debug)]
 pub struct AdaptiveTimeout {
     bounds: Bounds,
-    /// Each with when it was measured.
+    /// Latency samples with the time of each measurement, oldest first.
     latencies: VecDeque<(Instant, Duration)>,
 }
 
 impl AdaptiveTimeout {
-    /// Nothing is known yet.
+    /// Creates a timeout with no samples.
     pub const fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -48,7 +52,8 @@ impl AdaptiveTimeout {
         }
     }
 
-    /// An answer took so long.
+    /// Records the latency of a reply.
+    // RENAME answered record
     pub fn answered(&mut self, now: Instant, latency: Duration) {
         if self.latencies.len() == self.bounds.window {
             self.latencies.pop_front();
@@ -56,7 +61,7 @@ impl AdaptiveTimeout {
         self.latencies.push_back((now, latency));
     }
 
-    /// How long to wait for the next one. Takes time in proportion to the window.
+    /// Returns the current timeout. Runs in time linear in the window size.
     pub fn timeout(&self, now: Instant) -> Duration {
         let since = now.checked_sub(self.bounds.recent);
         let is_recent = |at: Instant| since.is_none_or(|since| at > since);
@@ -96,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_recent_latencies_within_bounds() {
+    fn follows_recent_latencies_within_bounds() {
         let timeout = |latencies: Vec<u64>| {
             let (timeout, now) = after(latencies);
             timeout.timeout(now)
@@ -108,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_answer_among_many_changes_nothing() {
+    fn single_outlier_is_ignored() {
         let (timeout, now) = after((0..100).map(|n| if n == 50 { 9_000 } else { 100 }));
         assert_eq!(timeout.timeout(now), millis(400));
     }
 
     #[test]
-    fn a_machine_that_becomes_busy_is_waited_for_and_one_that_recovers_is_not() {
+    fn grows_under_load_and_shrinks_afterwards() {
         let (mut timeout, start) = after([1; 200]);
         for second in 1..=10 {
             timeout.answered(start + Duration::from_secs(second), millis(250));
@@ -129,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_latencies_are_kept_than_count() {
+    fn samples_are_limited_to_window() {
         let (timeout, _) = after((0..10_000).map(|n| n % 7));
         assert_eq!(timeout.latencies.len(), BOUNDS.window);
     }

@@ -1,19 +1,17 @@
-//! The one budget from which all buffers of a process come.
+//! The memory budget shared by all buffers of a process.
 //!
-//! Memory for payload is reserved before it is allocated, and the reservation
-//! travels with the bytes: [`Reservation::hold`] ties it to a [`Bytes`], and
-//! dropping the last reference gives it back. So no caller can forget to.
+//! Payload memory is reserved before it is allocated. [`Reservation::hold`] attaches the
+//! reservation to a [`Bytes`], so dropping the last reference releases it automatically.
 //!
-//! Waiters are served in order. A caller that needs several buffers to make
-//! progress reserves them in one call, or two such could wait for each other for
-//! ever.
+//! Waiters are served in FIFO order. A caller that needs several buffers to make progress must
+//! reserve them in one call; otherwise two such callers could deadlock.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A number of bytes that may be buffered at once.
+/// A limit on the total number of buffered bytes.
 #[derive(Clone, Debug)]
 pub struct Budget {
     free: Arc<Semaphore>,
@@ -21,7 +19,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A budget of `capacity` bytes.
+    /// Creates a budget of `capacity` bytes.
     pub fn new(capacity: usize) -> Self {
         let capacity = capacity.min(Semaphore::MAX_PERMITS);
         Self {
@@ -30,29 +28,29 @@ impl Budget {
         }
     }
 
-    /// Bytes that may be buffered at once.
+    /// Returns the size of the budget in bytes.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Bytes that are reserved now.
+    /// Returns the number of bytes currently reserved.
     pub fn used(&self) -> usize {
         self.capacity - self.free.available_permits()
     }
 
-    /// Sets `bytes` aside, waiting until they are free. More than the whole budget counts as all of it.
+    /// Reserves `bytes`, waiting until they are available. Requests are capped at the capacity.
     ///
     /// # Cancellation
     ///
-    /// Safe: a dropped call has reserved nothing.
+    /// Cancel safe: a dropped call reserves nothing.
     pub async fn reserve(&self, bytes: usize) -> Reservation {
         let permits = u32::try_from(bytes.min(self.capacity)).unwrap_or(u32::MAX);
         let permit = self.free.clone().acquire_many_owned(permits).await;
         Reservation(permit.expect("the semaphore is never closed"))
     }
 
-    /// Sets `bytes` aside if three quarters of the budget stay free: for what is
-    /// good for speed, but not needed to make progress.
+    /// Reserves `bytes` only if three quarters of the budget remain free afterwards. Use this for
+    /// optimizations such as read-ahead, which are not required to make progress.
     pub fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
         if self.free.available_permits() < self.capacity / 4 * 3 + bytes {
             return None;
@@ -66,19 +64,19 @@ impl Budget {
     }
 }
 
-/// Bytes set aside; dropping it gives them back.
+/// Bytes reserved from a [`Budget`], released on drop.
 #[derive(Debug)]
 pub struct Reservation(OwnedSemaphorePermit);
 
 impl Reservation {
-    /// Takes `bytes` out of the reservation, or all that is left.
+    /// Splits off `bytes`, or the whole remainder if that is less.
     #[must_use]
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.0.num_permits());
-        Self(self.0.split(bytes).expect("no more than there are"))
+        Self(self.0.split(bytes).expect("clamped to the permits held"))
     }
 
-    /// Keeps the reservation for as long as a clone or a slice of the returned bytes lives.
+    /// Attaches the reservation to `bytes`. It is released when the last clone or slice is dropped.
     pub fn hold(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(BudgetedBytes {
             bytes,
@@ -103,7 +101,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reservation_lives_as_long_as_the_bytes_it_holds() {
+    async fn reservation_lives_as_long_as_its_bytes() {
         let budget = Budget::new(100);
         let mut stripe = budget.reserve(60).await;
         let unit = stripe.split(40).hold(Bytes::from_static(b"unit"));
@@ -116,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn spare_memory_is_given_only_while_most_is_free() {
+    async fn spare_memory_requires_mostly_free_budget() {
         let budget = Budget::new(100);
         let first = budget.reserve_spare(15);
         assert!(first.is_some());
@@ -125,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_that_waits_gets_memory_when_it_is_given_back() {
+    async fn waiter_is_woken_when_memory_is_released() {
         let budget = Budget::new(100);
         let all = budget.reserve(1_000).await;
         assert_eq!(budget.used(), 100);

@@ -1,50 +1,52 @@
-//! What can go wrong, by what a caller can do about it.
+//! The engine's error type, with one variant for each way in which a caller can react.
 
 use std::{borrow::Cow, convert::Infallible, io};
 
-/// Why an operation on the cache did not succeed.
+// These messages are sent in Redis error replies and parsed by `infinicache-remote`, including
+// older versions of it: keep the `timed out: ` prefix and the order of the numbers in `Lost`.
+/// An error from a cache operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no such key. Fetch the value from where it comes from.
+    /// The key does not exist. Fetch the value from its source.
     #[error("no such key")]
     Miss,
-    /// The value was there, but too many of its chunks are gone: a miss that is the cache's fault.
+    /// The value existed, but too many of its chunks are lost: a miss caused by the cache.
     #[error("value lost: {have} of its chunks reachable, {need} needed")]
     Lost {
-        /// Chunks that could be had.
+        /// The number of available chunks.
         have: usize,
-        /// Chunks that would have been enough.
+        /// The number of chunks required to read the value.
         need: usize,
     },
-    /// There is no room for the value, and eviction could not make any.
+    /// The value does not fit, and eviction could not free enough space.
     #[error("out of memory: {0}")]
     OutOfMemory(String),
-    /// The write was given up before its commit: it took too long, or the proxy is another.
-    #[error("write given up")]
+    /// The write was aborted before its commit, because it took too long or the leader changed.
+    #[error("write aborted")]
     NoWrite,
-    /// The proxy refused the request; repeating it will not help.
+    /// The proxy rejected the request. Retrying will not help.
     #[error("refused: {0}")]
     Refused(String),
-    /// Something did not happen in time. Repeating the request may help.
+    /// The operation timed out. Retrying may help.
     #[error("timed out: {0}")]
     TimedOut(Cow<'static, str>),
-    /// The pool, or too many of its nodes, cannot be reached. Repeating the request may help.
+    /// The pool, or too many of its nodes, cannot be reached. Retrying may help.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// A connection could not be made, or broke. Repeating the request may help.
+    /// A connection could not be established, or broke. Retrying may help.
     #[error("unreachable: {address}")]
     Connection {
-        /// Where it leads.
+        /// The peer's address.
         address: String,
-        /// What went wrong with it.
+        /// The underlying I/O error.
         source: io::Error,
-        /// Whether the request may have been received before that.
+        /// True if the peer may have received the request.
         is_sent: bool,
     },
     /// The value's source or destination failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The other side did not follow the protocol.
+    /// The peer violated the protocol.
     #[error("protocol violation: {0}")]
     Protocol(String),
 }

@@ -1,8 +1,8 @@
-//! The requests of one read or write that are in flight.
+//! The in-flight requests of one read or write.
 //!
-//! They are few, and to poll one is to look into its slot, so all are polled in turn.
-//! `FuturesUnordered` would allocate for each, and yield after it has begun them: that sends units off
-//! without their Finish, and wakes another thread.
+//! There are few of them and polling one only checks its slot, so all are polled in turn.
+//! `FuturesUnordered` would allocate for each request and yield after starting them, which sends
+//! units without their `Finish` and wakes another thread.
 
 use std::{
     pin::Pin,
@@ -11,10 +11,10 @@ use std::{
 
 use futures_util::{FutureExt, Stream};
 
-/// A stream of the outputs of futures as they are ready. They begin in the order of their pushes.
+/// A set of futures that yields outputs as they complete. Futures start in the order pushed.
 pub(crate) struct InFlight<F> {
     futures: Vec<F>,
-    /// Where the last output was found: all before it have begun.
+    /// The position of the last completed future. All futures before it have been polled.
     cursor: usize,
 }
 

@@ -1,10 +1,10 @@
-//! How quick members are with their answers, and which are late too often.
+//! Tracks read latencies and identifies slow members.
 //!
-//! A read waits for a unit only [`hedge_delay`](LatencyTracker::hedge_delay) long before it
-//! asks for another in its place. That delay follows what units took lately, so a
-//! busy machine is not mistaken for a broken one. A member whose unit was late
-//! is avoided for a while; if it is late again when it is tried next, for twice
-//! as long. Each [level](NodeClass::level) has its own delay: a disk is not late for being one.
+//! A read waits for a unit for [`hedge_delay`](LatencyTracker::hedge_delay) before it requests
+//! another one instead. The delay follows recent latencies, so a busy machine is not mistaken for a
+//! failed one. A member that was late is avoided for a while, and for twice as long if it is late
+//! again on the next attempt. Each [level](NodeClass::level) has its own delay, so disk nodes are
+//! not held to the latency of memory.
 
 use std::time::{Duration, Instant};
 
@@ -14,24 +14,24 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
 
-/// How the hedge delay follows latencies.
+/// The bounds of the hedge delay.
 const HEDGE_DELAY: Bounds = Bounds {
     first: Duration::from_millis(100),
-    // Less would hedge against the scheduler's noise.
+    // A shorter delay would hedge on scheduler noise.
     least: Duration::from_millis(20),
-    // However slow all members are.
+    // Applies even if all members are slow.
     most: Duration::from_millis(400),
     window: 256,
     recent: Duration::MAX,
 };
 
-/// After how many answers the tracker computes the hedge delay anew: every read asks for it.
+/// Replies between recomputations of the hedge delay. It is cached because every read needs it.
 const REFRESH: usize = 32;
 
-/// How long a member is avoided after a late answer.
+/// How long a member is avoided after a late reply.
 const AVOIDANCE: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
-/// Watches the latencies of a process's reads.
+/// The read latencies observed by a process.
 #[derive(Debug)]
 pub struct LatencyTracker(Mutex<LatencyState>);
 
@@ -42,6 +42,7 @@ struct LatencyState {
 }
 
 impl LatencyState {
+    // RENAME of level_mut
     fn of(&mut self, level: u8) -> &mut LevelLatencies {
         &mut self.levels[usize::from(level).min(NodeClass::LEVELS - 1)]
     }
@@ -50,7 +51,8 @@ impl LatencyState {
 #[derive(Debug)]
 struct LevelLatencies {
     latencies: AdaptiveTimeout,
-    /// How many there were since the tracker computed `hedge_delay`.
+    /// Samples recorded since `hedge_delay` was last computed.
+    // RENAME since new_samples
     since: usize,
     hedge_delay: Duration,
 }
@@ -58,7 +60,7 @@ struct LevelLatencies {
 #[derive(Clone, Copy, Debug)]
 struct Lateness {
     ejected_until: Instant,
-    /// How often it was tried since and late again.
+    /// The number of consecutive ejections.
     times: u32,
 }
 
@@ -77,16 +79,15 @@ impl Default for LatencyTracker {
 
 impl LatencyTracker {
     fn state(&self) -> MutexGuard<'_, LatencyState> {
-        // The state is plain numbers: whatever a panic left there is usable.
         self.0.lock()
     }
 
-    /// How long to wait for a unit before another is asked for in its place.
+    /// Returns how long to wait for a unit before requesting another one instead.
     pub fn hedge_delay(&self, level: u8) -> Duration {
         self.state().of(level).hedge_delay
     }
 
-    /// Whether `member` is better not asked now.
+    /// Returns whether `member` should currently be avoided.
     pub fn is_slow(&self, member: MemberId, now: Instant) -> bool {
         let state = self.state();
         state
@@ -95,7 +96,8 @@ impl LatencyTracker {
             .is_some_and(|lateness| now < lateness.ejected_until)
     }
 
-    /// A unit of `member` came after `latency`.
+    /// Records that a unit arrived from `member` after `latency`.
+    // RENAME answered record_reply
     pub fn answered(&self, level: u8, member: MemberId, latency: Duration, now: Instant) {
         let mut state = self.state();
         if latency < state.of(level).hedge_delay && !state.late.is_empty() {
@@ -110,7 +112,7 @@ impl LatencyTracker {
         }
     }
 
-    /// A unit of `member` had not come when the hedge delay ended.
+    /// Records that a unit from `member` did not arrive within the hedge delay.
     pub fn was_late(&self, member: MemberId, now: Instant) {
         let mut state = self.state();
         let lateness = state.late.entry(member).or_insert(Lateness {
@@ -123,7 +125,7 @@ impl LatencyTracker {
         }
     }
 
-    /// Forgets a member that is gone.
+    /// Discards the state of a member that has left.
     pub fn forget(&self, member: MemberId) {
         self.state().late.remove(&member);
     }
@@ -136,13 +138,16 @@ mod tests {
     const MEMBER: MemberId = MemberId(1);
 
     #[test]
-    fn a_late_member_is_avoided_for_longer_each_time_until_it_answers_in_time() {
+    fn avoidance_backs_off_until_a_timely_reply() {
         let latencies = LatencyTracker::default();
         let start = Instant::now();
         latencies.was_late(MEMBER, start);
         assert!(latencies.is_slow(MEMBER, start));
         let again = start + AVOIDANCE.first();
-        assert!(!latencies.is_slow(MEMBER, again), "it is tried once more");
+        assert!(
+            !latencies.is_slow(MEMBER, again),
+            "the member should be retried"
+        );
         latencies.was_late(MEMBER, again);
         assert!(latencies.is_slow(MEMBER, again + AVOIDANCE.first()));
         assert!(!latencies.is_slow(MEMBER, again + AVOIDANCE.first() * 2));
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn several_late_units_of_one_time_count_once() {
+    fn concurrent_late_units_count_once() {
         let latencies = LatencyTracker::default();
         let now = Instant::now();
         for _ in 0..100 {
@@ -162,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hedge_delay_follows_recent_latencies_within_bounds() {
+    fn hedge_delay_follows_latencies_within_bounds() {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         let answers = |millis| {
             for _ in 0..HEDGE_DELAY.window {
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_disks_leave_the_hedge_delay_of_memory_as_it_is() {
+    fn slow_disks_do_not_affect_memory_hedge_delay() {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         for _ in 0..REFRESH {
             latencies.answered(0, MemberId(1), Duration::from_millis(1), now);

@@ -1,22 +1,21 @@
-//! The cache's algorithms: how a value is written, read and rebuilt.
+//! The algorithms that write, read and rebuild erasure-coded values.
 //!
-//! Writing, reading and rebuilding are written once, over two seams: a
-//! [`Pool`] decides where chunks are, a [`NodeLink`] moves units to and from one
-//! node. The proxy implements both to serve those who have no smart client; the
-//! client library implements both to code and place by itself. Nothing here
-//! knows how nodes are woken or how metadata is kept.
+//! They are generic over two traits: a [`Pool`] decides where chunks are stored, and a [`NodeLink`]
+//! transfers units to and from one node. The proxy implements both to serve Redis clients. The
+//! smart client implements both to encode and place values itself. This crate does not know how
+//! nodes are woken or how metadata is stored.
 //!
 //! In reading order:
 //!
-//! - [`pool`] and [`link`]: the two seams;
-//! - [`placement`]: which nodes shall hold a value;
-//! - [`source`] and [`mod@write`]: a value goes out;
-//! - `stripe` and [`read`]: a value comes back, from any k of its chunks; [`read_retry`]: when that
-//!   is tried again;
-//! - [`rebuild`]: chunks are made anew;
-//! - [`latency`] and [`budget`]: whom to ask first, and what may be buffered;
-//! - [`adaptive_timeout`]: how long an answer is waited for;
-//! - [`mux`]: a link over TCP.
+//! - [`pool`] and [`link`]: the two traits;
+//! - [`placement`]: choosing the nodes for a value;
+//! - [`source`] and [`mod@write`]: writing a value;
+//! - `stripe` and [`read`]: reading a value from any k of its chunks;
+//! - [`read_retry`]: the retry policy for reads;
+//! - [`rebuild`]: reconstructing lost chunks;
+//! - [`latency`] and [`adaptive_timeout`]: slow members, hedging and timeouts;
+//! - [`budget`]: the limit on buffer memory;
+//! - [`mux`]: a multiplexed link over TCP.
 #![forbid(unsafe_code)]
 
 pub mod adaptive_timeout;

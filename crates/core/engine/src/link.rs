@@ -1,22 +1,23 @@
-//! A route to a node.
+//! The interface for sending requests to a node.
 
 use std::future::Future;
 
 use infinicache_wire::{Reply, Request};
 
-/// Passes requests to one member and gives its replies back: over a link that
-/// the node dialled, over a relay, or, in tests, to a fake in memory.
+/// A request channel to one member: a link that the node opened, a relay, or an in-memory fake in
+/// tests.
 pub trait NodeLink: Clone + Send + Sync + 'static {
-    /// Asks the member. Always ends, with [`Reply::Late`] or [`Reply::Unreachable`] if need be.
+    /// Sends a request and returns the reply: [`Reply::Late`] or [`Reply::Unreachable`] on failure.
     ///
     /// # Cancellation
     ///
-    /// Safe: the member may still do what it was asked, but no caller waits for its answer.
+    /// Cancel safe. The member may still execute the request, but its reply is discarded.
     fn call(&self, request: Request) -> impl Future<Output = Reply> + Send;
 
-    /// The same; `sent` is called once what is asked of the member after this cannot overtake it.
+    /// Like [`Self::call`], but calls `sent` once later requests to the member can no longer
+    /// overtake this one.
     ///
-    /// It is dropped without having been called where that is never known.
+    /// Links that cannot guarantee ordering drop `sent` without calling it.
     fn call_noting(
         &self,
         request: Request,

@@ -1,12 +1,11 @@
-//! One connection, many requests: frames out, frames in, answers to their callers.
+//! Multiplexes concurrent requests over one connection.
 //!
-//! A caller takes a slot for its answer and queues its frame (`slots`). The `driver` takes what is
-//! queued into one vectored write, and puts each reply into its slot. Requests leave in the order
-//! in which they were queued. Answers may come in any order, and a caller that has left does not
-//! disturb the others.
+//! A caller allocates a slot for its reply and queues its frame (`slots`). The `driver` batches
+//! queued frames into vectored writes and delivers each reply to its slot. Requests are sent in the
+//! order queued. Replies may arrive in any order, and a canceled call does not affect the others.
 //!
-//! Payload in flight to each member is bounded by credit: a member that does
-//! not answer delays its own callers and no others.
+//! Credit-based flow control limits the payload in flight to each member, so an unresponsive member
+//! delays only its own callers.
 
 mod driver;
 mod overlap;
@@ -31,17 +30,17 @@ use tokio::{
 use self::driver::{Driver, Shared};
 use crate::link::NodeLink;
 
-/// Payload that may be on its way to one member: 8 units.
+/// The maximum payload in flight to one member, in bytes: 8 units.
 pub const MEMBER_CREDIT: usize = 8 * MAX_PAYLOAD;
 
-/// How long a member may take to answer before it counts as late.
+/// The time after which a call fails with [`Reply::Late`].
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A connection that many callers share. Clones are handles to the same one; it ends with the last.
+/// A connection shared by many callers. It is closed when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Mux(Arc<Handle>);
 
-/// What the callers share. The driver does not: it ends when this is dropped.
+/// Closes the connection on drop. Only callers hold it, so the driver cannot keep itself alive.
 #[derive(Debug)]
 struct Handle(Arc<Shared>);
 
@@ -52,10 +51,11 @@ impl Drop for Handle {
 }
 
 impl Mux {
-    /// Starts the driver. It runs on `quiet_links`, and on a task of its own while the link is busy.
+    /// Starts the driver. It runs on `quiet_links`, and moves to its own task while the link is
+    /// busy.
     ///
-    /// `decoder` may hold bytes that were read already; `unsolicited` is given each frame that answers
-    /// nothing.
+    /// `decoder` may contain bytes that were already read. `unsolicited` is called for each frame
+    /// that is not a reply.
     pub fn start_on(
         quiet_links: Option<SharedTask>,
         reader: impl AsyncRead + Send + 'static,
@@ -74,7 +74,7 @@ impl Mux {
         Self(Arc::new(Handle(shared)))
     }
 
-    /// The same, always on a task of its own.
+    /// Like [`Self::start_on`], but always runs the driver on its own task.
     pub fn start(
         reader: impl AsyncRead + Send + 'static,
         writer: impl AsyncWrite + Send + 'static,
@@ -84,7 +84,7 @@ impl Mux {
         Self::start_on(None, reader, writer, decoder, unsolicited)
     }
 
-    /// The route to one member over this connection.
+    /// Returns a link to `member` over this connection, with its own credit.
     pub fn link(&self, member: MemberId) -> MuxLink {
         MuxLink {
             mux: self.clone(),
@@ -93,28 +93,28 @@ impl Mux {
         }
     }
 
-    /// Waits until the connection has ended.
+    /// Waits until the connection is closed.
     pub async fn closed(&self) {
         self.shared().closed.cancelled().await;
     }
 
-    /// Whether the connection has ended.
+    /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.shared().closed.is_cancelled()
     }
 
-    /// When anything last came over the connection; at first, when it began.
+    /// Returns when data was last received, or when the connection started if none was.
     pub fn heard(&self) -> Instant {
         self.shared().heard()
     }
 
-    /// When the last request was made that was answered, by the [clock of leases](clock::boottime):
-    /// the peer that answered it took the caller for the one to be answered since.
+    /// Returns the latest start time of any request that got a reply, on the
+    /// [lease clock](clock::boottime). The peer still accepted the caller as leader at that time.
     pub fn vouched(&self) -> Option<Instant> {
         self.shared().slots().vouched
     }
 
-    /// Ends the connection: every caller that waits for an answer gets [`Reply::Unreachable`].
+    /// Closes the connection. All pending calls return [`Reply::Unreachable`].
     pub fn close(&self) {
         self.shared().close();
     }
@@ -123,29 +123,29 @@ impl Mux {
         &self.0.0
     }
 
-    /// Queues a frame that nothing is answered to; whether there was room.
+    /// Queues a frame that expects no reply. Returns false if the queue is full or closed.
     pub fn post(&self, frame: Frame) -> bool {
         self.shared().slots().post(frame)
     }
 
-    /// Queues a frame that leaves ahead of the next one, in the same write, and alone at `latest`. The
-    /// peer takes frames in order, so its answer to any later request confirms this one.
+    /// Queues a frame to be written together with the next one, or on its own at `latest`. The peer
+    /// processes frames in order, so a reply to any later request confirms this frame.
     pub fn piggyback(&self, frame: Frame, latest: Instant) {
         self.shared().slots().piggyback(frame, latest);
     }
 
-    /// Ends the connection; the piggybacked frames that the peer has not confirmed, in their order.
+    /// Closes the connection and returns the unconfirmed piggybacked frames, in order.
     pub fn close_with_unconfirmed(&self) -> Vec<Frame> {
         self.close();
         self.shared().slots().take_unconfirmed()
     }
 }
 
-/// The answer to a request that has been queued. Once it is dropped, the request may not be sent.
+/// The future reply to a queued request. If it is dropped, the request might not be sent.
 #[derive(Debug)]
 #[must_use]
 struct PendingCall {
-    /// None once the answer was taken.
+    /// `None` once the reply has been taken.
     mux: Option<Mux>,
     id: u32,
 }
@@ -154,7 +154,7 @@ impl Future for PendingCall {
     type Output = Reply;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
-        let mux = self.mux.as_ref().expect("a call has one answer");
+        let mux = self.mux.as_ref().expect("polled after completion");
         let reply = ready!(mux.shared().slots().poll(self.id, context.waker()));
         self.mux = None;
         Poll::Ready(reply)
@@ -169,7 +169,7 @@ impl Drop for PendingCall {
     }
 }
 
-/// The route to one member over a shared connection.
+/// A link to one member over a shared connection.
 #[derive(Clone, Debug)]
 pub struct MuxLink {
     mux: Mux,
@@ -178,18 +178,17 @@ pub struct MuxLink {
 }
 
 impl MuxLink {
-    /// The connection.
+    /// Returns the underlying connection.
     pub fn mux(&self) -> &Mux {
         &self.mux
     }
 
-    /// The same as [`NodeLink::call`], with a deadline of its own: for what takes longer than
-    /// an answer usually does.
+    /// Like [`NodeLink::call`], but with a custom timeout, for requests that are unusually slow.
     pub async fn call_within(&self, request: Request, deadline: Duration) -> Reply {
         self.within(request, deadline, || ()).await
     }
 
-    /// Queues a request that was `made` by the clock of leases.
+    /// Queues a request. `made` is its start time on the lease clock.
     fn queue(&self, request: Request, made: Instant, deadline: Instant) -> PendingCall {
         let frame = request.into_frame(UNANSWERED, self.member);
         let id = self.mux.shared().slots().begin(frame, made, deadline);
@@ -199,6 +198,7 @@ impl MuxLink {
         }
     }
 
+    // RENAME within call_with_credit
     async fn within(
         &self,
         request: Request,
@@ -206,7 +206,7 @@ impl MuxLink {
         sent: impl FnOnce() + Send,
     ) -> Reply {
         let deadline = clock::now() + deadline;
-        // What decides something must not queue up behind the units that wait for credit.
+        // Only units consume credit, so that control requests never queue behind them.
         let weight = match &request {
             Request::Put { bytes, .. } => bytes.len(),
             _ => 0,
@@ -228,7 +228,7 @@ impl MuxLink {
         sent();
         let reply = call.await;
         if reply == Reply::Unreachable {
-            // That may have taken no wait: a caller that tries again must not keep its thread.
+            // A closed link fails without waiting. Yield, or a retry loop would block the thread.
             yield_now().await;
         }
         reply
@@ -249,21 +249,21 @@ impl NodeLink for MuxLink {
     }
 }
 
-/// Asks each member what is asked of it; the answers, in the same order.
+/// Sends each request to its member concurrently and returns the replies in the same order.
 ///
-/// Members that have not answered by `deadline` are [`Reply::Late`]; they may have done what they
-/// were asked nevertheless. Payload is not bounded by credit here: it has to be small.
+/// A member that has not replied by `deadline` yields [`Reply::Late`], but may still have executed
+/// the request. These requests bypass flow control, so their payloads must be small.
 ///
 /// # Cancellation
 ///
-/// Safe: no caller waits for the answers any more.
+/// Cancel safe: the replies are discarded.
 pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
     let (mut calls, made) = (Vec::with_capacity(asked.len()), clock::boottime());
     for (link, request) in asked {
         calls.push(link.queue(request, made, deadline));
     }
     let mut replies = Vec::with_capacity(calls.len());
-    // The last is likely to answer last, and then wakes the caller for all.
+    // Await in reverse: the last reply probably arrives last, so the task is woken only once.
     while let Some(call) = calls.pop() {
         replies.push(call.await);
     }

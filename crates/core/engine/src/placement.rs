@@ -1,9 +1,9 @@
-//! Placement: which nodes shall hold an object's chunks.
+//! Chooses the nodes that store an object's chunks.
 //!
-//! Nodes are drawn at random, weighted by their free memory, so that load and fill even out. An
-//! object survives the loss of a host, or of a zone, that holds no more than p of its chunks: so
-//! none gets more, as long as there are enough of them. Where there are not, chunks are spread by
-//! free memory alone, and nothing else is done for the spread.
+//! Nodes are drawn at random, weighted by free memory, to balance load and usage. An object
+//! survives the loss of a host or zone that holds at most p of its chunks, so none gets more than
+//! that if there are enough hosts or zones. Otherwise chunks are spread in proportion to free
+//! memory only.
 
 use std::cmp::Ordering;
 
@@ -12,29 +12,29 @@ use infinicache_host::hash::IdMap;
 /// A node that chunks can be placed on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Candidate {
-    /// Failure domain: the host; the empty string, if it is not known.
+    /// The node's host (a failure domain), or empty if unknown.
     pub host: String,
-    /// Failure domain: the zone; the empty string, if it is not known.
+    /// The node's zone (a failure domain), or empty if unknown.
     pub zone: String,
     /// Free memory in bytes.
     pub free: u64,
-    /// Lower ranks are used before higher ones: say, nodes that are awake before nodes that sleep.
+    /// Lower ranks are preferred, for example awake nodes over sleeping ones.
     pub rank: u8,
 }
 
-/// Draws `width` distinct candidates, by index; `None` if there are not so many.
+/// Returns the indexes of `width` distinct candidates, or `None` if there are too few.
 ///
-/// Other chunks of the object are on the nodes `beside`, which count for the spread. The order of
-/// the result is the order of the chunks. The same `seed` gives the same draw.
+/// `existing` lists the nodes that hold the object's other chunks, which count toward the limits on
+/// failure domains. The result is in chunk order, and is deterministic for a given `seed`.
 ///
 /// # Guarantees
 ///
-/// No host gets more than p chunks if the candidates whose hosts are known are enough for that,
-/// and no zone if they are enough for both. To that end a candidate of a higher rank may be drawn
-/// before one of a lower rank, and to no other.
+/// No host gets more than p chunks if there are enough candidates with known hosts, and neither
+/// does any zone if there are enough for both limits. Meeting these limits is the only reason to
+/// prefer a candidate of a higher rank.
 pub fn place(
     candidates: &[Candidate],
-    beside: &[Candidate],
+    existing: &[Candidate],
     width: usize,
     parity: usize,
     seed: u64,
@@ -45,7 +45,7 @@ pub fn place(
     let placement = Placement {
         candidates,
         drawn: draw(candidates, seed),
-        beside,
+        existing,
         width,
     };
     let [host, zone] = [HOST, ZONE].map(|domain| placement.bound(domain, parity.max(1)));
@@ -55,19 +55,19 @@ pub fn place(
         .find_map(|bounds| placement.within(bounds))
 }
 
-/// A kind of failure domain: which one of it a node is in.
+/// A kind of failure domain, as a function that returns a node's domain name.
 type Domain = fn(&Candidate) -> &str;
 
 const HOST: Domain = |candidate| &candidate.host;
 const ZONE: Domain = |candidate| &candidate.zone;
 
-/// How many chunks of an object may be in one failure domain.
+/// The limit on an object's chunks in one failure domain.
 enum Limit<'a> {
     Any,
-    /// So many. A domain that is not known may be one that is full.
+    /// A fixed maximum. An unknown domain is treated as full.
     Bound(usize),
-    /// Of nodes of this rank as many as `of` has for its name, and `more`; of lower ranks any, and
-    /// of higher ones none.
+    /// For nodes of `rank`, the domain's entry in `of` plus `more`. Lower ranks are unlimited, and
+    /// higher ranks are excluded.
     Quota {
         of: &'a IdMap<&'a str, usize>,
         more: usize,
@@ -91,28 +91,28 @@ impl Limit<'_> {
 
 struct Placement<'a> {
     candidates: &'a [Candidate],
-    /// All candidates by index, as they are to be taken.
+    /// The indexes of all candidates, in order of preference.
     drawn: Vec<usize>,
-    beside: &'a [Candidate],
+    existing: &'a [Candidate],
     width: usize,
 }
 
 impl Placement<'_> {
-    /// `most` chunks in each domain, if any domain is known.
+    /// Returns `most` as the limit per domain, or `None` if no candidate's domain is known.
     fn bound(&self, domain: Domain, most: usize) -> Option<usize> {
         let is_known = |candidate: &Candidate| !domain(candidate).is_empty();
         self.candidates.iter().any(is_known).then_some(most)
     }
 
-    /// Candidates that keep the bounds on hosts and on zones; `None` if there are too few. Where
-    /// there is no bound they are spread by free memory.
+    /// Selects candidates within the bounds on hosts and zones, or returns `None` if there are too
+    /// few. Domains without a bound are filled in proportion to their free memory.
     fn within(&self, bounds: [Option<usize>; 2]) -> Option<Vec<usize>> {
         let limit = |bound: Option<usize>| bound.map_or(Limit::Any, Limit::Bound);
         let placed = self.fill(bounds.map(limit))?;
         if !bounds.contains(&None) {
             return Some(placed);
         }
-        // Higher ones are not needed.
+        // Do not use a higher rank just to balance the domains.
         let ranks = placed.iter().map(|&index| self.candidates[index].rank);
         let rank = ranks.max().unwrap_or(0);
         let quotas = [HOST, ZONE].map(|domain| self.quotas(domain, rank));
@@ -130,12 +130,12 @@ impl Placement<'_> {
         (0..self.width).find_map(evenly).or(Some(placed))
     }
 
-    /// Takes candidates as they were drawn; `None` if too few are within the limits on hosts and
-    /// on zones.
+    /// Selects candidates in draw order. Returns `None` if too few are within the limits on hosts
+    /// and zones.
     fn fill(&self, limits: [Limit<'_>; 2]) -> Option<Vec<usize>> {
         let mut chunks = [HOST, ZONE].map(|domain| {
             let mut chunks: IdMap<&str, usize> = IdMap::default();
-            for candidate in self.beside {
+            for candidate in self.existing {
                 *chunks.entry(domain(candidate)).or_default() += 1;
             }
             chunks
@@ -162,23 +162,23 @@ impl Placement<'_> {
         (placed.len() == self.width).then_some(placed)
     }
 
-    /// The share of an object's chunks that each domain has of the free memory, rounded up,
-    /// nodes of higher ranks aside.
+    /// Returns each domain's share of the chunks, in proportion to its free memory and rounded up.
+    /// Nodes above `rank` are ignored.
     fn quotas(&self, domain: Domain, rank: u8) -> IdMap<&str, usize> {
         let taking = self.candidates.iter().filter(|it| it.rank <= rank);
         let mut free: IdMap<&str, u128> = IdMap::default();
-        for candidate in taking.chain(self.beside) {
+        for candidate in taking.chain(self.existing) {
             *free.entry(domain(candidate)).or_default() += u128::from(candidate.free);
         }
         let total = free.values().sum::<u128>().max(1);
-        let chunks = (self.width + self.beside.len()) as u128;
+        let chunks = (self.width + self.existing.len()) as u128;
         let quota = |free: u128| (free * chunks).div_ceil(total) as usize;
         let quotas = free.into_iter();
         quotas.map(|(name, free)| (name, quota(free))).collect()
     }
 }
 
-/// All candidates in a random order: by rank, within it weighted by free memory.
+/// Returns all candidate indexes sorted by rank, then in random order weighted by free memory.
 fn draw(candidates: &[Candidate], seed: u64) -> Vec<usize> {
     let mut random = seed;
     let mut keyed: Vec<(u8, f64, usize)> = candidates

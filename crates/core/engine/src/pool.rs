@@ -1,8 +1,7 @@
-//! The pool as the cache's algorithms see it.
+//! The interface through which the algorithms use a pool of nodes.
 //!
-//! The proxy implements [`Pool`] over its own metadata and the links that nodes
-//! have dialled; the client library implements it over `IC.*` commands and a
-//! relayed link. Writing, reading and rebuilding are the same code for both.
+//! The proxy implements [`Pool`] on its own metadata and node links. The client library implements
+//! it with `IC.*` commands and relayed links. Both share the code that writes, reads and rebuilds.
 
 use std::{convert::Infallible, future::Future, time::Instant};
 
@@ -15,20 +14,20 @@ use infinicache_wire::{
 
 use crate::{budget::Budget, error::Error, latency::LatencyTracker, link::NodeLink};
 
-/// What became of a commit. `Value` is how the pool refers to a value; `Incomplete` tells what is
-/// still lacking, and has no values where nothing can be.
+/// The result of a commit. `Value` is the pool's handle to a value. `Incomplete` lists the missing
+/// chunks, and is uninhabited where that outcome is impossible.
 #[derive(Clone, Debug)]
 pub enum CommitOutcome<Value, Incomplete = Vec<u8>> {
     /// The write is now the value of its key.
     Stored {
-        /// Its version.
+        /// The new value's version.
         version: Version,
-        /// What it replaced.
+        /// The value that was replaced.
         previous: Option<Value>,
     },
-    /// The condition did not hold; the write is gone.
+    /// The write's condition was not met, and the write was discarded.
     ConditionFailed {
-        /// What the key has.
+        /// The key's current value.
         current: Option<Value>,
     },
     /// Members did not complete these chunks: rebuild them elsewhere and commit again.
@@ -36,11 +35,11 @@ pub enum CommitOutcome<Value, Incomplete = Vec<u8>> {
 }
 
 impl<Value> CommitOutcome<Value> {
-    /// The outcome, if the commit is decided.
+    /// Returns the outcome if it is final.
     ///
     /// # Errors
     ///
-    /// The chunks that are incomplete.
+    /// Returns the indexes of the incomplete chunks otherwise.
     pub fn decided(self) -> Result<CommitOutcome<Value, Infallible>, Vec<u8>> {
         match self {
             Self::Stored { version, previous } => Ok(CommitOutcome::Stored { version, previous }),
@@ -50,7 +49,7 @@ impl<Value> CommitOutcome<Value> {
     }
 }
 
-/// Values do not go over the wire with it.
+/// Drops the previous or current value, which is not sent over the wire.
 impl<Value> From<CommitOutcome<Value>> for CommitReply {
     fn from(outcome: CommitOutcome<Value>) -> Self {
         match outcome {
@@ -74,73 +73,73 @@ impl<Value> From<CommitReply> for CommitOutcome<Value> {
     }
 }
 
-/// Something that went wrong while reading and was made up for.
+/// A fault that a read encountered and worked around.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Incident {
     /// A stripe was reconstructed.
     Degraded,
-    /// A unit was asked for because another was late.
+    /// An extra unit was requested because another was late.
     Hedged,
     /// A member did not have a unit that it should have.
     Missing(ChunkId, MemberId),
-    /// A unit of a member did not match its checksum.
+    /// A unit from a member failed its checksum.
     Corrupt(ChunkId, MemberId),
 }
 
-/// A value that can be read: where its chunks are may change while it is.
+/// The chunk locations of a readable value. They may change during a read.
 pub trait Holders: Clone + Send + Sync + 'static {
-    /// The write that made it.
+    /// Returns the ID of the write that created the value.
     fn write(&self) -> WriteId;
 
-    /// How it is cut.
+    /// Returns the value's layout in stripes and units.
     fn geometry(&self) -> Geometry;
 
-    /// The [level](infinicache_wire::NodeClass::level) of their class.
+    /// Returns the [level](infinicache_wire::NodeClass::level) of the holders' class.
     fn level(&self) -> u8 {
         0
     }
 
-    /// The member that holds a chunk now; none, if it is lost.
+    /// Returns the member that currently holds a chunk, or `None` if the chunk is lost.
     fn holder(&self, index: usize) -> Option<MemberId>;
 
-    /// `member` turned out not to have a chunk, or not unbroken: it holds it no longer.
+    /// Removes a member as the holder of a chunk that turned out to be missing or corrupt.
     fn give_up(&self, _index: usize, _member: MemberId) {}
 }
 
-/// What the algorithms need of a pool.
+/// The operations that the algorithms require from a pool.
 pub trait Pool: Clone + Send + Sync + 'static {
-    /// A route to one of its members.
+    /// A link to one member.
     type Link: NodeLink;
 
-    /// How it refers to a value.
+    /// The pool's handle to a value.
     type Value: Holders;
 
-    /// The route to a member, if there is one.
+    /// Returns the link to `member`, if there is one.
     fn link(&self, member: MemberId) -> Option<Self::Link>;
 
-    /// Where buffers come from.
+    /// Returns the memory budget for buffers.
     fn budget(&self) -> &Budget;
 
-    /// How quick its members are.
+    /// Returns the latency tracker for the pool's members.
     fn latencies(&self) -> &LatencyTracker;
 
-    /// Takes note of something that went wrong while reading.
+    /// Records a fault that a read encountered.
     fn note(&self, incident: Incident);
 
-    /// Whether what a commit asks of members comes over the links that their units went over: then
-    /// it cannot overtake those that were [sent](NodeLink::call_noting), and need not wait until
-    /// they are acknowledged.
+    /// Returns whether commit requests use the same links as the units. If so, they cannot overtake
+    /// units that were [sent](NodeLink::call_noting), and a commit need not wait for their
+    /// acknowledgements.
     fn commits_in_order(&self) -> bool {
         false
     }
 
-    /// Bytes of a value that fill one stripe of the widest code.
+    /// Returns the number of value bytes in a full stripe of the widest code.
     fn full_stripe(&self) -> usize;
 
-    /// Begins a write of `size` bytes, or of at least one full stripe if it is not known.
+    /// Opens a write of `size` bytes. If `size` is `None`, the value has at least one full stripe.
     ///
-    /// The terms of a `blind` write will not depend on the value that the key has: where there is
-    /// no room for both, that value goes before the write is committed.
+    /// A `blind` write does not depend on the key's current value, so that value may be removed
+    /// before the commit if both do not fit.
     ///
     /// # Errors
     ///
@@ -153,25 +152,25 @@ pub trait Pool: Clone + Send + Sync + 'static {
         blind: bool,
     ) -> impl Future<Output = Result<Opened, Error>> + Send;
 
-    /// Makes room for the first `bytes` of the value, which are there; returns for how many there is
-    /// room now.
+    /// Reserves capacity for the first `bytes` of the value, which have all been received, evicting
+    /// if necessary. Returns the total number of bytes reserved.
     ///
     /// # Errors
     ///
-    /// [`Error::OutOfMemory`], or what ended the write.
+    /// [`Error::OutOfMemory`], or the error that ended the write.
     fn reserve(
         &self,
         write: WriteId,
         bytes: u64,
     ) -> impl Future<Output = Result<u64, Error>> + Send;
 
-    /// Takes room for the first `bytes` of the value, of which some have yet to come, if it is
-    /// unused; returns for how many there is room now. A pool for which that is an exchange makes
-    /// room at once.
+    /// Reserves capacity for the first `bytes` of the value without evicting, since some have not
+    /// been received yet. Returns the total number of bytes reserved. By default this calls
+    /// [`Self::reserve`], which suits pools for which each reservation is a round trip.
     ///
     /// # Errors
     ///
-    /// As of [`Self::reserve`].
+    /// See [`Self::reserve`].
     fn reserve_unused(
         &self,
         write: WriteId,
@@ -180,7 +179,7 @@ pub trait Pool: Clone + Send + Sync + 'static {
         self.reserve(write, bytes)
     }
 
-    /// Finds another member for a chunk whose member failed.
+    /// Selects a replacement for the failed member of a chunk.
     ///
     /// # Errors
     ///
@@ -191,11 +190,11 @@ pub trait Pool: Clone + Send + Sync + 'static {
         index: u8,
     ) -> impl Future<Output = Result<Placed, Error>> + Send;
 
-    /// Makes the write the value of its key, if the terms allow it.
+    /// Makes the write the value of its key, if its condition is met.
     ///
     /// # Errors
     ///
-    /// Whatever kept it from being decided; the old value is then still there.
+    /// Any error that prevented a decision. The old value is then still in place.
     fn commit(
         &self,
         write: WriteId,
@@ -203,10 +202,10 @@ pub trait Pool: Clone + Send + Sync + 'static {
         terms: &Terms,
     ) -> impl Future<Output = Result<CommitOutcome<Self::Value>, Error>> + Send;
 
-    /// Gives a write up; its chunks are freed. Does not wait.
+    /// Aborts a write and frees its chunks in the background.
     fn abort(&self, write: WriteId);
 
-    /// When a unit that is asked for now counts as late.
+    /// Returns the time at which a unit requested now becomes late.
     fn late_at(&self, level: u8) -> Instant {
         clock::now() + self.latencies().hedge_delay(level)
     }

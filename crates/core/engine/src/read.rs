@@ -1,10 +1,9 @@
-//! Reading: k of k+p chunks, stripe by stripe, in order.
+//! Reads a value from k of its k+p chunks, one stripe after another.
 //!
-//! `fetch` gets one stripe, or the units of it that are wanted. A [`Reader`] keeps
-//! a few stripes on their way while memory is plentiful, and only the one that its
-//! caller waits for otherwise. An eager one gives each unit of the first stripe as
-//! it comes, so that later ones come while earlier ones are sent on. Rebuilding
-//! uses `fetch` too, with other wishes.
+//! `fetch` retrieves the wanted units of one stripe, and is also used for rebuilding. A [`Reader`]
+//! prefetches a few stripes while memory is plentiful, and otherwise fetches only on demand. An
+//! eager reader yields each unit of the first stripe as it arrives, so the caller can forward it
+//! while later units are still in flight.
 
 mod fetch;
 
@@ -25,45 +24,46 @@ use crate::{
     pool::{Holders, Pool},
 };
 
-/// How long to wait for memory before giving up.
+/// The maximum wait for buffer memory.
 const MEMORY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Sets memory aside, waiting for it but not for ever.
+/// Reserves `bytes` from `budget`, waiting for up to a minute.
 ///
 /// # Errors
 ///
-/// [`Error::TimedOut`] if it does not become free.
+/// [`Error::TimedOut`] if the memory does not become available.
 pub async fn reserve(budget: &Budget, bytes: usize) -> Result<Reservation, Error> {
     let reserved = clock::within(MEMORY_DEADLINE, budget.reserve(bytes)).await;
-    reserved.ok_or_else(|| Error::TimedOut("no buffer memory became free".into()))
+    reserved.ok_or_else(|| Error::TimedOut("waiting for buffer memory".into()))
 }
 
-/// Bytes of a value that are on their way at once, and stripes, at least and at most.
+/// The target number of bytes in flight per value. `WINDOW` bounds the resulting number of stripes.
 ///
-/// With two stripes of ten units, nodes and proxy wait for each other now and then: with three
-/// a 10 MiB value comes a tenth faster, and a fourth changes nothing. Stripes of few units need
-/// more of them for that, but more than one member gives credit for would only wait.
+/// With two stripes of ten units, the nodes and the proxy occasionally wait for each other. Three
+/// make a 10 MiB read 10% faster, and a fourth adds nothing. Narrow codes need more stripes for the
+/// same effect, but any beyond a member's credit would only queue.
 const WINDOW_BYTES: usize = 5 << 20;
 const WINDOW: (usize, usize) = (3, MEMBER_CREDIT / UNIT_MAX);
 
-/// Stripes that one reader takes while memory is plentiful, the one that its caller has and those
-/// on their way; and that one writer sends ahead of their acknowledgements.
+/// Returns the window size in stripes: how many a reader holds or prefetches while memory is
+/// plentiful, and how many a writer sends ahead of their acknowledgements.
 pub(crate) fn window(geometry: &Geometry) -> usize {
     let stripe = geometry.code().data() * UNIT_MAX;
     (WINDOW_BYTES / stripe).clamp(WINDOW.0, WINDOW.1)
 }
 
-/// Bytes that fetching one stripe may take: every unit may come.
+/// Returns the worst-case memory for one stripe in bytes, including all parity units.
 pub fn stripe_memory(geometry: &Geometry) -> usize {
     geometry.unit() * geometry.code().width()
 }
 
 type Pending<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
-/// Runs `work` on a task that ends with its caller.
+/// Runs `work` on a task that is aborted when the returned future is dropped.
 ///
-/// So a caller that takes long does not keep what comes meanwhile from being looked after, and its
-/// members are not held for slow.
+/// Replies are then handled promptly even if the caller is slow, so members are not wrongly marked
+/// as slow.
+// RENAME beside spawn_fetch
 fn beside<T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Pending<T> {
@@ -73,21 +73,21 @@ fn beside<T: Send + 'static>(
             Ok(output) => output,
             Err(failed) => match failed.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Err(Error::Unreachable("the runtime stops".into())),
+                Err(_) => Err(Error::Unreachable("the runtime is shutting down".into())),
             },
         }
     })
 }
 
-/// What a range touches of one stripe.
+/// The part of one stripe that a range covers.
 struct StripePart<P: Pool> {
     fetch: Fetch<P, P::Value>,
-    /// Of the units that are still to come.
+    /// The byte range to keep from each remaining unit.
     cuts: std::vec::IntoIter<Range<usize>>,
 }
 
 impl<P: Pool> StripePart<P> {
-    /// The next units in order, as many as are here; `None` after the last.
+    /// Returns the next consecutive units that have arrived, or `None` after the last one.
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         if self.cuts.len() == 0 {
             return Ok(None);
@@ -96,13 +96,14 @@ impl<P: Pool> StripePart<P> {
         Ok(Some(self.cut(units)))
     }
 
-    /// All units at once.
+    /// Waits for all units and returns them.
+    // RENAME whole read_all
     async fn whole(mut self) -> Result<Vec<Bytes>, Error> {
         let units = self.fetch.rest().await?;
         Ok(self.cut(units))
     }
 
-    /// Cuts units to the range.
+    /// Trims `units` to the range.
     fn cut(&mut self, mut units: Vec<Bytes>) -> Vec<Bytes> {
         for (unit, cut) in units.iter_mut().zip(&mut self.cuts) {
             if cut.len() < unit.len() {
@@ -113,7 +114,7 @@ impl<P: Pool> StripePart<P> {
     }
 }
 
-/// The first stripe of several, given as it comes.
+/// The first of several stripes, yielded unit by unit as it arrives.
 struct FirstStripe {
     units: mpsc::Receiver<Vec<Bytes>>,
     end: Pending<()>,
@@ -121,11 +122,11 @@ struct FirstStripe {
 
 impl FirstStripe {
     fn of<P: Pool>(mut part: StripePart<P>) -> Self {
-        // Each message has a unit at least, so there is room for all and the sender never waits.
+        // Each message has at least one unit, so the channel never fills and sends never wait.
         let (sender, units) = mpsc::channel(part.cuts.len().max(1));
         let end = beside(async move {
             while let Some(units) = part.next().await? {
-                // The receiver is gone only when this is about to be aborted.
+                // The receiver is dropped only when this task is about to be aborted.
                 let _ = sender.send(units).await;
             }
             Ok(())
@@ -133,7 +134,7 @@ impl FirstStripe {
         Self { units, end }
     }
 
-    /// As of [`StripePart::next`], and whatever else is here.
+    /// Like [`StripePart::next`], but also returns any further units already in the channel.
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         let Some(mut units) = self.units.recv().await else {
             return (&mut self.end).await.map(|()| None);
@@ -145,7 +146,7 @@ impl FirstStripe {
     }
 }
 
-/// Reads a value, or a range of it, piece by piece.
+/// A streaming reader for a value or a range of it.
 pub struct Reader<P: Pool> {
     pool: P,
     found: P::Value,
@@ -154,12 +155,12 @@ pub struct Reader<P: Pool> {
     stripes: Range<u32>,
     is_eager: bool,
     first_stripe: Option<FirstStripe>,
-    /// All but the first go on by themselves.
+    /// Stripes in flight. All except the first run on their own tasks.
     arriving: VecDeque<Pending<Vec<Bytes>>>,
 }
 
 impl<P: Pool> Reader<P> {
-    /// A reader of the bytes `range` of a value, as far as it has them.
+    /// Creates a reader for `range` of a value. The range is clamped to the value's size.
     pub fn new(pool: P, found: P::Value, range: Range<u64>) -> Self {
         let geometry = found.geometry();
         let end = range.end.min(geometry.size());
@@ -177,24 +178,24 @@ impl<P: Pool> Reader<P> {
         }
     }
 
-    /// Gives the units of the first of several stripes as they come, for who sends them on.
+    /// Yields the first of several stripes unit by unit, for callers that forward the data.
     pub fn eager(mut self) -> Self {
         self.is_eager = true;
         self
     }
 
-    /// Bytes that are still to come.
+    /// Returns the number of bytes left to read.
     pub fn remaining(&self) -> u64 {
         self.range.end - self.range.start
     }
 
-    /// The next bytes of the range, in one or more pieces; `None` at its end.
+    /// Returns the next bytes of the range in one or more pieces, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`], [`Error::Unreachable`] or [`Error::TimedOut`]; the reader is of no use
-    /// then. If it gave nothing before, another may be tried; so what is in one stripe is given
-    /// whole by all.
+    /// [`Error::Lost`], [`Error::Unreachable`] or [`Error::TimedOut`]. The reader must not be used
+    /// afterwards. The caller can retry with a new reader if no data was returned yet, which is why
+    /// even an eager reader returns a range within a single stripe in one call.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         if self.first_stripe.is_none() && self.arriving.is_empty() && !self.stripes.is_empty() {
             let memory = reserve(self.pool.budget(), stripe_memory(&self.geometry)).await?;
@@ -231,9 +232,10 @@ impl<P: Pool> Reader<P> {
         Ok(Some(pieces))
     }
 
-    /// Asks for the stripes after the one that has come, from spare memory.
+    /// Prefetches the following stripes using spare memory.
     ///
-    /// Not before it has come: they would only delay it.
+    /// This runs only after the current stripe has arrived, because prefetching would delay it.
+    // RENAME look_ahead prefetch
     fn look_ahead(&mut self) {
         let bytes = stripe_memory(&self.geometry);
         while self.arriving.len() < window(&self.geometry) - 1 && !self.stripes.is_empty() {
@@ -245,7 +247,7 @@ impl<P: Pool> Reader<P> {
         }
     }
 
-    /// The units of the next stripe that the range touches.
+    /// Prepares the fetch of the range's next stripe.
     fn part(&mut self, memory: Reservation) -> StripePart<P> {
         let stripe = self.stripes.start;
         self.stripes.start += 1;
@@ -281,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fewer_units_a_stripe_has_the_more_stripes_are_on_their_way() {
+    fn narrower_codes_get_larger_windows() {
         let windows = [(1, 2), (4, 2), (7, 2), (10, 2), (100, 20)].map(|(data, parity)| {
             let code = Code::new(data, parity).unwrap();
             window(&Geometry::unbounded(code))

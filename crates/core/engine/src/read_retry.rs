@@ -1,9 +1,9 @@
-//! When a read is tried again that failed before its first bytes came.
+//! The retry policy for reads that fail before returning any data.
 //!
-//! A value is located and then read, and what is true of it may change between the two: it is
-//! replaced, its chunks move, a node rests. So a failed read says which of these it may have been,
-//! and [`ReadRetry`] decides whether the value is located again, and when. The proxy asks it for its
-//! Redis clients, the library for its caller.
+//! A value is located first and read afterwards. In between it may be replaced, its chunks may
+//! move, or a node may become unavailable. A [`ReadError`] classifies the failure, and
+//! [`ReadRetry`] decides whether and when to locate the value again. The proxy and the client
+//! library share this policy.
 
 use std::time::{Duration, Instant};
 
@@ -12,34 +12,37 @@ use tokio::time;
 
 use crate::error::Error;
 
-/// How the pauses of one read grow.
+/// The backoff between attempts of one read.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
-/// How many pauses one read makes.
+/// The maximum number of delayed retries per read.
+// RENAME MOST_PAUSES MAX_PAUSES
 const MOST_PAUSES: u32 = 5;
 
-/// How long to wait before a value whose nodes cannot be reached is tried again: a link that broke
-/// is dialled anew, and a node that ended is succeeded, within a second or two.
+/// Returns the delays between attempts to read a value whose nodes are unreachable. A broken link
+/// reconnects, and an exited node is replaced, within a second or two.
 pub fn retry_pauses() -> impl ExactSizeIterator<Item = Duration> {
     (0..MOST_PAUSES).map(|before| BACKOFF.wait(before))
 }
 
-/// How often a value is located again that was replaced.
+/// The maximum number of retries for a value that keeps being replaced.
+// RENAME MOST_REPLACED MAX_REPLACED
 const MOST_REPLACED: u32 = 16;
 
-/// Why the first bytes of a value did not come; each with the error for a caller that gives up.
+/// The reason a read failed before returning any data, with the error to report if it is final.
 #[derive(Debug)]
 pub enum ReadError {
-    /// It is not the value of its key any more. There may be another.
+    /// The value is no longer current. The key may have a newer one.
     Replaced(Error),
-    /// It could not be had from where it is said to be. That may be about to change.
+    /// The value was not available at its recorded location, which may be temporary.
+    // RENAME Unsettled Transient
     Unsettled(Error),
-    /// Another attempt would not help.
+    /// Retrying would not help.
     Final(Error),
 }
 
 impl From<Error> for ReadError {
-    /// Nodes that cannot be reached may come back; what else went wrong, will again.
+    /// Treats unreachable nodes as transient, and all other errors as final.
     fn from(error: Error) -> Self {
         match error {
             Error::Unreachable(_) | Error::Connection { .. } => Self::Unsettled(error),
@@ -48,14 +51,14 @@ impl From<Error> for ReadError {
     }
 }
 
-/// Until when a value is followed that is replaced before it is read.
+/// The limit on retries for a value that is replaced before it can be read.
 #[derive(Clone, Copy, Debug)]
 enum RetryLimit {
     Times(u32),
     Until(Instant),
 }
 
-/// What has gone wrong with one read so far.
+/// The retry state of one read.
 #[derive(Clone, Debug)]
 pub struct ReadRetry {
     limit: RetryLimit,
@@ -64,14 +67,14 @@ pub struct ReadRetry {
 }
 
 impl Default for ReadRetry {
-    /// A read that follows a value for a number of times.
+    /// Creates a policy that retries a replaced value a fixed number of times.
     fn default() -> Self {
         Self::new(RetryLimit::Times(MOST_REPLACED))
     }
 }
 
 impl ReadRetry {
-    /// A read that follows a value until `deadline`, however often it is replaced.
+    /// Creates a policy that retries a replaced value any number of times until `deadline`.
     pub fn until(deadline: Instant) -> Self {
         Self::new(RetryLimit::Until(deadline))
     }
@@ -84,20 +87,20 @@ impl ReadRetry {
         }
     }
 
-    /// How long to wait before the value is located again.
+    /// Returns how long to wait before locating the value again.
     ///
     /// # Errors
     ///
-    /// What to give up with.
+    /// Returns the read's error if it should not be retried.
     pub fn after(&mut self, failed: ReadError, now: Instant) -> Result<Duration, Error> {
         match failed {
             ReadError::Replaced(error) => {
                 self.replaced += 1;
-                let is_given_up = match self.limit {
+                let is_exhausted = match self.limit {
                     RetryLimit::Times(most) => self.replaced > most,
                     RetryLimit::Until(deadline) => now >= deadline,
                 };
-                if is_given_up {
+                if is_exhausted {
                     return Err(error);
                 }
                 Ok(Duration::ZERO)
@@ -111,11 +114,11 @@ impl ReadRetry {
         }
     }
 
-    /// Returns when the value is to be located again.
+    /// Waits until the value should be located again.
     ///
     /// # Errors
     ///
-    /// As of [`Self::after`].
+    /// See [`Self::after`].
     pub async fn wait(&mut self, failed: ReadError) -> Result<(), Error> {
         let pause = self.after(failed, clock::now())?;
         if !pause.is_zero() {
@@ -138,17 +141,17 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_value_is_located_again_at_once_and_not_for_ever() {
+    fn replaced_value_is_retried_immediately_up_to_limit() {
         let (mut retry, now) = (ReadRetry::default(), Instant::now());
         for _ in 0..MOST_REPLACED {
             assert_eq!(retry.after(replaced(), now).unwrap(), Duration::ZERO);
         }
-        let given_up = retry.after(replaced(), now);
-        assert!(matches!(given_up, Err(Error::Lost { .. })), "{given_up:?}");
+        let result = retry.after(replaced(), now);
+        assert!(matches!(result, Err(Error::Lost { .. })), "{result:?}");
     }
 
     #[test]
-    fn until_a_deadline_it_does_not_matter_how_often() {
+    fn deadline_allows_unlimited_retries() {
         let now = Instant::now();
         let deadline = now + Duration::from_secs(1);
         let mut retry = ReadRetry::until(deadline);
@@ -159,23 +162,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unsettled_is_waited_for_with_the_pauses_of_the_whole_read() {
+    fn transient_errors_share_one_backoff() {
         let (mut retry, now) = (ReadRetry::default(), Instant::now());
         for pause in [50, 100, 200, 400, 800].map(Duration::from_millis) {
             assert_eq!(retry.after(unreachable(), now).unwrap(), pause);
             assert_eq!(retry.after(replaced(), now).unwrap(), Duration::ZERO);
         }
-        let given_up = retry.after(unreachable(), now);
-        assert!(
-            matches!(given_up, Err(Error::Unreachable(_))),
-            "{given_up:?}"
-        );
+        let result = retry.after(unreachable(), now);
+        assert!(matches!(result, Err(Error::Unreachable(_))), "{result:?}");
     }
 
     #[test]
-    fn what_would_fail_again_is_not_tried_again() {
+    fn final_errors_are_not_retried() {
         let mut retry = ReadRetry::default();
-        let given_up = retry.after(Error::TimedOut("too late".into()).into(), Instant::now());
-        assert!(matches!(given_up, Err(Error::TimedOut(_))), "{given_up:?}");
+        let result = retry.after(Error::TimedOut("too late".into()).into(), Instant::now());
+        assert!(matches!(result, Err(Error::TimedOut(_))), "{result:?}");
     }
 }

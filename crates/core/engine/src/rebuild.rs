@@ -1,4 +1,4 @@
-//! Rebuilding: chunks are made anew from k others and put on other members.
+//! Reconstructs chunks from k others and stores them on new members.
 
 use std::{
     future::ready,
@@ -20,17 +20,17 @@ use crate::{
     unit::put,
 };
 
-/// Stripes that are rebuilt at once.
+/// The number of stripes rebuilt concurrently.
 const WINDOW: usize = 2;
 
-/// Rebuilds `stripes` of the chunks `targets` of a value, each on the member beside its index.
+/// Rebuilds `stripes` of a value's chunks. Each target is a chunk index and its destination member.
 ///
-/// The chunks are left pending: the caller decides whether to finish them.
-/// Returns the indexes whose member failed; the others hold every unit of those stripes.
+/// The chunks are left pending, and the caller decides whether to finish them. Returns the indexes
+/// of the chunks whose member failed. All other targets hold every unit of those stripes.
 ///
 /// # Errors
 ///
-/// [`Error::Lost`] or [`Error::TimedOut`] if the others cannot be read.
+/// [`Error::Lost`] or [`Error::TimedOut`] if the source chunks cannot be read.
 pub async fn rebuild<P: Pool, F: Holders>(
     pool: &P,
     found: &F,
@@ -40,7 +40,7 @@ pub async fn rebuild<P: Pool, F: Holders>(
     let geometry = found.geometry();
     let indexes: Vec<usize> = targets.iter().map(|(index, _)| *index).collect();
     let wanted = &indexes;
-    // A member that failed once is sent nothing more: waiting for it again would be in vain.
+    // Skip a member after its first failure, to avoid waiting for it on every stripe.
     let failed: Vec<AtomicBool> = targets.iter().map(|_| AtomicBool::new(false)).collect();
     let failed = &failed;
 

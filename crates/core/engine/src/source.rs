@@ -1,4 +1,4 @@
-//! Where the bytes of a value come from.
+//! Sources of the bytes of a value that is being written.
 
 use std::{collections::VecDeque, future::Future, io};
 
@@ -6,13 +6,13 @@ use bytes::{Bytes, BytesMut};
 use infinicache_wire::write_reference::WriteReference;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Gives a value piece by piece.
+/// An asynchronous source of a value's bytes.
 pub trait Source: Send {
-    /// The next `length` bytes; fewer only at the end of the value.
+    /// Reads the next `length` bytes. Returns fewer only at the end of the value.
     fn read(&mut self, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send;
 
-    /// The write whose units are the value, if another process has sent them to the nodes already:
-    /// there is nothing to be read then.
+    /// Returns the write that holds the value if another process has already sent its units to the
+    /// nodes. In that case there is nothing to read.
     fn sent(&self) -> Option<&WriteReference> {
         None
     }
@@ -28,7 +28,7 @@ impl<S: Source> Source for &mut S {
     }
 }
 
-/// A whole value: its pieces refer to it, nothing is copied.
+/// Reads from an in-memory value without copying.
 impl Source for Bytes {
     async fn read(&mut self, length: usize) -> io::Result<Self> {
         Ok(self.split_to(length.min(self.len())))
@@ -41,7 +41,7 @@ pub fn zeros(most: u64) -> Bytes {
     Bytes::from_static(&ZEROS[..most.min(ZEROS.len() as u64) as usize])
 }
 
-/// A stream: each piece is read straight into a buffer of its own.
+/// A [`Source`] that reads each piece from an [`AsyncRead`] directly into a new buffer.
 #[derive(Debug)]
 pub struct Stream<R>(pub R);
 
@@ -59,7 +59,7 @@ impl<R: AsyncRead + Unpin + Send> Source for Stream<R> {
     }
 }
 
-/// Bytes that came in pieces of some lengths, and are taken in others.
+/// A byte queue that accepts pieces of any length and returns pieces of a requested length.
 #[derive(Debug, Default)]
 pub struct Pieces {
     pieces: VecDeque<Bytes>,
@@ -67,12 +67,12 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// How many bytes there are.
+    /// Returns the number of queued bytes.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Whether there are none.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
@@ -85,7 +85,7 @@ impl Pieces {
         }
     }
 
-    /// Takes the next `length` bytes, or all, if there are fewer. Those of one piece are not copied.
+    /// Removes up to `length` bytes from the front. Copies only if they span several pieces.
     pub fn take(&mut self, length: usize) -> Bytes {
         let length = length.min(self.length);
         self.length -= length;
@@ -110,7 +110,7 @@ impl Pieces {
     }
 }
 
-/// What was read ahead of a source, and then the source itself.
+/// A source that yields bytes already read ahead, followed by the rest of the original source.
 #[derive(Debug)]
 pub(crate) struct Chained<S> {
     pub(crate) head: Bytes,
@@ -122,7 +122,7 @@ impl<S: Source> Source for Chained<S> {
         if self.head.is_empty() {
             return self.tail.read(length).await;
         }
-        // The head is whole stripes, so that a piece never spans both in practice.
+        // The head consists of full stripes, so in practice a piece never spans head and tail.
         let head = self.head.split_to(length.min(self.head.len()));
         if head.len() == length {
             return Ok(head);
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_copied_only_where_they_are_joined() {
+    fn pieces_are_copied_only_when_joined() {
         let value: Vec<u8> = (0..100).collect();
         let whole = Bytes::from(value.clone());
         let mut pieces = Pieces::default();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_are_as_long_as_asked_until_the_end() {
+    async fn reads_are_full_length_until_the_end() {
         let value: Vec<u8> = (0..100).collect();
         let mut stream = Stream(&value[..]);
         assert_eq!(stream.read(60).await.unwrap(), value[..60]);

@@ -1,36 +1,37 @@
-//! Which units to ask for to get one stripe: a pure plan.
+//! A pure state machine that decides which units to request for one stripe.
 //!
-//! A read *wants* some of a stripe's units, usually those of the data chunks.
-//! They are asked first, all at once. When one is missing, broken or late, more
-//! are asked until the stripe can be reconstructed from any k. A member that is
-//! known to be slow is asked last. Events go into the plan, and the next members
-//! to ask come out; sockets and timers are the caller's.
+//! A read *wants* some of a stripe's units, usually the data units, and first requests those
+//! concurrently. If one is missing, corrupt or late, it requests more until the stripe can be
+//! reconstructed from any k. Slow members are tried last. The caller handles sockets and timers.
 
 use std::time::Instant;
 
-/// What is known of one unit.
+/// The state of one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
-    /// It can be asked for. `slow`: its member is better asked last.
+    /// Not requested yet. If `slow` is set, it is requested last.
     Untried { slow: bool },
-    /// It was asked for and counts as late from then on.
+    /// Requested, and late from `late_at` on.
+    // RENAME Asked Requested
     Asked { late_at: Instant },
-    /// It was asked for and did not come in time; it may come yet.
+    /// Requested and overdue. It may still arrive.
     Late,
-    /// It is here. Units without bytes always are.
+    /// Received. Empty units are always in this state.
+    // RENAME Here Received
     Here,
-    /// It cannot be had.
+    /// Cannot be retrieved.
+    // RENAME Gone Unavailable
     Gone,
 }
 
-/// Who can give a unit, as far as the caller knows.
+/// The caller's knowledge of the member that holds a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// No member.
+    /// No member holds the unit.
     Nobody,
-    /// No member needs to: the unit has no bytes.
+    /// The unit is empty, so no member is needed.
     Empty,
-    /// A member that answers in time.
+    /// A member that replies in time.
     Quick,
     /// A member that was late recently.
     Slow,
@@ -44,24 +45,25 @@ pub(crate) struct FetchPlan {
     need: usize,
 }
 
-/// Where a plan stands.
+/// The progress of a [`FetchPlan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FetchStatus {
-    /// Everything wanted is here.
+    /// All wanted units have arrived.
+    // RENAME Whole Complete
     Whole,
-    /// Enough is here to reconstruct what is wanted.
+    /// Enough units have arrived to reconstruct the wanted ones.
     Reconstructible,
-    /// More has to come.
+    /// More units are required.
     Waiting,
-    /// Too little can still come.
+    /// Too few units can still arrive.
     Lost {
-        /// Units that are here or may yet come.
+        /// The number of units that have arrived or still may.
         have: usize,
     },
 }
 
 impl FetchPlan {
-    /// A plan for a stripe of which any `need` units are enough, and `wanted` are wanted.
+    /// Creates a plan to fetch the `wanted` units of a stripe that any `need` units can restore.
     pub(crate) fn new(holders: &[Holder], wanted: &[usize], need: usize) -> Self {
         let units = holders
             .iter()
@@ -79,7 +81,8 @@ impl FetchPlan {
         }
     }
 
-    /// Whom to ask now; they count as asked, and as late from `late_at` on.
+    /// Returns the units to request now, and marks them as requested with the deadline `late_at`.
+    // RENAME asks next_requests
     pub(crate) fn asks(&mut self, late_at: Instant) -> Vec<usize> {
         let mut asks: Vec<usize> = Vec::new();
         let direct = |unit: Unit| {
@@ -101,7 +104,7 @@ impl FetchPlan {
         asks
     }
 
-    /// Untried units, in the order in which they are worth asking for.
+    /// Returns the untried units in order of preference.
     fn candidates(&self) -> impl Iterator<Item = usize> {
         let of = |wanted: bool, slow: bool| {
             (0..self.units.len()).filter(move |&index| {
@@ -119,17 +122,19 @@ impl FetchPlan {
         matches!(self.units[index], Unit::Untried { .. })
     }
 
-    /// A unit came and is sound.
+    /// Records that a valid unit arrived.
+    // RENAME came received
     pub(crate) fn came(&mut self, index: usize) {
         self.units[index] = Unit::Here;
     }
 
-    /// A unit cannot be had.
+    /// Records that a unit cannot be retrieved.
     pub(crate) fn failed(&mut self, index: usize) {
         self.units[index] = Unit::Gone;
     }
 
-    /// Which units have become late by `now`.
+    /// Marks and returns the units that have become late by `now`.
+    // RENAME late mark_late
     pub(crate) fn late(&mut self, now: Instant) -> Vec<usize> {
         let is_late = |unit: &Unit| matches!(unit, Unit::Asked { late_at } if *late_at <= now);
         let late: Vec<usize> = (0..self.units.len())
@@ -141,7 +146,7 @@ impl FetchPlan {
         late
     }
 
-    /// When the next unit becomes late, if nothing comes before.
+    /// Returns the earliest time at which a requested unit becomes late.
     pub(crate) fn next_late(&self) -> Option<Instant> {
         let late_at = |unit: &Unit| match unit {
             Unit::Asked { late_at } => Some(*late_at),
@@ -150,12 +155,14 @@ impl FetchPlan {
         self.units.iter().filter_map(late_at).min()
     }
 
-    /// Whether a unit is here.
+    /// Returns whether a unit has arrived.
+    // RENAME is_here is_received
     pub(crate) fn is_here(&self, index: usize) -> bool {
         self.units[index] == Unit::Here
     }
 
-    /// Where the plan stands.
+    /// Returns the plan's progress.
+    // RENAME standing status
     pub(crate) fn standing(&self) -> FetchStatus {
         if self.wanted.iter().all(|&index| self.is_here(index)) {
             return FetchStatus::Whole;
@@ -184,13 +191,13 @@ impl FetchPlan {
         FetchStatus::Waiting
     }
 
-    /// The first `need` units that are here: enough to reconstruct the others.
+    /// Returns the first `need` received units, from which the others can be reconstructed.
     pub(crate) fn basis(&self) -> Vec<usize> {
         let here = (0..self.units.len()).filter(|&index| self.is_here(index));
         here.take(self.need).collect()
     }
 
-    /// Which of the wanted units are not here.
+    /// Returns the wanted units that have not arrived.
     pub(crate) fn missing(&self) -> Vec<usize> {
         let is_missing = |index: &usize| !self.is_here(*index);
         self.wanted.iter().copied().filter(is_missing).collect()
@@ -216,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_stripe_takes_its_data_units_and_no_more() {
+    fn healthy_stripe_requests_only_data_units() {
         let mut plan = plan([Holder::Quick; 6]);
         assert_eq!(plan.asks(soon()), DATA);
         for index in DATA {
@@ -228,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_chunk_is_made_up_for_by_one_parity_unit_at_once() {
+    fn lost_chunk_requests_one_parity_unit_up_front() {
         let mut plan = plan([
             Holder::Quick,
             Holder::Nobody,
@@ -247,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_unit_is_hedged_and_may_still_win() {
+    fn late_unit_is_hedged_but_may_still_arrive() {
         let mut plan = plan([Holder::Quick; 6]);
         let late_at = soon();
         plan.asks(late_at);
@@ -263,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_member_is_asked_only_when_there_is_no_other_way() {
+    fn slow_member_is_the_last_resort() {
         let mut plan = plan([
             Holder::Slow,
             Holder::Quick,
@@ -278,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_stripe_asks_for_that_part_only_until_it_fails() {
+    fn partial_read_widens_only_after_failure() {
         let mut plan = FetchPlan::new(&[Holder::Quick; 6], &[2], 4);
         assert_eq!(plan.asks(soon()), [2]);
         plan.failed(2);
@@ -286,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn units_without_bytes_are_never_asked_for() {
+    fn empty_units_are_not_requested() {
         let mut plan = plan([
             Holder::Quick,
             Holder::Empty,
@@ -303,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_failures_are_a_loss() {
+    fn too_many_failures_lose_the_stripe() {
         let mut plan = plan([Holder::Quick; 6]);
         plan.asks(soon());
         plan.failed(0);
@@ -315,10 +322,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever fails, is late or comes: the plan ends with the stripe if k units
-        /// came, and with a loss only if fewer than k could.
+        /// For any mix of failed, late and received units, the plan succeeds if k units arrived,
+        /// and reports a loss only if fewer than k can.
         #[test]
-        fn a_plan_always_ends_and_never_gives_up_early(
+        fn plan_terminates_and_never_fails_early(
             fates in prop::collection::vec((0u8..4, any::<bool>()), 6),
             wanted in prop::sample::subsequence(vec![0usize, 1, 2, 3], 1..=4),
         ) {
@@ -337,7 +344,7 @@ mod tests {
                 let asks = plan.asks(now);
                 plan.late(now);
                 for index in asks {
-                    prop_assert!(!asked.contains(&index), "nobody is asked twice");
+                    prop_assert!(!asked.contains(&index), "unit requested twice");
                     asked.push(index);
                     match fates[index].0 {
                         1 => plan.failed(index),
@@ -354,7 +361,7 @@ mod tests {
                     FetchStatus::Whole | FetchStatus::Reconstructible => return Ok(()),
                 }
             }
-            // Still waiting: only because late units are waited for and all others were tried.
+            // The plan may still be waiting only if some units are late.
             let pending = fates.iter().filter(|(fate, _)| *fate == 2).count();
             prop_assert!(pending > 0);
         }

@@ -1,4 +1,4 @@
-//! A unit on its way to its member.
+//! Sends a unit to its member.
 
 use std::{future::Future, time::Duration};
 
@@ -8,11 +8,11 @@ use tokio::time;
 
 use crate::{link::NodeLink, pool::Pool};
 
-/// How long to wait before a unit is offered again to a node that was full, at first and at last.
+/// The first and last delay before retrying a unit on a node that was full.
 const FIRST_FULL_PAUSE: Duration = Duration::from_millis(5);
 const LAST_FULL_PAUSE: Duration = Duration::from_millis(320);
 
-/// Sends one sealed unit to its member; `sent` is called when it is on its way.
+/// Sends one unit with its checksum to `member`, and calls `sent` once the unit is queued.
 pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
     pool: &P,
     write: WriteId,
@@ -42,8 +42,9 @@ pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
     }
 }
 
-/// Asks a member to keep something. Room was made for it, but what was evicted may be freed a moment
-/// later than this comes.
+/// Sends a request that stores data, and retries while the node is full. Capacity was reserved, but
+/// the request may arrive just before the evicted chunks are freed.
+// RENAME ask_to_keep store_with_retry
 pub(crate) async fn ask_to_keep(
     link: &impl NodeLink,
     request: Request,

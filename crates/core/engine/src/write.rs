@@ -1,17 +1,16 @@
-//! Writing: a value is cut, coded and sent on while it arrives.
+//! Writes a value by splitting, encoding and sending it as it arrives.
 //!
-//! Data units leave as soon as they have been read, each stripe's parity as
-//! soon as the stripe is whole, and at most a few stripes wait to be
-//! acknowledged. Where the pool has to evict other values for a stripe, the
-//! stripe waits until all of it has been read. A member that fails, or that alone delays the write, is
-//! replaced. Its successor is sent again what it had not acknowledged: that is
-//! kept until then, so any number of members may fail that have not acknowledged
-//! anything, such as empty nodes that their platform stops. What a member had
-//! acknowledged is rebuilt from the others before the commit. No more than p
-//! chunks may lack such units, so every stripe can always be reconstructed.
+//! Data units are sent as soon as they are read, and parity as soon as the stripe is complete. Only
+//! a few stripes may be unacknowledged at a time. If the pool has to evict for a stripe, the stripe
+//! is held back until all of it has been read.
 //!
-//! Nothing is visible before [`Upload::commit`], and an upload that is dropped
-//! is given up.
+//! A member that fails or straggles is replaced. Units are buffered until they are acknowledged and
+//! are resent to the replacement, so a write survives the failure of any number of members that
+//! have acknowledged nothing, such as empty nodes that Knative stops. Units that the failed member
+//! had acknowledged are rebuilt from the other chunks before the commit. At most p chunks may be
+//! missing such units, so every stripe can always be reconstructed.
+//!
+//! Nothing is visible before [`Upload::commit`]. Dropping an upload aborts it.
 
 mod commit;
 pub mod duplicate;
@@ -46,28 +45,28 @@ use crate::{
     unit::put,
 };
 
-/// A unit is never longer than a frame's payload may be.
+/// A unit must fit in a frame's payload.
 const _: () = assert!(UNIT_MAX <= MAX_PAYLOAD);
 
-/// How long the last p members may keep a write waiting that all others have acknowledged.
+/// How long a write waits for the last p members after all others have acknowledged.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a write may make no progress at all, and one member after another fail a chunk.
+/// How long a write may make no progress, or a chunk may keep failing on successive members.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The wait after a substitute has failed too: the pool may not know yet that their links have ended.
+/// The delay after a replacement also fails. The pool may not have noticed the closed links yet.
 const REPLACEMENT_PAUSE: Duration = Duration::from_millis(5);
 
-/// Sends a value of `size` bytes, or of as many as `source` gives, to the nodes.
+/// Sends a value to the nodes: `size` bytes, or all of `source` if `size` is `None`.
 ///
 /// # Errors
 ///
-/// Nothing is left behind after an error. [`Error::Io`] is the source's own, or
-/// says that it ended early; part of it may be unread after any error.
+/// A failed upload leaves nothing on the nodes, and may leave `source` partly read. [`Error::Io`]
+/// means that the source failed or ended early.
 ///
 /// # Cancellation
 ///
-/// Safe: what was sent is freed.
+/// Cancel safe: units already sent are freed.
 pub async fn upload<P: Pool, S: Source>(
     pool: &P,
     key: &[u8],
@@ -77,12 +76,12 @@ pub async fn upload<P: Pool, S: Source>(
     send(pool, key, size, false, source).await
 }
 
-/// The same for a blind write, whose [terms](crate::Terms::are_blind) ask nothing of the value that
-/// the key has: that value goes first if there is no room for both.
+/// Like [`upload`], for a [blind](crate::WriteOptions::are_blind) write, which does not depend on
+/// the key's current value. That value is removed first if both do not fit.
 ///
 /// # Errors
 ///
-/// As of [`upload`]; but the key may have no value any more.
+/// See [`upload`]. After an error the key may have lost its previous value.
 pub async fn overwrite<P: Pool, S: Source>(
     pool: &P,
     key: &[u8],
@@ -105,9 +104,9 @@ async fn send<P: Pool, S: Source>(
             .send_sized(size, source)
             .await;
     }
-    // What is no longer than a stripe gets the code that suits its size. The same memory pays for
-    // what is read ahead and for the stripes that become of it, parity included: a write that held
-    // the one while waiting for the other could wait for ever.
+    // Read one stripe ahead, so that a small value gets a code that suits its size. One reservation
+    // covers both the read-ahead and the resulting stripes with their parity: holding the first
+    // while waiting for the second could deadlock.
     let full = pool.full_stripe();
     let memory = reserve(pool.budget(), 2 * full).await?;
     let head = source.read(full).await?;
@@ -122,26 +121,27 @@ async fn send<P: Pool, S: Source>(
     upload.send_unsized(Chained { head, tail: source }).await
 }
 
-/// A value whose chunks are with the nodes, but which is not the value of its key yet.
+/// A value that has been sent to the nodes but not committed yet.
 pub struct Upload<P: Pool> {
     pool: P,
     write: WriteId,
     geometry: Geometry,
     chunks: Vec<Chunk>,
     steps: InFlight<Pending>,
-    /// Held by each unit that is not on its way to its member yet.
+    /// Cloned by each unit until it is queued on its link, so the count shows how many are unsent.
     unsent: Arc<()>,
-    /// Bytes of value that there is room for.
+    /// The number of value bytes for which the pool has reserved capacity.
     reserved: u64,
-    /// For how many of the next stripes memory was reserved already, and it.
+    /// The number of upcoming stripes whose memory is already reserved, and that reservation.
     ahead: Option<(usize, Reservation)>,
-    /// Whether members have completed enough chunks for a later run of the proxy to find the value.
+    /// True if enough chunks may be complete for a newer leader to recover the value.
+    // RENAME may_be_found may_be_recovered
     may_be_found: bool,
     settled: bool,
 }
 
 impl<P: Pool> Upload<P> {
-    /// The same, to be committed through another handle to its pool.
+    /// Returns this upload, to be committed through another handle to the same pool.
     #[must_use]
     pub fn through(mut self, pool: P) -> Self {
         self.pool = pool;
@@ -149,19 +149,21 @@ impl<P: Pool> Upload<P> {
     }
 }
 
-/// Where one chunk goes.
+/// The destination and progress of one chunk.
 #[derive(Debug)]
 struct Chunk {
     member: MemberId,
-    /// The first stripe of which no unit has been sent.
+    /// The next stripe to send.
     next: u32,
-    /// The first stripe from which on `member` has, or will be sent, every unit.
+    /// The first stripe from which `member` has, or will be sent, every unit.
+    // RENAME whole_from complete_from
     whole_from: u32,
-    /// Its member failed and no other has taken over.
+    /// True if the member failed and has not been replaced yet.
     down: bool,
-    /// Since when members have failed, and none has taken a unit.
+    /// The time of the first failure since a unit was last acknowledged.
+    // RENAME failing failing_since
     failing: Option<Instant>,
-    /// What has been sent and is not acknowledged, by stripe.
+    /// Units sent but not acknowledged, by stripe.
     unacknowledged: BTreeMap<u32, Bytes>,
 }
 
@@ -177,18 +179,20 @@ impl Chunk {
         }
     }
 
-    /// Whether units of it have to be rebuilt.
+    /// Returns whether some of the chunk's units must be rebuilt.
+    // RENAME is_lacking needs_rebuild
     fn is_lacking(&self) -> bool {
         self.whole_from > 0
     }
 
-    /// Whether its member is waited for.
+    /// Returns whether the member still has to acknowledge a unit.
+    // RENAME is_late awaits_ack
     fn is_late(&self) -> bool {
         !self.down && !self.unacknowledged.is_empty()
     }
 
-    /// Its member has failed. What is at hand can be sent to another one, and what is before that
-    /// has to be rebuilt.
+    /// Marks the member as failed. The trailing run of unacknowledged units can be resent to a
+    /// replacement, and all earlier units must be rebuilt.
     fn fail(&mut self) {
         self.down = true;
         let mut whole_from = self.next;
@@ -202,14 +206,14 @@ impl Chunk {
         self.unacknowledged = self.unacknowledged.split_off(&whole_from);
     }
 
-    /// Everything up to now has to be rebuilt.
+    /// Drops the buffered units, so everything sent so far must be rebuilt.
     fn release_sent(&mut self) {
         self.whole_from = self.next;
         self.unacknowledged.clear();
     }
 }
 
-/// Something that was waited for.
+/// The result of an asynchronous step of a write.
 enum Step {
     Put {
         index: usize,
@@ -223,7 +227,7 @@ enum Step {
 }
 
 impl Step {
-    /// The chunk that it is about.
+    /// Returns the index of the chunk that the step concerns.
     fn index(&self) -> usize {
         match self {
             Self::Put { index, .. } | Self::Replaced { index, .. } => *index,
@@ -231,9 +235,9 @@ impl Step {
     }
 }
 
-/// A step that is waited for.
+/// A step in progress.
 struct Pending {
-    /// The chunk, if it is a unit that waits to be acknowledged.
+    /// The chunk index, if the step is a unit awaiting its acknowledgement.
     unit_of: Option<usize>,
     step: Pin<Box<dyn Future<Output = Step> + Send>>,
 }
@@ -270,26 +274,27 @@ impl<P: Pool> Upload<P> {
             Ok(upload)
         } else {
             Err(Error::Protocol(
-                "a placement of another width than its code".into(),
+                "the placement's member count does not match its code".into(),
             ))
         }
     }
 
-    /// Takes over memory that pays for the stripes of the first `bytes`, and gives back the rest.
+    /// Keeps the part of `memory` that covers the stripes of the first `bytes`, and frees the rest.
     ///
-    /// With more parity than data chunks it may be too little: then it has to do.
+    /// With more parity than data chunks, `memory` may be too small. The write proceeds anyway.
+    // RENAME pay_ahead adopt_reservation
     fn pay_ahead(&mut self, bytes: usize, mut memory: Reservation) {
         let stripes = bytes.div_ceil(self.geometry.stripe().max(1));
         let memory = memory.split(stripes * stripe_memory(&self.geometry));
         self.ahead = Some((stripes, memory));
     }
 
-    /// The write's id.
+    /// Returns the ID of the write.
     pub fn write(&self) -> WriteId {
         self.write
     }
 
-    /// Length of the value in bytes.
+    /// Returns the length of the value in bytes.
     pub fn size(&self) -> u64 {
         self.geometry.size()
     }
@@ -301,7 +306,7 @@ impl<P: Pool> Upload<P> {
             let mut memory = self.stripe_memory().await?;
             let mut units = Vec::with_capacity(geometry.code().data());
             let mut sent = 0;
-            // Short units are read together.
+            // Read small units in one call.
             let together = UNIT_MAX / geometry.unit_len(stripe, 0);
             for first in (0..geometry.code().data()).step_by(together) {
                 let indexes = first..geometry.code().data().min(first + together);
@@ -336,7 +341,7 @@ impl<P: Pool> Upload<P> {
         for stripe in 0.. {
             let full = self.geometry.stripe();
             let mut memory = self.stripe_memory().await?;
-            // Whether this stripe is the last, and how it is cut, is known only once it is whole.
+            // The stripe's layout, and whether it is the last, is known only after reading it.
             let mut value = self.while_sending(source.read(full)).await??;
             size += value.len() as u64;
             if value.len() < full {
@@ -362,13 +367,13 @@ impl<P: Pool> Upload<P> {
         Ok(self)
     }
 
-    /// Has the pool take room for the first `bytes`; whether there is as much now. The pool evicts
-    /// other values for them only if they are all there.
-    async fn reserve(&mut self, bytes: u64, are_there: bool) -> Result<bool, Error> {
+    /// Reserves pool capacity for the first `bytes`, and returns whether that succeeded. The pool
+    /// evicts other values only if all these bytes have been received.
+    async fn reserve(&mut self, bytes: u64, are_received: bool) -> Result<bool, Error> {
         if bytes > self.reserved {
             let (pool, write) = (self.pool.clone(), self.write);
             let reserving = async {
-                if are_there {
+                if are_received {
                     pool.reserve(write, bytes).await
                 } else {
                     pool.reserve_unused(write, bytes).await
@@ -379,7 +384,7 @@ impl<P: Pool> Upload<P> {
         Ok(bytes <= self.reserved)
     }
 
-    /// Waits for the window to open, and then for the memory of a stripe.
+    /// Waits for space in the send window, and then reserves the memory for one stripe.
     async fn stripe_memory(&mut self) -> Result<Reservation, Error> {
         let open = self.chunks.len() * (window(&self.geometry) - 1);
         while self.unacknowledged() > open {
@@ -394,7 +399,7 @@ impl<P: Pool> Upload<P> {
         let budget = self.pool.budget().clone();
         let mut reserving = pin!(reserve(&budget, bytes));
         loop {
-            // The memory may be held by units of this very write that are not acknowledged.
+            // This write's own unacknowledged units may hold the memory, so keep driving them.
             tokio::select! {
                 biased;
                 reserved = &mut reserving => return reserved,
@@ -411,7 +416,7 @@ impl<P: Pool> Upload<P> {
         }
     }
 
-    /// Lets go of what is kept for successors, if it can be rebuilt; whether there was anything.
+    /// Drops units buffered for replacements if they can be rebuilt. Returns whether it did.
     fn release_sent(&mut self) -> bool {
         let keeps = |chunk: &Chunk| chunk.down && !chunk.unacknowledged.is_empty();
         let would_lack = |chunk: &&Chunk| chunk.is_lacking() || keeps(chunk);
@@ -476,7 +481,7 @@ impl<P: Pool> Upload<P> {
         chunks.map(|chunk| chunk.unacknowledged.len()).sum()
     }
 
-    /// Waits for `other` while units go out and acknowledgements come in.
+    /// Awaits `other` while sending units and processing acknowledgements.
     async fn while_sending<T>(&mut self, other: impl Future<Output = T>) -> Result<T, Error> {
         let mut other = pin!(other);
         loop {
@@ -488,7 +493,7 @@ impl<P: Pool> Upload<P> {
         }
     }
 
-    /// Waits for one step. Members that alone keep the write waiting are given up.
+    /// Waits for one step. Replaces the stragglers if at most p members are delaying the write.
     async fn next_step(&mut self) -> Result<(), Error> {
         match time::timeout(STRAGGLER_TIMEOUT, self.steps.next()).await {
             Ok(Some(step)) => return self.take(step),
@@ -511,10 +516,13 @@ impl<P: Pool> Upload<P> {
         match time::timeout(STALL_TIMEOUT, self.steps.next()).await {
             Ok(Some(step)) => self.take(step),
             Ok(None) => Ok(()),
-            Err(_) => Err(Error::TimedOut("too many nodes do not acknowledge".into())),
+            Err(_) => Err(Error::TimedOut(
+                "too many nodes did not acknowledge the write".into(),
+            )),
         }
     }
 
+    // RENAME take handle_step
     fn take(&mut self, step: Step) -> Result<(), Error> {
         match step {
             Step::Put {
@@ -534,7 +542,7 @@ impl<P: Pool> Upload<P> {
                     }
                     reply => {
                         let member = chunk.member;
-                        debug!(write = %self.write, index, %member, ?reply, "chunk's node failed");
+                        debug!(write = %self.write, index, %member, ?reply, "node failed to store chunk");
                         self.take_down(index)
                     }
                 }
@@ -552,7 +560,8 @@ impl<P: Pool> Upload<P> {
         }
     }
 
-    /// Gives up a chunk's member and asks for another.
+    /// Marks a chunk's member as failed and requests a replacement.
+    // RENAME take_down replace_member
     fn take_down(&mut self, index: usize) -> Result<(), Error> {
         let chunk = &mut self.chunks[index];
         if chunk.down {
@@ -562,7 +571,7 @@ impl<P: Pool> Upload<P> {
         let now = clock::now();
         let fails_again = chunk.failing.is_some();
         if now >= *chunk.failing.get_or_insert(now) + STALL_TIMEOUT {
-            let text = "one node after another failed the same chunk";
+            let text = "a chunk kept failing on every replacement node";
             return Err(Error::Unreachable(text.into()));
         }
         let lacking = self.chunks.iter().filter(|chunk| chunk.is_lacking());
@@ -579,7 +588,9 @@ impl<P: Pool> Upload<P> {
                 time::sleep(REPLACEMENT_PAUSE).await;
             }
             let replaced = time::timeout(STALL_TIMEOUT, pool.replace(write, index as u8)).await;
-            let placed = replaced.unwrap_or(Err(Error::TimedOut("no other node was found".into())));
+            let placed = replaced.unwrap_or(Err(Error::TimedOut(
+                "waiting for a replacement node".into(),
+            )));
             let by = placed.map(|placed| placed.member);
             Step::Replaced { index, by }
         };
@@ -590,13 +601,14 @@ impl<P: Pool> Upload<P> {
         Ok(())
     }
 
-    /// What becomes of the units of some chunks that are on their way is of no interest any more.
+    /// Cancels the in-flight units of the chunks whose index matches `is_of`.
     fn stop_waiting(&mut self, is_of: impl Fn(usize) -> bool) {
         self.steps
             .retain(|pending| !pending.unit_of.is_some_and(&is_of));
     }
 
-    /// Waits for everything that is on its way and rebuilds what replaced chunks lack.
+    /// Waits for all in-flight units, and rebuilds the units that replaced chunks are missing.
+    // RENAME make_whole complete_chunks
     async fn make_whole(&mut self) -> Result<(), Error> {
         loop {
             while self.unacknowledged() > 0 || self.chunks.iter().any(|chunk| chunk.down) {
@@ -652,7 +664,7 @@ impl<P: Pool> Drop for Upload<P> {
 fn ended_early(size: u64) -> io::Error {
     io::Error::new(
         io::ErrorKind::UnexpectedEof,
-        format!("value ended before its {size} bytes"),
+        format!("value is shorter than its declared size of {size} bytes"),
     )
 }
 

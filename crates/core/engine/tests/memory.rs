@@ -1,4 +1,4 @@
-//! What is buffered is bounded, and no read or write waits for memory that only it holds.
+//! Tests that buffering is bounded and that transfers cannot deadlock on memory.
 
 mod support;
 
@@ -11,19 +11,19 @@ use infinicache_erasure::UNIT_MAX;
 use support::{FakePool, Mood, assert_nothing_buffered, commit, get, put, stripe, value};
 use tokio::time::{Instant, timeout};
 
-/// Bytes of a full stripe of a 4+2 code, parity and all.
+/// The size of a full 4+2 stripe in bytes, including parity.
 const STRIPE: usize = 6 * UNIT_MAX;
 
-/// What one transfer may hold while memory is plentiful.
+/// The most memory that one transfer may hold while memory is plentiful.
 const WINDOW: usize = 8 * STRIPE;
 
-/// A source that does not tell how long it is and holds no budget of its own.
+/// Returns a source of unknown length that uses no budget itself.
 fn unsized_source(value: &Bytes) -> impl Source {
     infinicache_engine::Stream(io::Cursor::new(value.clone()))
 }
 
 #[tokio::test]
-async fn a_large_transfer_takes_a_window_of_memory() {
+async fn large_transfer_uses_at_most_one_window() {
     let pool = FakePool::new("4+2", 0);
     let value = value(40 * stripe(4) + 5);
     let found = put(&pool, "key", &value).await.unwrap();
@@ -48,7 +48,7 @@ async fn a_large_transfer_takes_a_window_of_memory() {
     );
 
     pool.state().most_used = 0;
-    // What the caller holds of the stripe before counts as well.
+    // The previous stripe counts too while the caller holds it.
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX);
     while let Some(pieces) = reader.next().await.unwrap() {
         drop(pieces);
@@ -63,7 +63,7 @@ async fn a_large_transfer_takes_a_window_of_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_node_does_not_make_a_write_take_more_memory() {
+async fn frozen_node_does_not_increase_write_memory() {
     let pool = FakePool::new("4+2", 1);
     pool.nodes()[0].set_after(3, Mood::Frozen);
     put(&pool, "key", &value(40 * stripe(4))).await.unwrap();
@@ -76,7 +76,7 @@ async fn a_frozen_node_does_not_make_a_write_take_more_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_stalls_holds_a_window_at_most() {
+async fn stalled_reader_holds_at_most_one_window() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(20 * stripe(4))).await.unwrap();
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX);
@@ -85,7 +85,7 @@ async fn a_reader_that_stalls_holds_a_window_at_most() {
     let used = pool.budget().used();
     assert!((stripe(4)..=WINDOW).contains(&used), "{used}");
     drop(reader);
-    // Whatever was on its way ends when it is next run.
+    // Aborted prefetch tasks are dropped when they are next scheduled.
     tokio::task::yield_now().await;
     assert!(pool.budget().used() <= stripe(4));
     drop(pieces);
@@ -93,7 +93,7 @@ async fn a_reader_that_stalls_holds_a_window_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn transfers_that_have_to_share_one_stripe_of_memory_all_finish() {
+async fn transfers_sharing_one_stripe_of_memory_finish() {
     let pool = FakePool::with_budget("4+2", 0, STRIPE);
     let value = value(5 * stripe(4) + 1);
     let begun = Instant::now();
@@ -123,8 +123,8 @@ async fn transfers_that_have_to_share_one_stripe_of_memory_all_finish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_sources_of_unknown_length_do_not_wait_for_each_other() {
-    // Memory for the heads of all, but not for their first stripes too.
+async fn unsized_uploads_do_not_deadlock() {
+    // Enough memory for the read-ahead of all uploads, but not for their first stripes too.
     let pool = FakePool::with_budget("4+2", 0, 8 * stripe(4));
     let value = value(3 * stripe(4));
     let begun = Instant::now();
@@ -144,7 +144,7 @@ async fn many_sources_of_unknown_length_do_not_wait_for_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_one_stripe_of_memory_a_frozen_node_is_still_replaced() {
+async fn minimal_budget_replaces_frozen_node() {
     for units in [0, 1, 4] {
         let pool = FakePool::with_budget("4+2", 2, STRIPE);
         pool.nodes()[1].set_after(units, Mood::Frozen);
@@ -162,7 +162,7 @@ async fn with_one_stripe_of_memory_a_frozen_node_is_still_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_one_stripe_of_memory_all_nodes_may_fail_at_once_and_again() {
+async fn minimal_budget_survives_repeated_failure_of_all_nodes() {
     for failing in [3, 6, 12] {
         let pool = FakePool::with_budget("4+2", failing, STRIPE);
         let nodes = pool.nodes()[..failing].iter();
@@ -176,7 +176,7 @@ async fn with_one_stripe_of_memory_all_nodes_may_fail_at_once_and_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_one_stripe_of_memory_a_frozen_node_is_still_read_around() {
+async fn minimal_budget_reads_around_frozen_node() {
     let pool = FakePool::with_budget("4+2", 0, STRIPE);
     let value = value(5 * stripe(4) + 9);
     let found = put(&pool, "key", &value).await.unwrap();
@@ -192,7 +192,7 @@ async fn with_one_stripe_of_memory_a_frozen_node_is_still_read_around() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_stalls_does_not_keep_the_memory_of_those_it_sent() {
+async fn stalled_source_releases_sent_stripes() {
     struct Stalling(usize);
     impl Source for Stalling {
         async fn read(&mut self, length: usize) -> io::Result<Bytes> {
@@ -212,7 +212,7 @@ async fn a_source_that_stalls_does_not_keep_the_memory_of_those_it_sent() {
         assert_eq!(
             pool.budget().used(),
             STRIPE,
-            "the stripe that it waits to fill"
+            "only the stripe being filled should be reserved"
         );
     };
     let both = futures_util::future::select(Box::pin(uploading), Box::pin(watching));
@@ -220,7 +220,7 @@ async fn a_source_that_stalls_does_not_keep_the_memory_of_those_it_sent() {
 }
 
 #[tokio::test]
-async fn memory_is_not_kept_by_what_was_given_up() {
+async fn dropped_reader_releases_memory() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(3 * stripe(4))).await.unwrap();
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX);

@@ -1,4 +1,4 @@
-//! Many callers share one connection, and none disturbs another.
+//! Tests that callers share a connection without affecting each other.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tokio::{
 
 const MEMBER: MemberId = MemberId(1);
 
-/// The other side of a connection, by hand.
+/// The remote end of a connection, driven by the test.
 struct Peer {
     stream: DuplexStream,
     decoder: Decoder,
@@ -57,7 +57,7 @@ impl Peer {
         self.stream.write_all(&frame.payload).await.unwrap();
     }
 
-    /// Answers a request with its own unit number.
+    /// Replies to a request with its unit number.
     async fn answer(&mut self, request: &Frame) {
         let bytes = Bytes::from(request.header.unit.to_string());
         self.send(Reply::Done { bytes, checksum: 0 }.into_frame(request.header.id))
@@ -123,14 +123,14 @@ fn numbered(reply: Reply) -> u32 {
     std::str::from_utf8(&bytes).unwrap().parse().unwrap()
 }
 
-/// A call on a task of its own.
+/// Spawns a call on its own task.
 fn call(link: &MuxLink, request: Request) -> tokio::task::JoinHandle<Reply> {
     let link = link.clone();
     tokio::spawn(async move { link.call(request).await })
 }
 
 #[tokio::test]
-async fn answers_that_come_in_any_order_reach_their_callers() {
+async fn out_of_order_replies_reach_their_callers() {
     let (mux, mut peer) = connect();
     let links: Vec<MuxLink> = (0..5).map(|member| mux.link(MemberId(member))).collect();
     let calls = (0..500).map(|unit| links[unit as usize % 5].call(get(unit)));
@@ -151,7 +151,7 @@ async fn answers_that_come_in_any_order_reach_their_callers() {
 }
 
 #[tokio::test]
-async fn when_the_peer_closes_every_call_fails() {
+async fn peer_close_fails_all_calls() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
     let calls: Vec<_> = (0..100).map(|unit| call(&link, get(unit))).collect();
@@ -165,12 +165,12 @@ async fn when_the_peer_closes_every_call_fails() {
     assert_eq!(
         link.call(get(1)).await,
         Reply::Unreachable,
-        "and so is whoever comes later"
+        "later calls should fail too"
     );
 }
 
 #[tokio::test]
-async fn closing_tells_every_caller_and_the_peer() {
+async fn close_notifies_callers_and_peer() {
     let (mux, mut peer) = connect();
     let waiting = call(&mux.link(MEMBER), get(1));
     peer.frames(1).await;
@@ -180,7 +180,7 @@ async fn closing_tells_every_caller_and_the_peer() {
 }
 
 #[tokio::test]
-async fn a_connection_ends_with_its_last_handle() {
+async fn dropping_last_handle_closes_connection() {
     let (mux, mut peer) = connect();
     let (other, link) = (mux.clone(), mux.link(MEMBER));
     let waiting = call(&link, get(1));
@@ -193,7 +193,7 @@ async fn a_connection_ends_with_its_last_handle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_does_not_come_in_time_is_late_and_then_ignored() {
+async fn late_reply_times_out_and_is_ignored() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
     let begun = Instant::now();
@@ -210,7 +210,7 @@ async fn an_answer_that_does_not_come_in_time_is_late_and_then_ignored() {
 }
 
 #[tokio::test]
-async fn answers_to_unknown_requests_are_ignored() {
+async fn replies_to_unknown_requests_are_ignored() {
     let (mux, mut peer) = connect();
     peer.send(Reply::DONE.into_frame(999)).await;
     let waiting = call(&mux.link(MEMBER), get(7));
@@ -222,7 +222,7 @@ async fn answers_to_unknown_requests_are_ignored() {
 }
 
 #[tokio::test]
-async fn frames_that_answer_nothing_go_to_the_owner_that_wants_them() {
+async fn unsolicited_frames_reach_the_callback() {
     let (here, there) = duplex(1 << 16);
     let (reader, writer) = tokio::io::split(here);
     let (sender, mut frames) = mpsc::unbounded_channel();
@@ -239,7 +239,7 @@ async fn frames_that_answer_nothing_go_to_the_owner_that_wants_them() {
 }
 
 #[tokio::test]
-async fn garbage_ends_the_connection() {
+async fn invalid_frame_closes_connection() {
     let unknown_status = {
         let mut header = Reply::DONE.into_frame(1).header;
         header.status = 999;
@@ -256,7 +256,7 @@ async fn garbage_ends_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_leaves_frees_its_credit() {
+async fn canceled_call_releases_credit() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
     for _ in 0..20 {
@@ -265,7 +265,7 @@ async fn a_caller_that_leaves_frees_its_credit() {
         let (left, _) = tokio::join!(left, async {
             peer.frames(MEMBER_CREDIT / MAX_PAYLOAD).await;
         });
-        assert!(left.is_err(), "nobody answers");
+        assert!(left.is_err(), "the calls should time out");
     }
     let waiting = call(&link, put(MAX_PAYLOAD));
     let request = peer.frame().await.unwrap();
@@ -274,7 +274,7 @@ async fn a_caller_that_leaves_frees_its_credit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_member_exhausts_only_its_own_credit() {
+async fn frozen_member_exhausts_only_its_own_credit() {
     let (mux, mut peer) = connect();
     let (frozen, well) = (mux.link(MEMBER), mux.link(MemberId(2)));
     let stuck: Vec<_> = (0..100).map(|_| call(&frozen, put(MAX_PAYLOAD))).collect();
@@ -309,7 +309,7 @@ async fn a_frozen_member_exhausts_only_its_own_credit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_does_not_read_costs_its_callers_a_deadline() {
+async fn calls_time_out_if_peer_does_not_read() {
     let (mux, peer) = connect();
     let links: Vec<MuxLink> = (0..40).map(|member| mux.link(MemberId(member))).collect();
     let calls = links
@@ -324,7 +324,7 @@ async fn a_peer_that_does_not_read_costs_its_callers_a_deadline() {
 }
 
 #[tokio::test]
-async fn members_that_are_asked_at_once_are_heard_as_one() {
+async fn fan_out_returns_all_replies_in_order() {
     let (mux, mut peer) = connect();
     let (other, mut other_peer) = connect();
     let asked = vec![
@@ -345,7 +345,7 @@ async fn members_that_are_asked_at_once_are_heard_as_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_does_not_answer_leaves_the_others_their_answers() {
+async fn fan_out_tolerates_unresponsive_members() {
     let (mux, mut peer) = connect();
     let (ended, ended_peer) = connect();
     drop(ended_peer);
@@ -362,7 +362,7 @@ async fn one_that_does_not_answer_leaves_the_others_their_answers() {
     let replies = asking.await.unwrap();
     assert_eq!(replies, [done("1"), Reply::Late, Reply::Unreachable]);
 
-    // An answer that comes too late disturbs no other call.
+    // A late reply does not affect other calls.
     peer.answer(&frames[1]).await;
     let link = mux.link(MEMBER);
     let asking = tokio::spawn(async move { link.call(get(4)).await });
@@ -372,15 +372,15 @@ async fn one_that_does_not_answer_leaves_the_others_their_answers() {
 }
 
 #[tokio::test]
-async fn what_is_asked_after_a_unit_is_known_to_be_sent_comes_behind_it() {
+async fn request_after_sent_callback_follows_the_unit() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
-    // While credit is out, a unit waits for it, and whatever is no unit goes past.
+    // Without credit, units wait and other requests overtake them.
     let ahead: Vec<_> = (0..MEMBER_CREDIT / MAX_PAYLOAD)
         .map(|_| call(&link, put(MAX_PAYLOAD)))
         .collect();
     let mut units = peer.frames(ahead.len()).await;
-    let (sent, mut told) = tokio::sync::oneshot::channel();
+    let (sent, mut on_sent) = tokio::sync::oneshot::channel();
     let waiting = tokio::spawn({
         let link = link.clone();
         async move {
@@ -390,10 +390,10 @@ async fn what_is_asked_after_a_unit_is_known_to_be_sent_comes_behind_it() {
     });
     let early = call(&link, get(1));
     assert_eq!(peer.frame().await.unwrap().header.kind, Kind::Get);
-    assert!(told.try_recv().is_err());
+    assert!(on_sent.try_recv().is_err());
 
     peer.answer(&units.remove(0)).await;
-    told.await.unwrap();
+    on_sent.await.unwrap();
     let late = call(&link, get(2));
     let kinds = peer.frames(2).await.into_iter().map(|it| it.header.kind);
     assert!(kinds.eq([Kind::Put, Kind::Get]));
@@ -404,7 +404,7 @@ async fn what_is_asked_after_a_unit_is_known_to_be_sent_comes_behind_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_piggybacked_request_leaves_ahead_of_the_next_or_alone_when_its_time_is_up() {
+async fn piggybacked_frame_is_sent_with_next_or_at_deadline() {
     let (mux, mut peer) = connect();
     let (link, began, second) = (mux.link(MEMBER), Instant::now(), Duration::from_secs(1));
     let frame = |unit| get(unit).into_frame(0, MEMBER);
@@ -420,7 +420,7 @@ async fn a_piggybacked_request_leaves_ahead_of_the_next_or_alone_when_its_time_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_ends_gives_back_what_was_piggybacked_since_the_last_answered_request() {
+async fn close_returns_unconfirmed_piggybacked_frames() {
     let (mux, mut peer) = connect();
     let frame = |unit| get(unit).into_frame(0, MEMBER);
     let latest = Instant::now().into_std() + CALL_DEADLINE;
@@ -437,7 +437,7 @@ async fn a_link_that_ends_gives_back_what_was_piggybacked_since_the_last_answere
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_answer_is_lost_while_a_link_is_busy_and_quiet_in_turn() {
+async fn no_reply_is_lost_when_driver_changes_task() {
     let (mux, mut peer) = connect();
     let link = mux.link(MEMBER);
     tokio::spawn(async move {
@@ -446,20 +446,20 @@ async fn no_answer_is_lost_while_a_link_is_busy_and_quiet_in_turn() {
         }
     });
     for _ in 0..50 {
-        for at_once in [200].into_iter().chain([1; 50]) {
-            let replies = join_all((0..at_once).map(|unit| call(&link, get(unit)))).await;
+        for concurrency in [200].into_iter().chain([1; 50]) {
+            let replies = join_all((0..concurrency).map(|unit| call(&link, get(unit)))).await;
             assert!(
                 replies
                     .into_iter()
                     .map(|it| numbered(it.unwrap()))
-                    .eq(0..at_once)
+                    .eq(0..concurrency)
             );
         }
     }
 }
 
 #[tokio::test]
-async fn a_call_over_a_link_that_has_ended_lets_other_tasks_run() {
+async fn call_on_closed_link_yields() {
     let (mux, _peer) = connect();
     mux.close();
     let other = tokio::spawn(async {});

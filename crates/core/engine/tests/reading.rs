@@ -1,4 +1,4 @@
-//! Values come back, exactly, from any k of their chunks.
+//! Tests that values are read back intact from any k of their chunks.
 
 mod support;
 
@@ -11,7 +11,7 @@ use support::{
 };
 use tokio::time::Instant;
 
-/// Every set of at most `most` of `count` chunks.
+/// Returns every subset of `count` chunks with at most `most` elements.
 fn patterns(count: usize, most: usize) -> Vec<Vec<usize>> {
     let mut patterns = vec![Vec::new()];
     for _ in 0..most {
@@ -29,7 +29,7 @@ fn patterns(count: usize, most: usize) -> Vec<Vec<usize>> {
     patterns
 }
 
-/// The value without some of its chunks, as if their members had been lost.
+/// Returns the value with `chunks` marked as lost.
 fn without(found: &FakeFound, chunks: &[usize]) -> FakeFound {
     let mut found = found.clone();
     chunks.iter().for_each(|&chunk| found.members[chunk] = None);
@@ -37,13 +37,13 @@ fn without(found: &FakeFound, chunks: &[usize]) -> FakeFound {
 }
 
 #[test]
-fn there_are_as_many_patterns_as_there_should_be() {
+fn patterns_enumerates_all_subsets() {
     assert_eq!(patterns(12, 2).len(), 1 + 12 + 66);
     assert_eq!(patterns(6, 3).len(), 1 + 6 + 15 + 20);
 }
 
 #[tokio::test]
-async fn any_loss_of_as_many_chunks_as_there_is_parity_reads_exactly() {
+async fn read_survives_any_loss_up_to_parity() {
     for (code, data) in [("10+2", 10), ("4+2", 4)] {
         for size in [stripe(data) + 1, stripe(data) + 200_000, 65, 100_000] {
             let pool = FakePool::new(code, 0);
@@ -59,7 +59,7 @@ async fn any_loss_of_as_many_chunks_as_there_is_parity_reads_exactly() {
 }
 
 #[tokio::test]
-async fn a_loss_of_more_chunks_than_there_is_parity_is_a_loss_of_the_value() {
+async fn losing_more_than_parity_loses_the_value() {
     for (code, data) in [("10+2", 10), ("4+2", 4)] {
         let pool = FakePool::new(code, 0);
         let found = put(&pool, "key", &value(stripe(data) + 1)).await.unwrap();
@@ -91,7 +91,7 @@ async fn dead_nodes_are_read_around() {
 }
 
 #[tokio::test]
-async fn a_whole_value_is_read_from_its_data_chunks_alone() {
+async fn healthy_read_uses_only_data_chunks() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(3 * stripe(4))).await.unwrap();
     get(&pool, &found).await.unwrap();
@@ -101,7 +101,7 @@ async fn a_whole_value_is_read_from_its_data_chunks_alone() {
 }
 
 #[tokio::test]
-async fn a_corrupt_unit_is_made_up_for_and_noted() {
+async fn corrupt_unit_is_reconstructed_and_reported() {
     let pool = FakePool::new("4+2", 0);
     let value = value(stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -114,7 +114,11 @@ async fn a_corrupt_unit_is_made_up_for_and_noted() {
     assert_eq!(pool.noted(Incident::Degraded), 1);
 
     pool.nodes()[0].state().corrupt.insert(0);
-    assert_eq!(get(&pool, &found).await.unwrap(), value, "with two of them");
+    assert_eq!(
+        get(&pool, &found).await.unwrap(),
+        value,
+        "two corrupt chunks"
+    );
     pool.nodes()[4].state().corrupt.insert(4);
     let failed = get(&pool, &found).await;
     assert!(
@@ -125,7 +129,7 @@ async fn a_corrupt_unit_is_made_up_for_and_noted() {
 }
 
 #[tokio::test]
-async fn a_corrupt_unit_is_not_asked_for_in_vain_by_a_range_that_does_not_touch_it() {
+async fn range_read_skips_unrelated_corrupt_unit() {
     let pool = FakePool::new("4+2", 0);
     let value = value(stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -139,7 +143,7 @@ async fn a_corrupt_unit_is_not_asked_for_in_vain_by_a_range_that_does_not_touch_
 }
 
 #[tokio::test]
-async fn a_chunk_that_its_member_lost_is_made_up_for_and_noted() {
+async fn missing_chunk_is_reconstructed_and_reported() {
     let pool = FakePool::new("4+2", 0);
     let value = value(2 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -153,7 +157,7 @@ async fn a_chunk_that_its_member_lost_is_made_up_for_and_noted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_node_costs_the_hedge_delay_once_and_is_avoided_then() {
+async fn frozen_node_is_hedged_once_then_avoided() {
     let pool = FakePool::new("10+2", 0);
     let value = value(6 * stripe(10) + 5);
     let found = put(&pool, "key", &value).await.unwrap();
@@ -178,11 +182,11 @@ async fn a_frozen_node_costs_the_hedge_delay_once_and_is_avoided_then() {
         "{:?}",
         begun.elapsed()
     );
-    assert_eq!(pool.nodes()[3].state().gets, gets, "nobody asks it");
+    assert_eq!(pool.nodes()[3].state().gets, gets, "node not avoided");
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_frozen_nodes_cost_little_and_three_an_error() {
+async fn two_frozen_nodes_are_tolerated_but_not_three() {
     let pool = FakePool::new("4+2", 0);
     let value = value(2 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -201,7 +205,7 @@ async fn two_frozen_nodes_cost_little_and_three_an_error() {
     let failed = get(&pool, &found).await;
     assert!(
         matches!(failed, Err(Error::Unreachable(_) | Error::TimedOut(_))),
-        "they may come back: {failed:?}"
+        "expected a retryable error: {failed:?}"
     );
     assert!(
         begun.elapsed() < Duration::from_secs(30),
@@ -212,7 +216,7 @@ async fn two_frozen_nodes_cost_little_and_three_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_all_slow_are_waited_for() {
+async fn read_succeeds_when_all_nodes_are_slow() {
     let pool = FakePool::new("4+2", 0);
     let value = value(4 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -223,7 +227,7 @@ async fn nodes_that_are_all_slow_are_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_stalls_does_not_make_its_members_look_slow() {
+async fn stalled_reader_does_not_mark_members_slow() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(200 * stripe(4))).await.unwrap();
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX);
@@ -235,7 +239,7 @@ async fn a_reader_that_stalls_does_not_make_its_members_look_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_eager_reader_gives_the_first_units_before_the_last_come() {
+async fn eager_reader_yields_first_units_early() {
     let pool = FakePool::new("4+2", 0);
     let value = value(3 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -250,7 +254,7 @@ async fn an_eager_reader_gives_the_first_units_before_the_last_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_one_stripe_an_eager_reader_gives_whole_or_not_at_all() {
+async fn eager_read_within_one_stripe_is_all_or_nothing() {
     let pool = FakePool::new("4+2", 0);
     let value = value(3 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -265,7 +269,7 @@ async fn what_is_in_one_stripe_an_eager_reader_gives_whole_or_not_at_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_eager_reader_that_stalls_over_the_first_units_does_not_make_the_others_look_slow() {
+async fn stalled_eager_reader_does_not_mark_members_slow() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(10 * stripe(4))).await.unwrap();
     (1..4).for_each(|node| pool.nodes()[node].set(Mood::Slow(Duration::from_millis(node as u64))));
@@ -281,7 +285,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn a_range_gives_those_bytes_whatever_is_lost(
+    fn range_read_is_correct_with_lost_chunks(
         size in prop_oneof![0usize..200, 0usize..100_000, 500_000usize..2_000_000],
         ends in (0.0f64..1.1, 0.0f64..1.1),
         lost in prop::sample::subsequence((0..6).collect::<Vec<usize>>(), 0..=2),

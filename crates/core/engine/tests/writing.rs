@@ -1,4 +1,4 @@
-//! Values go out: whatever nodes do meanwhile, they are stored whole or not at all.
+//! Tests that a value is stored completely or not at all, however nodes fail.
 
 mod support;
 
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 const CODES: [&str; 2] = ["10+2", "4+2"];
 
-/// Sizes at which the layout changes, of a code with `data` data chunks.
+/// Returns value sizes around the layout boundaries of a code with `data` data chunks.
 fn sizes(data: usize) -> Vec<usize> {
     let (small, full) = (32 * 1024, stripe(data));
     let mut sizes = vec![0, 1, 63, 64, 65, 3 * full + 7];
@@ -27,7 +27,7 @@ fn data(code: &str) -> usize {
     code.split('+').next().unwrap().parse().unwrap()
 }
 
-/// Gives a value in reads of odd lengths, as a socket does.
+/// Streams a value in odd-sized reads, as a socket does.
 fn stream(value: &Bytes) -> Stream<impl tokio::io::AsyncRead + Unpin + Send> {
     Stream(tokio_util::io::StreamReader::new(
         futures_util::stream::iter(
@@ -40,7 +40,7 @@ fn stream(value: &Bytes) -> Stream<impl tokio::io::AsyncRead + Unpin + Send> {
     ))
 }
 
-/// Two pools: commits of the second need not wait for units that are on their way.
+/// Returns two pools. Commits on the second do not wait for in-flight units.
 fn both(code: &str, spare: usize) -> [FakePool; 2] {
     [
         FakePool::new(code, spare),
@@ -49,12 +49,12 @@ fn both(code: &str, spare: usize) -> [FakePool; 2] {
 }
 
 #[tokio::test]
-async fn what_is_put_is_got_whatever_its_size_and_whether_or_not_the_writer_announces_it() {
+async fn round_trip_with_known_and_unknown_size() {
     for code in CODES {
         let pool = FakePool::new(code, 0);
         for size in sizes(data(code)) {
             let value = value(size);
-            let found = put(&pool, "told", &value).await.unwrap();
+            let found = put(&pool, "sized", &value).await.unwrap();
             pool.assert_exact(&found, &value);
             assert_eq!(
                 get(&pool, &found).await.unwrap(),
@@ -62,8 +62,8 @@ async fn what_is_put_is_got_whatever_its_size_and_whether_or_not_the_writer_anno
                 "{size} bytes in {code}"
             );
 
-            for told in [None, Some(size as u64)] {
-                let upload = upload(&pool, b"stream", told, stream(&value))
+            for declared in [None, Some(size as u64)] {
+                let upload = upload(&pool, b"stream", declared, stream(&value))
                     .await
                     .unwrap();
                 assert_eq!(upload.size(), size as u64);
@@ -84,7 +84,7 @@ async fn what_is_put_is_got_whatever_its_size_and_whether_or_not_the_writer_anno
 }
 
 #[tokio::test]
-async fn a_source_of_unknown_length_suits_a_pool_that_has_shrunk() {
+async fn unsized_upload_adapts_to_shrunken_pool() {
     for asleep in [3, 5, 9, 10, 11] {
         let pool = FakePool::new("10+2", 0);
         pool.nodes()[..asleep]
@@ -103,7 +103,7 @@ async fn a_source_of_unknown_length_suits_a_pool_that_has_shrunk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_fails_in_mid_write_is_replaced_and_its_chunk_rebuilt() {
+async fn node_failing_mid_write_is_replaced_and_rebuilt() {
     let value = value(6 * stripe(4) + 1234);
     for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
         for units in 0..7 {
@@ -129,7 +129,7 @@ async fn a_node_that_fails_in_mid_write_is_replaced_and_its_chunk_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_waits_for_its_units_only_where_it_could_overtake_them() {
+async fn commit_waits_for_acks_only_on_unordered_links() {
     for (pool, waits) in both("4+2", 0).into_iter().zip([true, false]) {
         let slow = Mood::Slow(Duration::from_millis(50));
         pool.nodes().iter().for_each(|node| node.set(slow));
@@ -144,7 +144,7 @@ async fn a_commit_waits_for_its_units_only_where_it_could_overtake_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_unit_that_comes_too_late_for_a_commit_is_there_for_the_next() {
+async fn commit_is_retried_after_late_unit() {
     let value = value(2 * stripe(4));
     for late in [0, 3, 5] {
         let pool = FakePool::new("4+2", 1).in_order();
@@ -157,7 +157,7 @@ async fn a_unit_that_comes_too_late_for_a_commit_is_there_for_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_unit_that_finds_no_room_at_first_is_there_for_the_next_commit() {
+async fn commit_is_retried_after_briefly_full_node() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
     pool.nodes()[2].set(Mood::Full);
@@ -175,7 +175,7 @@ async fn a_unit_that_finds_no_room_at_first_is_there_for_the_next_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_completed_its_chunk_keeps_it_though_its_acknowledgements_are_lost() {
+async fn completed_chunk_is_kept_despite_lost_acks() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
     let [soon, late] = [20, 50].map(Duration::from_millis);
@@ -188,7 +188,7 @@ async fn a_member_that_completed_its_chunk_keeps_it_though_its_acknowledgements_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_a_commit_waited_for_is_not_waited_for_again() {
+async fn commit_waits_only_once_for_frozen_member() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
     pool.nodes()[1].set(Mood::Frozen);
@@ -204,7 +204,7 @@ async fn a_member_that_a_commit_waited_for_is_not_waited_for_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn units_that_were_late_only_while_a_commit_waited_for_another_member_stay_where_they_are() {
+async fn slow_members_are_kept_when_another_is_frozen() {
     let value = value(2 * stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
     pool.nodes()[1].set(Mood::Frozen);
@@ -217,7 +217,7 @@ async fn units_that_were_late_only_while_a_commit_waited_for_another_member_stay
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_loses_all_its_units_during_a_commit_is_replaced_once() {
+async fn member_failing_during_commit_is_replaced_once() {
     let value = value(2 * stripe(4));
     let pool = FakePool::new("4+2", 2).in_order();
     pool.nodes()[1].set(Mood::Frozen);
@@ -230,7 +230,7 @@ async fn a_member_that_loses_all_its_units_during_a_commit_is_replaced_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_nodes_may_fail_as_there_are_parity_chunks() {
+async fn write_survives_failures_up_to_parity() {
     let value = value(5 * stripe(4) + 77);
     for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
         for (first, second) in [(0, 0), (0, 3), (2, 1), (3, 3)] {
@@ -250,7 +250,7 @@ async fn as_many_nodes_may_fail_as_there_are_parity_chunks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replacement_that_fails_too_is_replaced() {
+async fn failed_replacement_is_replaced() {
     for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
         for (first, second) in [(0, 0), (1, 1), (2, 3), (4, 1)] {
             let pool = FakePool::new("4+2", 3);
@@ -269,7 +269,7 @@ async fn a_replacement_that_fails_too_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_one_parity_chunk_a_frozen_replacement_is_waited_for_once() {
+async fn single_parity_waits_once_for_frozen_replacement() {
     let pool = FakePool::new("4+1", 3);
     pool.nodes()[2].set_after(1, Mood::Frozen);
     pool.nodes()[5].set_after(0, Mood::Frozen);
@@ -277,7 +277,7 @@ async fn with_one_parity_chunk_a_frozen_replacement_is_waited_for_once() {
     let value = value(6 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
     pool.assert_exact(&found, &value);
-    // The patience of a write, and the deadline of a single call.
+    // The straggler timeout plus the deadline of one call.
     assert!(
         begun.elapsed() < Duration::from_secs(12),
         "{:?}",
@@ -286,7 +286,7 @@ async fn with_one_parity_chunk_a_frozen_replacement_is_waited_for_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_node_delays_a_write_by_its_patience_and_no_more() {
+async fn frozen_node_delays_write_by_straggler_timeout() {
     let pool = FakePool::new("4+2", 1);
     pool.nodes()[0].set_after(2, Mood::Frozen);
     let begun = Instant::now();
@@ -299,9 +299,9 @@ async fn a_frozen_node_delays_a_write_by_its_patience_and_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_may_fail_that_have_acknowledged_nothing_and_their_successors_too() {
+async fn any_number_of_nodes_may_fail_before_first_ack() {
     for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
-        // Each frozen one is waited for.
+        // Each frozen node costs a timeout.
         let most = if mood == Mood::Frozen { 6 } else { 12 };
         for failing in [3, 6, most] {
             for size in [1, stripe(4), 2 * stripe(4), 9 * stripe(4) + 5] {
@@ -320,7 +320,7 @@ async fn all_nodes_may_fail_that_have_acknowledged_nothing_and_their_successors_
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_member_has_not_acknowledged_is_sent_again_and_not_rebuilt() {
+async fn unacknowledged_units_are_resent_not_rebuilt() {
     for pool in both("4+2", 1) {
         pool.nodes()[2].set_after(0, Mood::Dead);
         let value = value(2 * stripe(4));
@@ -331,7 +331,7 @@ async fn what_a_member_has_not_acknowledged_is_sent_again_and_not_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chunk_that_one_node_after_another_fails_does_not_hold_a_write_for_ever() {
+async fn chunk_failing_on_every_node_fails_the_write() {
     for pool in both("4+2", 500) {
         pool.nodes().iter().for_each(|node| node.set(Mood::Full));
         pool.nodes()[..5]
@@ -339,7 +339,7 @@ async fn a_chunk_that_one_node_after_another_fails_does_not_hold_a_write_for_eve
             .for_each(|node| node.set(Mood::Well));
         let value = value(stripe(4));
         let ended = timeout(Duration::from_secs(120), put(&pool, "key", &value)).await;
-        let failed = ended.expect("no wait is without a deadline");
+        let failed = ended.expect("the write should not hang");
         assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
         assert!(pool.state().replaced.len() > 10);
         pool.assert_empty();
@@ -347,9 +347,9 @@ async fn a_chunk_that_one_node_after_another_fails_does_not_hold_a_write_for_eve
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_failures_than_parity_chunks_fail_the_write_and_leave_nothing() {
+async fn failures_beyond_parity_abort_the_write() {
     for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
-        // What they have acknowledged is lost with them.
+        // Acknowledged units are lost with their nodes.
         for units in [1, 3] {
             let pool = FakePool::new("4+2", 6);
             pool.nodes()[..3]
@@ -367,7 +367,7 @@ async fn more_failures_than_parity_chunks_fail_the_write_and_leave_nothing() {
 }
 
 #[tokio::test]
-async fn a_failure_without_a_spare_node_fails_the_write_and_leaves_nothing() {
+async fn failure_without_spare_node_aborts_the_write() {
     let pool = FakePool::new("4+2", 0);
     pool.nodes()[1].set_after(2, Mood::Full);
     let failed = put(&pool, "key", &value(5 * stripe(4))).await;
@@ -376,7 +376,7 @@ async fn a_failure_without_a_spare_node_fails_the_write_and_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_full_for_a_moment_is_offered_the_unit_again() {
+async fn unit_is_retried_on_briefly_full_node() {
     let pool = FakePool::new("4+2", 0);
     let node = pool.nodes()[1].clone();
     node.set_after(2, Mood::Full);
@@ -391,7 +391,7 @@ async fn a_node_that_is_full_for_a_moment_is_offered_the_unit_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_that_never_finds_a_replacement_does_not_hold_a_write_for_ever() {
+async fn waiting_for_replacement_times_out() {
     let pool = FakePool::new("4+2", 2);
     pool.state().never_replaces = true;
     pool.nodes()[1].set_after(2, Mood::Full);
@@ -400,26 +400,26 @@ async fn a_pool_that_never_finds_a_replacement_does_not_hold_a_write_for_ever() 
         put(&pool, "key", &value(5 * stripe(4))),
     )
     .await;
-    let failed = ended.expect("no wait is without a deadline");
+    let failed = ended.expect("the write should not hang");
     assert!(matches!(failed, Err(Error::TimedOut(_))), "{failed:?}");
     pool.assert_empty();
 }
 
 #[tokio::test]
-async fn an_upload_that_is_dropped_is_given_up() {
+async fn dropped_upload_is_aborted() {
     let pool = FakePool::new("4+2", 0);
-    let whole = upload(&pool, b"key", None, value(2 * stripe(4)))
+    let uploaded = upload(&pool, b"key", None, value(2 * stripe(4)))
         .await
         .unwrap();
-    assert!(pool.nodes()[0].holds(whole.write()));
-    drop(whole);
+    assert!(pool.nodes()[0].holds(uploaded.write()));
+    drop(uploaded);
     pool.assert_empty();
     assert_eq!(pool.state().aborted.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_is_cancelled_is_given_up() {
-    /// Gives its value and then nothing, not even its end.
+async fn canceled_upload_is_aborted() {
+    /// A source that yields its value and then hangs instead of ending.
     struct Endless(Bytes);
     impl Source for Endless {
         async fn read(&mut self, length: usize) -> io::Result<Bytes> {
@@ -429,11 +429,11 @@ async fn an_upload_that_is_cancelled_is_given_up() {
             self.0.read(length).await
         }
     }
-    for told in [None, Some(100 * stripe(4) as u64)] {
+    for declared in [None, Some(100 * stripe(4) as u64)] {
         let pool = FakePool::new("4+2", 0);
-        let uploading = upload(&pool, b"key", told, Endless(value(3 * stripe(4) + 5)));
+        let uploading = upload(&pool, b"key", declared, Endless(value(3 * stripe(4) + 5)));
         let ended = timeout(Duration::from_secs(50), uploading).await;
-        assert!(ended.is_err(), "it cannot have ended");
+        assert!(ended.is_err(), "the upload should still be pending");
         pool.assert_empty();
         assert_eq!(pool.state().aborted.len(), 1);
         assert_nothing_buffered(&pool).await;
@@ -441,7 +441,7 @@ async fn an_upload_that_is_cancelled_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_source_that_ends_early_leaves_nothing() {
+async fn truncated_source_aborts_the_write() {
     for missing in [1, 64, stripe(4), 2 * stripe(4) + 3] {
         let pool = FakePool::new("4+2", 0);
         let value = value(3 * stripe(4) + 3);
@@ -456,7 +456,7 @@ async fn a_source_that_ends_early_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_source_that_fails_leaves_nothing() {
+async fn failing_source_aborts_the_write() {
     struct Broken(Bytes);
     impl Source for Broken {
         async fn read(&mut self, length: usize) -> io::Result<Bytes> {
@@ -467,10 +467,10 @@ async fn a_source_that_fails_leaves_nothing() {
             }
         }
     }
-    for told in [None, Some(9 * stripe(4) as u64)] {
+    for declared in [None, Some(9 * stripe(4) as u64)] {
         for given in [0, 10, stripe(4), 3 * stripe(4) + 3] {
             let pool = FakePool::new("4+2", 0);
-            let failed = upload(&pool, b"key", told, Broken(value(given)))
+            let failed = upload(&pool, b"key", declared, Broken(value(given)))
                 .await
                 .err();
             let Some(Error::Io(error)) = failed else {
@@ -483,19 +483,19 @@ async fn a_source_that_fails_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_chunk_that_cannot_be_completed_is_rebuilt_and_the_commit_tried_again() {
+async fn incomplete_chunk_is_rebuilt_and_commit_retried() {
     let value = value(3 * stripe(4) + 5);
     for lost in [vec![0], vec![5], vec![1, 4]] {
         let pool = FakePool::new("4+2", 2);
-        let whole = upload(&pool, b"key", None, value.clone()).await.unwrap();
+        let uploaded = upload(&pool, b"key", None, value.clone()).await.unwrap();
         for &index in &lost {
             let chunk = infinicache_wire::ChunkId {
-                write: whole.write(),
+                write: uploaded.write(),
                 index,
             };
             pool.nodes()[usize::from(index)].lose_unit(chunk, 1);
         }
-        commit(whole).await.unwrap();
+        commit(uploaded).await.unwrap();
         let found = pool.found("key").unwrap();
         pool.assert_exact(&found, &value);
         assert_eq!(pool.state().commits, 2);
@@ -505,12 +505,12 @@ async fn a_chunk_that_cannot_be_completed_is_rebuilt_and_the_commit_tried_again(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_fails_when_enough_chunks_are_complete_has_an_unknown_outcome() {
+async fn failed_commit_with_k_chunks_has_unknown_outcome() {
     let pool = FakePool::new("4+2", 0);
-    let whole = upload(&pool, b"key", None, value(stripe(4))).await.unwrap();
-    let (write, index) = (whole.write(), 0);
+    let uploaded = upload(&pool, b"key", None, value(stripe(4))).await.unwrap();
+    let (write, index) = (uploaded.write(), 0);
     pool.nodes()[0].lose_unit(infinicache_wire::ChunkId { write, index }, 0);
-    let error = commit(whole).await.unwrap_err();
+    let error = commit(uploaded).await.unwrap_err();
     assert!(
         error.to_string().ends_with("the outcome is unknown"),
         "{error}"
@@ -518,15 +518,15 @@ async fn a_commit_that_fails_when_enough_chunks_are_complete_has_an_unknown_outc
 }
 
 #[tokio::test]
-async fn a_commit_that_lacks_too_many_chunks_leaves_nothing() {
+async fn commit_missing_too_many_chunks_leaves_nothing() {
     let pool = FakePool::new("4+2", 6);
-    let whole = upload(&pool, b"key", None, value(3 * stripe(4)))
+    let uploaded = upload(&pool, b"key", None, value(3 * stripe(4)))
         .await
         .unwrap();
     pool.nodes()[..3]
         .iter()
         .for_each(|node| node.set(Mood::Dead));
-    let failed = commit(whole).await;
+    let failed = commit(uploaded).await;
     assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
     pool.nodes()[..3]
         .iter()
@@ -538,25 +538,25 @@ async fn a_commit_that_lacks_too_many_chunks_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn an_empty_value_is_stored_though_a_member_fails_at_its_commit() {
+async fn empty_value_survives_member_failure_at_commit() {
     let pool = FakePool::new("4+2", 1);
-    let whole = upload(&pool, b"key", Some(0), Bytes::new()).await.unwrap();
+    let uploaded = upload(&pool, b"key", Some(0), Bytes::new()).await.unwrap();
     pool.nodes()[1].set(Mood::Dead);
-    commit(whole).await.unwrap();
+    commit(uploaded).await.unwrap();
     let found = pool.found("key").unwrap();
     assert_eq!(get(&pool, &found).await.unwrap(), b"");
     assert_eq!(found.members.len(), 3);
 }
 
 #[tokio::test]
-async fn room_is_made_before_it_is_used_and_for_the_whole_value() {
+async fn capacity_is_reserved_for_the_whole_value() {
     let pool = FakePool::new("4+2", 0);
     put(&pool, "key", &value(3 * stripe(4) + 9)).await.unwrap();
     assert_eq!(pool.state().reserved, 3 * stripe(4) as u64 + 9);
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_go_only_for_stripes_that_are_there() {
+async fn evicts_only_for_fully_received_stripes() {
     let (size, there) = (3 * stripe(4), stripe(4) * 3 / 2);
     for (is_full, stripes) in [(false, 2), (true, 1)] {
         let pool = FakePool::new("4+2", 0);
@@ -576,7 +576,7 @@ async fn others_go_only_for_stripes_that_are_there() {
     pool.assert_exact(&found, &value);
 }
 
-/// How a node fails a write, for good.
+/// Generates a permanent node failure.
 fn failing() -> impl Strategy<Value = Mood> {
     prop_oneof![
         Just(Mood::Dead),
@@ -587,7 +587,7 @@ fn failing() -> impl Strategy<Value = Mood> {
     ]
 }
 
-/// How a node holds a write up, until it has had some units.
+/// Generates a node behavior that delays a write temporarily.
 fn hesitant() -> impl Strategy<Value = Mood> {
     prop_oneof![
         Just(Mood::Well),
@@ -602,7 +602,7 @@ fn moment() -> impl Strategy<Value = Duration> {
 
 proptest! {
     #[test]
-    fn a_write_survives_whatever_befalls_as_many_nodes_as_there_are_parity_chunks(
+    fn write_survives_random_faults_up_to_parity(
         size in 0..4 * stripe(4),
         hesitant in vec((hesitant(), 1usize..4), 8),
         failing in vec((0usize..6, failing(), 0usize..6), 0..=2),
@@ -630,7 +630,7 @@ proptest! {
     }
 }
 
-/// Gives `copy` the value of `key`, by the members that hold it.
+/// Copies the value of `key` to `copy` by duplicating its chunks on their members.
 async fn duplicate_value(pool: &FakePool, size: usize) -> Result<(), Error> {
     let found = pool.found("key").unwrap();
     let size = size as u64;
@@ -642,7 +642,7 @@ async fn duplicate_value(pool: &FakePool, size: usize) -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn members_duplicate_what_they_hold_and_no_byte_is_sent() {
+async fn duplicate_transfers_no_data() {
     for code in CODES {
         for size in sizes(data(code)) {
             let (pool, value) = (FakePool::new(code, 0), value(size));
@@ -663,7 +663,7 @@ async fn members_duplicate_what_they_hold_and_no_byte_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_members_cannot_duplicate_is_rebuilt_on_others() {
+async fn failed_duplicate_is_rebuilt_elsewhere() {
     let value = value(70 * stripe(4) + 1234);
     for mood in [Mood::Well, Mood::Dead, Mood::Frozen, Mood::Full] {
         for turns in 0..2 {
@@ -688,7 +688,7 @@ async fn what_members_cannot_duplicate_is_rebuilt_on_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_too_few_members_can_duplicate_is_left_alone() {
+async fn duplicate_aborts_if_too_many_members_fail() {
     let (pool, value) = (FakePool::new("4+2", 3), value(3 * stripe(4)));
     let found = put(&pool, "key", &value).await.unwrap();
     (0..3).for_each(|node| pool.nodes()[node].lose_unit(found.chunk(node), 2));

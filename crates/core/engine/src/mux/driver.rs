@@ -1,5 +1,4 @@
-//! The driver of a connection: one future that writes its queue, reads its answers and keeps its
-//! deadlines.
+//! The future that drives a connection: it writes frames, reads replies and enforces deadlines.
 
 use std::{
     convert::Infallible,
@@ -30,16 +29,18 @@ use tracing::debug;
 
 use super::slots::{BATCH, Slots};
 
-/// Reads after which other work has its turn.
+/// The number of reads after which the driver yields to other tasks.
+// RENAME TURN READS_PER_POLL
 const TURN: usize = 32;
 
-/// What the driver shares with callers.
+/// State shared by the driver and the callers.
 #[derive(Debug)]
 pub(super) struct Shared {
     slots: Mutex<Slots>,
     pub(super) closed: CancellationToken,
     started: Instant,
-    /// When something was read last, in microseconds since the start.
+    /// The time of the last read, in microseconds since `started`.
+    // RENAME heard last_read_micros
     heard: AtomicU64,
 }
 
@@ -57,6 +58,7 @@ impl Shared {
         self.slots.lock()
     }
 
+    // RENAME heard last_read
     pub(super) fn heard(&self) -> Instant {
         self.started + Duration::from_micros(self.heard.load(Relaxed))
     }
@@ -67,7 +69,7 @@ impl Shared {
     }
 }
 
-/// The connection ends when this is dropped.
+/// The driver of a connection. Dropping it closes the connection.
 pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) reader: Pin<Box<dyn AsyncRead + Send>>,
@@ -111,7 +113,7 @@ impl Driver {
                     slots.driver = Some(context.waker().clone());
                     slots.alarm
                 };
-                // What the peer has sent counts, though it takes nothing any more or time is up.
+                // Read first: replies that have arrived count even after a write error or deadline.
                 match (writing.as_mut().poll(context), self.poll_read(context)) {
                     (_, Poll::Ready(ended)) => return Poll::Ready(ended),
                     (Poll::Ready(Err(error)), _) => return Poll::Ready(Err(error)),
@@ -128,10 +130,10 @@ impl Driver {
             }
         })
         .await;
-        debug!(?ended, "link ended");
+        debug!(?ended, "link closed");
     }
 
-    /// Ready once the peer has closed.
+    /// Reads and dispatches frames. Returns `Ready` when the peer closes the connection.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let broken = |error: FrameError| io::Error::new(io::ErrorKind::InvalidData, error);
         for _ in 0..TURN {
@@ -155,8 +157,8 @@ impl Driver {
             {
                 return Poll::Ready(Ok(()));
             }
-            let heard = (clock::now() - self.shared.started).as_micros() as u64;
-            self.shared.heard.store(heard, Relaxed);
+            let micros = (clock::now() - self.shared.started).as_micros() as u64;
+            self.shared.heard.store(micros, Relaxed);
         }
         context.waker().wake_by_ref();
         Poll::Pending
@@ -169,20 +171,20 @@ impl Drop for Driver {
     }
 }
 
-/// Runs a driver until its link is busy, or is not; `None` once that has ended.
+/// Polls a driver until its link's busy state equals `is_busy`. Returns `None` if it exits first.
 async fn until_busy_is(
     is_busy: bool,
     shared: Arc<Shared>,
     mut running: BoxFuture<'static, ()>,
 ) -> Option<BoxFuture<'static, ()>> {
-    let goes_on = poll_fn(|context| match running.poll_unpin(context) {
+    let is_running = poll_fn(|context| match running.poll_unpin(context) {
         Poll::Pending if shared.slots().overlap.is_busy == is_busy => Poll::Ready(true),
         polled => polled.map(|()| false),
     });
-    goes_on.await.then_some(running)
+    is_running.await.then_some(running)
 }
 
-/// Writes what is due. The slots wake the driver for that.
+/// Writes queued frames when they are due. The slots wake the driver when that happens.
 async fn write(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
     let mut outbox = Outbox::new();
     loop {
@@ -190,8 +192,8 @@ async fn write(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> io::Resu
             slots if slots.is_due => Poll::Ready(slots.has_in_flight()),
             _ => Poll::Pending,
         });
-        // As Nagle has it: an idle link writes at once. Any other lets all callers queue first that
-        // are ready to.
+        // As in Nagle's algorithm, an idle link writes immediately. Otherwise yield first, so that
+        // all runnable callers can add their frames to the batch.
         if has_in_flight.await {
             yield_now().await;
         }

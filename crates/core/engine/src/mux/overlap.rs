@@ -1,11 +1,12 @@
-//! Overlap: how often a link is asked for a unit before it has answered for the one before.
+//! Detects busy links by how often a unit is requested while the previous request is pending.
 //!
-//! Such a link is busy, and worth a thread. One that has a request at a time is not.
+//! A busy link is worth its own task. A link with one request at a time is not.
 
-/// What a request that overlaps counts; any other takes one off. So every fourth keeps a link as it is.
+/// The score added by an overlapping request. Any other request subtracts one, so the score is
+/// stable when one request in four overlaps.
 const WEIGHT: u8 = 3;
 
-/// A link is busy from this count on, until it is back at none.
+/// A link becomes busy at this score, and stays busy until the score drops to zero.
 const BUSY: u8 = 32;
 
 #[derive(Debug, Default)]
@@ -15,6 +16,7 @@ pub(super) struct Overlap {
 }
 
 impl Overlap {
+    // RENAME note record
     pub(super) fn note(&mut self, overlaps: bool) {
         self.count = if overlaps {
             BUSY.min(self.count + WEIGHT)
@@ -30,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_changes_once_with_its_load_and_not_with_each_request() {
+    fn busy_state_follows_load_without_flapping() {
         let mut overlap = Overlap::default();
         let mut states = Vec::new();
         for every in [10, 2, 3, 1, 10, 6] {

@@ -1,6 +1,6 @@
-//! Slots: the requests of one connection that wait to be written, or for their answers.
+//! Tracks the requests of one connection that are queued or awaiting a reply.
 //!
-//! No I/O and no clock: callers, the driver and the time come in. The slots wake who has to go on.
+//! This is a state machine without I/O or a clock. It wakes the callers and the driver as needed.
 
 use std::{
     collections::VecDeque,
@@ -13,35 +13,35 @@ use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::UNANSWERED};
 
 use super::overlap::Overlap;
 
-/// Frames that are written at once, and that stay in the queue though their callers have left.
+/// The maximum frames per write. Also the number of queued frames kept after cancellation.
 pub(super) const BATCH: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: IdMap<u32, Slot>,
     last: u32,
-    /// The last request that moves a unit.
+    /// The ID of the last request that transfers a unit.
     last_unit: u32,
-    /// The request that was answered last. A member usually answers the next one next.
+    /// The ID of the last reply. Members usually reply in order.
     last_answered: u32,
     pub(super) overlap: Overlap,
-    /// How many have no answer yet.
+    /// The number of requests without a reply.
     waiting: usize,
     queue: VecDeque<Frame>,
-    /// How many of those have no slot.
+    /// The number of queued frames that have no slot.
     posted: usize,
-    /// Piggybacked frames that the peer may not have read, each with the last request before it.
+    /// Piggybacked frames that the peer may not have read, each with the preceding request's ID.
     unconfirmed: VecDeque<(u32, Frame)>,
-    /// Whether the queue is to be written now.
+    /// True if the queue should be written now.
     pub(super) is_due: bool,
-    /// When the queue is due, if nothing makes it so before.
+    /// The latest time at which the queue must be written.
     due_at: Option<Instant>,
-    /// No deadline is before this. An answer does not put it off: so the timer is seldom set.
+    /// A lower bound on all deadlines. Replies do not postpone it, so the timer is rarely reset.
     pub(super) alarm: Option<Instant>,
-    /// When the last request was made that was answered, by the clock of leases.
+    /// The latest start time of any request that got a reply, on the lease clock.
     pub(super) vouched: Option<Instant>,
     pub(super) is_closed: bool,
-    /// Of the driver, unless it has been woken.
+    /// The driver's waker, or `None` if it has already been woken.
     pub(super) driver: Option<Waker>,
 }
 
@@ -50,7 +50,7 @@ enum Slot {
     Waiting {
         made: Instant,
         deadline: Instant,
-        /// Bytes of the unit that it asks for.
+        /// The length of the requested unit in bytes.
         want: u32,
         caller: Option<Waker>,
     },
@@ -65,7 +65,7 @@ impl Slot {
         }
     }
 
-    /// Takes the first answer; when its request was made.
+    /// Stores the reply and returns the request's start time, or `None` if it already has a reply.
     fn answer(&mut self, reply: Reply) -> Option<Instant> {
         let Self::Waiting { made, caller, .. } = self else {
             return None;
@@ -78,7 +78,7 @@ impl Slot {
 }
 
 impl Slots {
-    /// Queues a request that was `made` by the clock of leases; its id.
+    /// Queues a request and returns its ID. `made` is its start time on the lease clock.
     pub(super) fn begin(&mut self, mut frame: Frame, made: Instant, deadline: Instant) -> u32 {
         if self.is_closed {
             return UNANSWERED;
@@ -112,7 +112,7 @@ impl Slots {
         self.last
     }
 
-    /// Queues a frame that nothing is answered to; whether there was room.
+    /// Queues a frame that expects no reply. Returns false if the queue is full or closed.
     pub(super) fn post(&mut self, frame: Frame) -> bool {
         let has_room = !self.is_closed && self.queue.len() < BATCH;
         if has_room {
@@ -122,7 +122,7 @@ impl Slots {
         has_room
     }
 
-    /// Queues a frame that leaves with the next one, or alone at `latest`. The answer to any later
+    /// Queues a frame to be sent with the next one, or on its own at `latest`. A reply to any later
     /// request confirms it.
     pub(super) fn piggyback(&mut self, frame: Frame, latest: Instant) {
         self.unconfirmed.push_back((self.last, frame.clone()));
@@ -133,12 +133,12 @@ impl Slots {
         }
     }
 
-    /// Takes the piggybacked frames that the peer may not have read, in their order.
+    /// Takes the piggybacked frames that the peer may not have read, in order.
     pub(super) fn take_unconfirmed(&mut self) -> Vec<Frame> {
         self.unconfirmed.drain(..).map(|(_, frame)| frame).collect()
     }
 
-    /// Bytes of payload that the next answer is likely to have.
+    /// Returns the likely payload length of the next reply, in bytes.
     pub(super) fn expected(&self) -> usize {
         match self.slots.get(&self.last_answered.wrapping_add(1)) {
             Some(Slot::Waiting { want, .. }) => *want as usize,
@@ -146,12 +146,12 @@ impl Slots {
         }
     }
 
-    /// Whether requests were written that have no answer yet.
+    /// Returns whether any written request is still awaiting its reply.
     pub(super) fn has_in_flight(&self) -> bool {
         self.waiting > self.queue.len() - self.posted
     }
 
-    /// Moves the next frames to an outbox.
+    /// Moves the next batch of frames to `outbox`.
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
         let count = self.queue.len().min(BATCH);
         for frame in self.queue.drain(..count) {
@@ -161,7 +161,8 @@ impl Slots {
         (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
     }
 
-    /// The peer has answered. The caller may have left.
+    /// Delivers a reply to its slot, or discards it if the call was canceled.
+    // RENAME answered on_reply
     pub(super) fn answered(&mut self, id: u32, reply: Reply) {
         if id != UNANSWERED {
             self.last_answered = id;
@@ -175,7 +176,7 @@ impl Slots {
         while self.unconfirmed.pop_front_if(is_before).is_some() {}
     }
 
-    /// Takes the answer to a request, which frees its slot.
+    /// Polls for the reply to a request, and frees the slot when it is ready.
     pub(super) fn poll(&mut self, id: u32, waker: &Waker) -> Poll<Reply> {
         if let Some(Slot::Waiting { caller, .. }) = self.slots.get_mut(&id) {
             caller
@@ -186,8 +187,9 @@ impl Slots {
         Poll::Ready(self.leave(id).unwrap_or(Reply::Unreachable))
     }
 
-    /// Frees a slot; the answer in it. A long queue forgets the request, and so is no longer than a
-    /// batch and the callers that wait.
+    /// Frees a slot and returns its reply, if any. An unsent request beyond the first batch is
+    /// dequeued, which bounds the queue to one batch plus the callers still waiting.
+    // RENAME leave release
     pub(super) fn leave(&mut self, id: u32) -> Option<Reply> {
         let reply = match self.slots.remove(&id)? {
             Slot::Answered(reply) => Some(reply),
@@ -206,7 +208,7 @@ impl Slots {
         reply
     }
 
-    /// The alarm has rung.
+    /// Handles the alarm: expires overdue requests and computes the next alarm.
     pub(super) fn tick(&mut self, now: Instant) {
         for slot in self.slots.values_mut() {
             if slot.deadline().is_some_and(|deadline| deadline <= now) {
@@ -223,7 +225,7 @@ impl Slots {
             .min();
     }
 
-    /// No more answers come.
+    /// Fails all pending requests and rejects new ones.
     pub(super) fn close(&mut self) {
         for slot in self.slots.values_mut() {
             slot.answer(Reply::Unreachable);
@@ -239,12 +241,13 @@ impl Slots {
         self.queue.push_back(frame);
     }
 
-    /// Has the driver write the queue.
+    /// Wakes the driver to write the queue.
     fn flush(&mut self) {
         self.is_due = true;
         self.wake_driver();
     }
 
+    // RENAME ring_by set_alarm_by
     fn ring_by(&mut self, at: Instant) {
         if self.alarm.is_none_or(|alarm| at < alarm) {
             self.alarm = Some(at);
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_answer_to_a_later_request_confirms_a_piggybacked_frame() {
+    fn only_later_reply_confirms_piggybacked_frame() {
         for last in [7, u32::MAX - 1] {
             let now = Instant::now();
             let mut slots = Slots {
@@ -285,7 +288,7 @@ mod tests {
             slots.piggyback(frame(), now);
             let later = begin(&mut slots, now);
             slots.piggyback(frame(), now);
-            // A node of an earlier version answers every frame.
+            // Older node versions reply to every frame.
             for id in [earlier, UNANSWERED, later + 1] {
                 slots.answered(id, Reply::DONE);
             }
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn piggybacked_frames_hide_no_request_in_flight() {
+    fn piggybacked_frames_do_not_hide_in_flight_requests() {
         let (mut slots, now) = (Slots::default(), Instant::now());
         slots.piggyback(frame(), now);
         begin(&mut slots, now);
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unit_that_was_asked_for_next_is_expected() {
+    fn expected_length_is_that_of_the_next_request() {
         let (mut slots, now) = (Slots::default(), Instant::now());
         let mut get = frame();
         (get.header.kind, get.header.want) = (Kind::Get, 9_000);
@@ -321,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_that_leave_or_are_late_leave_a_batch_behind_at_most() {
+    fn abandoned_requests_leave_at_most_one_batch() {
         let (mut slots, now) = (Slots::default(), Instant::now());
         for _ in 0..10 * BATCH {
             let (left, late) = (begin(&mut slots, now), begin(&mut slots, now));
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn one_alarm_rings_for_each_deadline_in_turn() {
+    fn alarm_fires_for_each_deadline_in_order() {
         let (mut slots, now) = (Slots::default(), Instant::now());
         let at = |seconds| now + Duration::from_secs(seconds);
         let [last, first, answered] = [3, 1, 2].map(|it| begin(&mut slots, at(it)));
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_wrap_around_pass_those_in_use() {
+    fn wrapping_ids_skip_those_in_use() {
         let (mut slots, now) = (Slots::default(), Instant::now());
         assert_eq!(begin(&mut slots, now), 1);
         slots.last = u32::MAX;

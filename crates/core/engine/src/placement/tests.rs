@@ -1,4 +1,4 @@
-//! Placement, in pools that allow a good spread and in pools that do not.
+//! Tests of placement, with and without enough failure domains.
 
 use proptest::prelude::*;
 
@@ -23,7 +23,7 @@ fn most_of_one(placed: &[usize], of: impl Fn(usize) -> String) -> usize {
 
 proptest! {
     #[test]
-    fn chunks_go_to_distinct_nodes_and_no_host_gets_more_than_it_may(
+    fn nodes_are_distinct_and_host_limit_holds(
         hosts in prop::collection::vec(0u8..8, 1..40),
         width in 1usize..14,
         parity in 0usize..4,
@@ -59,18 +59,18 @@ fn chunks_are_spread_evenly_over_zones() {
 }
 
 #[test]
-fn a_single_chunk_is_spread_from_those_that_are_there() {
-    let beside = [node("a", "x", 1), node("a", "x", 1), node("b", "y", 1)];
+fn replacement_chunk_avoids_full_domains() {
+    let existing = [node("a", "x", 1), node("a", "x", 1), node("b", "y", 1)];
     let nodes = [node("a", "y", 1_000_000), node("b", "y", 1)];
-    let placed = (0..100).map(|seed| place(&nodes, &beside, 1, 2, seed).unwrap()[0]);
+    let placed = (0..100).map(|seed| place(&nodes, &existing, 1, 2, seed).unwrap()[0]);
     assert!(placed.into_iter().all(|index| index == 1));
     let nodes = [node("a", "x", 1_000_000), node("c", "z", 1)];
-    let placed = (0..100).map(|seed| place(&nodes, &beside, 1, 2, seed).unwrap()[0]);
+    let placed = (0..100).map(|seed| place(&nodes, &existing, 1, 2, seed).unwrap()[0]);
     assert!(placed.into_iter().all(|index| index == 1));
 }
 
 #[test]
-fn emptier_nodes_are_drawn_more_often_and_lower_ranks_first() {
+fn prefers_free_memory_and_lower_ranks() {
     let mut nodes = vec![
         node("", "", 900),
         node("", "", 100),
@@ -86,21 +86,21 @@ fn emptier_nodes_are_drawn_more_often_and_lower_ranks_first() {
     assert!(place(&nodes, &[], 4, 0, 0).is_none());
 }
 
-/// Nodes at sites, each a host and a zone, as many as each site says, that can hold so many chunks.
+/// Builds nodes from `(count, host, zone)` entries. Each node holds `capacity` chunks.
 fn pool(sites: &[(usize, &str, &str)], capacity: u64) -> Vec<Candidate> {
     let nodes = sites.iter().copied();
     let nodes = nodes.map(|(count, host, zone)| vec![node(host, zone, capacity); count]);
     nodes.flatten().collect()
 }
 
-/// As many nodes of this host that sleep.
+/// Returns `count` sleeping nodes on `host`.
 fn asleep(count: usize, host: &str) -> Vec<Candidate> {
     let mut nodes = pool(&[(count, host, "")], 100);
     nodes.iter_mut().for_each(|node| node.rank = 2);
     nodes
 }
 
-/// The highest rank that is drawn for `width` chunks, two of them parity, with any seed.
+/// Returns the highest rank drawn over 50 seeds for `width` chunks, two of them parity.
 fn highest_rank(nodes: &[Candidate], width: usize) -> u8 {
     let draws = (0..50).filter_map(|seed| place(nodes, &[], width, 2, seed));
     let ranks = draws.flatten().map(|index| nodes[index].rank);
@@ -108,7 +108,7 @@ fn highest_rank(nodes: &[Candidate], width: usize) -> u8 {
 }
 
 #[test]
-fn no_node_is_woken_in_the_hope_that_it_is_on_another_host() {
+fn node_with_unknown_host_is_not_woken_for_spread() {
     for (awake, width) in [(3, 3), (12, 12)] {
         let mut nodes = pool(&[(awake, "a", "")], 100);
         nodes.extend(asleep(14 - awake, ""));
@@ -117,7 +117,7 @@ fn no_node_is_woken_in_the_hope_that_it_is_on_another_host() {
 }
 
 #[test]
-fn no_node_is_woken_for_a_spread_that_the_pool_does_not_allow() {
+fn no_node_is_woken_if_spread_is_impossible() {
     let mut nodes = pool(&[(7, "a", ""), (5, "b", "")], 100);
     nodes.extend(asleep(1, "b"));
     nodes.extend(asleep(1, "c"));
@@ -127,7 +127,7 @@ fn no_node_is_woken_for_a_spread_that_the_pool_does_not_allow() {
 }
 
 #[test]
-fn a_node_is_woken_for_the_spread_if_its_host_is_known_to_be_another() {
+fn node_on_another_host_is_woken_for_spread() {
     let mut nodes = pool(&[(5, "a", "")], 100);
     nodes.extend(asleep(3, ""));
     nodes.extend(asleep(1, "b"));
@@ -139,7 +139,7 @@ fn a_node_is_woken_for_the_spread_if_its_host_is_known_to_be_another() {
 }
 
 #[test]
-fn of_nodes_that_sleep_no_more_are_woken_than_are_needed() {
+fn wakes_only_as_many_nodes_as_needed() {
     let mut nodes = pool(&[(10, "a", "")], 100);
     nodes.extend(asleep(4, "a"));
     for seed in 0..50 {
@@ -149,10 +149,9 @@ fn of_nodes_that_sleep_no_more_are_woken_than_are_needed() {
     }
 }
 
-/// Places values of 10+2 until a node is drawn that has no room, and returns how many percent of
-/// the pool are filled then.
+/// Places 10+2 values until a full node is drawn, and returns the pool's usage in percent.
 ///
-/// A host may get `on_host` chunks of each, and a zone `in_zone`.
+/// Asserts that each value has at most `on_host` chunks per host and `in_zone` per zone.
 fn fill(mut nodes: Vec<Candidate>, on_host: usize, in_zone: usize, seed: u64) -> u64 {
     let room = |nodes: &[Candidate]| nodes.iter().map(|node| node.free).sum::<u64>();
     let all = room(&nodes);
@@ -169,7 +168,7 @@ fn fill(mut nodes: Vec<Candidate>, on_host: usize, in_zone: usize, seed: u64) ->
 }
 
 #[test]
-fn a_pool_is_almost_full_before_a_node_of_it_is_however_uneven_its_hosts_and_zones_are() {
+fn uneven_pool_fills_evenly() {
     for (sites, on_host, in_zone) in [
         (&[(14, "a", "")][..], 12, 12),
         (&[(6, "a", ""), (8, "b", "")], 12, 12),
@@ -214,8 +213,8 @@ fn a_pool_is_almost_full_before_a_node_of_it_is_however_uneven_its_hosts_and_zon
     }
 }
 
-/// Nodes of up to four zones with up to three hosts each, of which some are not known, and that
-/// may be awake or asleep.
+/// Generates awake and sleeping nodes in up to four zones of up to three hosts each. Some nodes
+/// have no known host or zone.
 fn nodes() -> impl Strategy<Value = Vec<Candidate>> {
     let site = prop_oneof![
         6 => (0u8..4, 0u8..3).prop_map(|(zone, host)| (format!("{zone}-{host}"), zone.to_string())),
@@ -231,7 +230,7 @@ fn nodes() -> impl Strategy<Value = Vec<Candidate>> {
     prop::collection::vec(node, 1..30)
 }
 
-/// How many chunks candidates can take if none of their domains is to have more than `most`.
+/// Returns how many chunks `nodes` can take with at most `most` per domain.
 fn room(nodes: &[Candidate], most: usize, in_zones: bool) -> usize {
     let mut on_host: IdMap<_, usize> = IdMap::default();
     for node in nodes.iter().filter(|node| !node.host.is_empty()) {
@@ -250,7 +249,7 @@ fn room(nodes: &[Candidate], most: usize, in_zones: bool) -> usize {
 
 proptest! {
     #[test]
-    fn the_spread_that_the_pool_allows_is_kept_and_no_node_is_woken_for_another(
+    fn achieves_possible_spread_without_extra_wakes(
         nodes in nodes(),
         width in 1usize..14,
         parity in 0usize..4,

@@ -1,4 +1,4 @@
-//! One stripe: asked for, verified, made up for, and given in order as it comes.
+//! Fetches one stripe: requests and verifies its units, and reconstructs missing ones.
 
 use std::{
     future::Future,
@@ -22,17 +22,17 @@ use crate::{
     stripe::{FetchPlan, FetchStatus, Holder},
 };
 
-/// How long a stripe may take, whatever happens.
+/// The total time allowed for fetching a stripe.
 const STRIPE_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Gets the units `wanted` of one stripe, in that order.
+/// Fetches the `wanted` units of one stripe and returns them in that order.
 ///
-/// Each unit holds its part of `memory` for as long as it is referred to.
+/// Each unit holds its share of `memory` until its last reference is dropped.
 ///
 /// # Errors
 ///
 /// [`Error::Lost`] if too few units are left, [`Error::Unreachable`] if too few of their members
-/// can be reached, [`Error::TimedOut`] if they do not come.
+/// can be reached, [`Error::TimedOut`] if the units do not arrive in time.
 pub async fn fetch<P: Pool, F: Holders>(
     pool: &P,
     found: &F,
@@ -46,10 +46,11 @@ pub async fn fetch<P: Pool, F: Holders>(
         .await
 }
 
-/// A unit that was asked for: which it is, when that was, and what came of it.
+/// A pending request for a unit. Resolves to the chunk index, the start time and the reply.
+// RENAME Asked UnitRequest
 type Asked = Pin<Box<dyn Future<Output = (usize, Instant, Reply)> + Send>>;
 
-/// One stripe on its way.
+/// The state of a stripe fetch in progress.
 pub(super) struct Fetch<P: Pool, F: Holders> {
     pool: P,
     found: F,
@@ -57,12 +58,15 @@ pub(super) struct Fetch<P: Pool, F: Holders> {
     stripe: u32,
     members: Vec<Option<MemberId>>,
     plan: FetchPlan,
+    // RENAME asked requests
     asked: InFlight<Asked>,
     wanted: Vec<usize>,
-    /// How many of those wanted were given.
+    /// The number of wanted units already returned.
+    // RENAME given returned
     given: usize,
     units: Vec<Bytes>,
-    /// Units that may be there, but whose members cannot be asked now.
+    /// The number of units that may exist, but whose members are unreachable.
+    // RENAME out_of_reach unreachable
     out_of_reach: usize,
     memory: Reservation,
     deadline: Instant,
@@ -104,25 +108,26 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         }
     }
 
-    /// The next of the units that are wanted, and those after it that are here too; none only
-    /// after the last.
+    /// Returns the next wanted unit and any consecutive ones that have arrived. The result is empty
+    /// only after the last unit.
     ///
     /// # Errors
     ///
-    /// As of [`fetch`].
+    /// See [`fetch`].
     pub(super) async fn next(&mut self) -> Result<Vec<Bytes>, Error> {
         self.give(true).await
     }
 
-    /// All units that are wanted and were not given yet, once the last of them is here.
+    /// Waits for all remaining wanted units and returns them.
     ///
     /// # Errors
     ///
-    /// As of [`fetch`].
+    /// See [`fetch`].
     pub(super) async fn rest(&mut self) -> Result<Vec<Bytes>, Error> {
         self.give(false).await
     }
 
+    // RENAME give next_units
     async fn give(&mut self, early: bool) -> Result<Vec<Bytes>, Error> {
         self.advance(early).await?;
         let here = self.wanted[self.given..].iter();
@@ -132,7 +137,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         Ok(units)
     }
 
-    /// Goes on until all units are here, or, if `early`, the next one.
+    /// Drives the fetch until all wanted units have arrived, or only the next one if `early`.
     async fn advance(&mut self, early: bool) -> Result<(), Error> {
         let mut timer = pin!(time::sleep_until(self.deadline.into()));
         loop {
@@ -166,7 +171,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
                 }
                 () = &mut timer => {
                     if alarm == self.deadline {
-                        return Err(Error::TimedOut("a stripe did not come".into()));
+                        return Err(Error::TimedOut("reading a stripe".into()));
                     }
                     self.hedge();
                 }
@@ -174,18 +179,21 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         }
     }
 
-    /// Why only `have` units can be had.
+    /// Returns the error for a stripe of which only `have` units are available.
     fn too_few(&self, have: usize) -> Error {
         let need = self.geometry.code().data();
         let away = self.out_of_reach;
         if have + away >= need {
-            Error::Unreachable(format!("{away} of the value's nodes, {need} needed"))
+            Error::Unreachable(format!(
+                "{away} of the value's nodes, and a read requires {need} chunks"
+            ))
         } else {
             Error::Lost { have, need }
         }
     }
 
-    /// Asks a unit's member for it.
+    /// Requests a unit from its member.
+    // RENAME ask request_unit
     fn ask(
         &self,
         index: usize,
@@ -211,7 +219,8 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         }
     }
 
-    /// Verifies a unit that came, while it is hot, and keeps it.
+    /// Verifies a received unit while it is still in the CPU cache, and stores it.
+    // RENAME take on_reply
     fn take(&mut self, index: usize, asked_at: Instant, reply: Reply) {
         let chunk = ChunkId {
             write: self.found.write(),
@@ -231,15 +240,16 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
                 .latencies()
                 .answered(self.found.level(), member, now - asked_at, now);
         }
-        let sound = bytes.len() == self.geometry.unit_len(self.stripe, index)
+        let is_valid = bytes.len() == self.geometry.unit_len(self.stripe, index)
             && checksum(chunk, self.stripe, &bytes) == sealed;
-        if !sound {
+        if !is_valid {
             return self.give_up(chunk, Incident::Corrupt);
         }
         self.units[index] = self.memory.split(bytes.len()).hold(bytes);
         self.plan.came(index);
     }
 
+    // RENAME give_up discard_chunk
     fn give_up(&mut self, chunk: ChunkId, incident: fn(ChunkId, MemberId) -> Incident) {
         let index = usize::from(chunk.index);
         if let Some(member) = self.members[index] {
@@ -249,7 +259,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         self.plan.failed(index);
     }
 
-    /// Holds those who are late for slow, so that others are asked in their place.
+    /// Marks late members as slow, so that other units are requested instead.
     fn hedge(&mut self) {
         let now = clock::now();
         for index in self.plan.late(now) {
@@ -260,7 +270,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         }
     }
 
-    /// Makes up for the units that did not come.
+    /// Reconstructs the wanted units that did not arrive.
     fn reconstruct(&mut self) {
         self.pool.note(Incident::Degraded);
         let (have, missing) = (self.plan.basis(), self.plan.missing());

@@ -1,10 +1,9 @@
-//! An upload becomes the value of its key.
+//! Commits an upload, making it the value of its key.
 //!
-//! Before a commit every unit has to be with its member, and usually that means to wait until all
-//! are acknowledged. Where what a commit asks of a member comes over the same link behind its
-//! units, it is enough that they are on their way: node and pool then deal with both at once. A
-//! unit that is late, or for which there was no room at first, makes the attempt incomplete; the
-//! next one is made when it is there.
+//! Every unit must reach its member before the commit, which usually means waiting for all
+//! acknowledgements. If the commit's requests follow the units on the same links, it is enough that
+//! the units are queued, which saves a round trip. If a unit is late or was first rejected by a
+//! full node, the attempt is incomplete and is retried once the unit is stored.
 
 use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
@@ -20,16 +19,16 @@ use crate::{
     pool::{CommitOutcome, Pool},
 };
 
-/// How often a commit is tried, with what was incomplete rebuilt in between.
+/// The maximum number of commit attempts. Incomplete chunks are rebuilt between attempts.
 const COMMIT_ATTEMPTS: usize = 4;
 
 impl<P: Pool> Upload<P> {
-    /// Makes the upload the value of its key, if the terms allow it.
+    /// Makes the upload the value of its key, if its condition is met.
     ///
     /// # Errors
     ///
-    /// The old value is still there, except after [`Error::TimedOut`] or
-    /// [`Error::Unreachable`]: then it is not known which one is.
+    /// The old value remains, except after [`Error::TimedOut`] or [`Error::Unreachable`], when the
+    /// outcome is unknown.
     pub async fn commit(
         mut self,
         terms: &Terms,
@@ -37,7 +36,7 @@ impl<P: Pool> Upload<P> {
         let attempts = async {
             for _ in 0..COMMIT_ATTEMPTS {
                 let began = clock::now();
-                let unheard: Vec<bool> = self.chunks.iter().map(Chunk::is_late).collect();
+                let unacked: Vec<bool> = self.chunks.iter().map(Chunk::is_late).collect();
                 let incomplete = match self.request_commit(terms).await?.decided() {
                     Ok(outcome) => {
                         self.settled = true;
@@ -45,15 +44,15 @@ impl<P: Pool> Upload<P> {
                     }
                     Err(incomplete) => incomplete,
                 };
-                // Units may have come too late for this attempt, and be there for the next: but not
-                // of a member that was waited for and is silent still.
+                // A chunk may be incomplete only because its units arrived too late for this
+                // attempt. Keep its member, unless we waited for it and it is still unresponsive.
                 let waited = clock::now() - began >= STRAGGLER_TIMEOUT;
                 for index in incomplete.into_iter().map(usize::from) {
-                    let Some(&was_unheard) = unheard.get(index) else {
+                    let Some(&was_unacked) = unacked.get(index) else {
                         continue;
                     };
-                    let is_unheard = self.chunks[index].is_late();
-                    if !was_unheard || waited && is_unheard {
+                    let is_unacked = self.chunks[index].is_late();
+                    if !was_unacked || waited && is_unacked {
                         self.take_down(index)?;
                     }
                 }
@@ -74,35 +73,36 @@ impl<P: Pool> Upload<P> {
         }
     }
 
-    /// Has the pool decide. What is heard of units meanwhile has consequences only afterwards:
-    /// the members of a write that is decided stay as they are.
+    /// Asks the pool to commit. Unit replies that arrive meanwhile are handled only afterwards,
+    /// because the members of a committed write must not change.
     async fn request_commit(&mut self, terms: &Terms) -> Result<CommitOutcome<P::Value>, Error> {
         let pool = self.pool.clone();
         let mut deciding = pin!(pool.commit(self.write, self.size(), terms));
-        let mut heard = Vec::new();
+        let mut deferred = Vec::new();
         let committed = loop {
             tokio::select! {
                 biased;
-                Some(step) = self.steps.next() => heard.push(step),
+                Some(step) = self.steps.next() => deferred.push(step),
                 committed = &mut deciding => break committed?,
             }
         };
         if let CommitOutcome::Incomplete(incomplete) = &committed {
             self.may_be_found |= incomplete.len() <= self.geometry.code().parity();
             let is_open = |index: usize| incomplete.iter().any(|it| usize::from(*it) == index);
-            // A member that completed its chunk has all units, whatever becomes of their
-            // acknowledgements, and keeps it: no list would name the chunk if it were replaced.
+            // A member that completed its chunk has all its units, even if the acknowledgements
+            // are lost. Replacing it would leave a complete chunk that nothing tracks.
             self.stop_waiting(|index| !is_open(index));
             let chunks = self.chunks.iter_mut().enumerate();
             let done = chunks.filter(|(index, _)| !is_open(*index));
             done.for_each(|(_, chunk)| chunk.unacknowledged.clear());
-            let open = heard.into_iter().filter(|step| is_open(step.index()));
+            let open = deferred.into_iter().filter(|step| is_open(step.index()));
             open.into_iter().try_for_each(|step| self.take(step))?;
         }
         Ok(committed)
     }
 
-    /// Waits until every unit is with its member, or on its way ahead of what a commit asks of it.
+    /// Waits until every unit is either acknowledged or queued ahead of the commit's requests.
+    // RENAME hand_over prepare_commit
     pub(super) async fn hand_over(&mut self) -> Result<(), Error> {
         let (latencies, now) = (self.pool.latencies(), clock::now());
         let is_slow = |chunk: &Chunk| latencies.is_slow(chunk.member, now);
@@ -111,15 +111,15 @@ impl<P: Pool> Upload<P> {
             && let Ok(sent) = time::timeout(STRAGGLER_TIMEOUT, self.send_all()).await
         {
             sent?;
-            let is_in_want = |chunk: &Chunk| chunk.down || chunk.is_lacking();
-            if !self.chunks.iter().any(is_in_want) {
+            let is_degraded = |chunk: &Chunk| chunk.down || chunk.is_lacking();
+            if !self.chunks.iter().any(is_degraded) {
                 return Ok(());
             }
         }
         self.make_whole().await
     }
 
-    /// Waits until no unit waits to be sent.
+    /// Waits until every unit has been queued on its link.
     async fn send_all(&mut self) -> Result<(), Error> {
         poll_fn(|context| {
             while let Poll::Ready(Some(step)) = self.steps.poll_next_unpin(context) {

@@ -1,8 +1,7 @@
-//! A value is written again without its bytes: the members that hold it have what they hold as
-//! chunks of the new write too.
+//! Copies a value without transferring it: each member duplicates its chunk for the new write.
 //!
-//! Members that cannot, or do not answer, are replaced, and their chunks rebuilt from the others, as
-//! those of any write.
+//! As in any write, members that fail or do not reply are replaced, and their chunks are rebuilt
+//! from the others.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use infinicache_wire::{ChunkId, Reply, Request, WriteId, message::MOST_DUPLICATED};
@@ -12,12 +11,12 @@ use tracing::debug;
 use super::{STALL_TIMEOUT, STRAGGLER_TIMEOUT, Upload};
 use crate::{error::Error, link::NodeLink, pool::Pool, unit::ask_to_keep};
 
-/// Fills an upload of which nothing was sent with the units of another write, which is cut in the
-/// same way and whose chunks are on the same members.
+/// Fills an empty upload with the units of the write `of`, which must have the same geometry and
+/// the same members.
 ///
 /// # Errors
 ///
-/// If more members fail than a value can do without. The upload is given up then.
+/// Fails and aborts the upload if more than p members fail.
 pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Upload<P>, Error> {
     let geometry = upload.geometry;
     let members = upload.chunks.iter().map(|chunk| chunk.member).enumerate();
@@ -40,7 +39,7 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
         .collect();
     let mut lacking: Vec<usize> = (0..upload.chunks.len()).collect();
     loop {
-        // As many as a value can do without do not hold it up.
+        // Up to p chunks can be rebuilt, so do not wait long for the last p members.
         let timeout = if asked.len() > geometry.code().parity() {
             STALL_TIMEOUT
         } else {
@@ -49,7 +48,7 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
         match time::timeout(timeout, asked.next()).await {
             Ok(Some((index, Reply::Done { .. }))) => lacking.retain(|it| *it != index),
             Ok(Some((index, reply))) => {
-                debug!(write = %upload.write, index, ?reply, "chunk not duplicated");
+                debug!(write = %upload.write, index, ?reply, "failed to duplicate chunk");
             }
             Ok(None) | Err(_) => break,
         }
@@ -62,7 +61,8 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
     Ok(upload)
 }
 
-/// Has a member hold all `units` of a chunk for those of another too.
+/// Asks a member to duplicate all `units` of its chunk of the write `of` into `chunk`.
+// RENAME ask duplicate_chunk
 async fn ask(link: &impl NodeLink, chunk: ChunkId, of: WriteId, units: u32) -> Reply {
     for first in (0..units).step_by(MOST_DUPLICATED as usize) {
         let units = first..units.min(first + MOST_DUPLICATED);

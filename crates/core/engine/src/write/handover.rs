@@ -1,4 +1,4 @@
-//! One process sends a value to the nodes, and another commits it.
+//! Lets one process send a value to the nodes and another process commit it.
 
 use std::sync::Arc;
 
@@ -8,14 +8,13 @@ use infinicache_wire::{MemberId, WriteId};
 use super::{Chunk, Upload};
 use crate::{in_flight::InFlight, pool::Pool};
 
-/// Leaves an upload to another process, which is to [take it over](take_over): it is not given up
-/// when it is dropped here.
+/// Releases an upload without aborting it, so that another process can [take it over](take_over).
 pub fn hand_over<P: Pool>(mut upload: Upload<P>) -> WriteId {
     upload.settled = true;
     upload.write
 }
 
-/// An upload of `size` bytes of which another process has sent all units, to these members.
+/// Creates an upload for a value of `size` bytes that another process has sent to `members`.
 pub fn take_over<P: Pool>(
     pool: P,
     write: WriteId,

@@ -1,12 +1,12 @@
-//! What is on the nodes in the end, computed without the code under test: the
-//! layout by plain arithmetic, parity by the reference implementation.
+//! Computes the expected chunks independently of the code under test: the layout by plain
+//! arithmetic, and parity with a reference implementation.
 
 use bytes::Bytes;
 use reed_solomon_erasure::galois_8::ReedSolomon;
 
 const UNIT: usize = 256 * 1024;
 
-/// The units of each chunk of `value`; trailing units without bytes are left out.
+/// Returns the units of each chunk of `value`, omitting trailing empty units.
 pub fn chunks(value: &[u8], data: usize, parity: usize) -> Vec<Vec<Bytes>> {
     let mut chunks = vec![Vec::new(); data + parity];
     for stripe in value.chunks(data * UNIT) {
@@ -22,7 +22,7 @@ pub fn chunks(value: &[u8], data: usize, parity: usize) -> Vec<Vec<Bytes>> {
                 .encode(&mut padded)
                 .unwrap();
         }
-        // Beyond the longest data unit, the first, parity is all zeros.
+        // The first data unit is the longest. Parity beyond its length is all zeros.
         let longest = unit.min(stripe.len());
         for (chunk, unit) in chunks.iter_mut().zip(padded).skip(data) {
             chunk.push(Bytes::from(unit).slice(..longest));

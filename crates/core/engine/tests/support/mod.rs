@@ -1,11 +1,10 @@
-//! A pool in memory, for tests of the cache's algorithms.
+//! An in-memory pool for testing the engine.
 //!
-//! - `node`: a node that keeps units, and fails in every way that a test asks for;
-//! - `pool`: a pool of such nodes, which places writes in the order of its nodes;
-//! - `proxy`: a proxy before such a pool, on a socket;
-//! - `encoding`: what must be on the nodes in the end, computed in another way.
-#![allow(dead_code, reason = "each test uses its part")]
-#![allow(unreachable_pub, reason = "a test is a crate of its own")]
+//! - `node`: a fake node with fault injection;
+//! - `pool`: a pool of fake nodes that places chunks in node order;
+//! - `encoding`: an independent encoder that computes the expected chunks.
+#![allow(dead_code, reason = "each test binary uses only some helpers")]
+#![allow(unreachable_pub, reason = "each test binary is a separate crate")]
 
 pub mod encoding;
 pub mod node;
@@ -19,12 +18,12 @@ pub use self::{
     pool::{FakeFound, FakePool},
 };
 
-/// Bytes of one full stripe of a code with `data` data chunks.
+/// Returns the number of value bytes in a full stripe with `data` data chunks.
 pub fn stripe(data: usize) -> usize {
     data * infinicache_erasure::UNIT_MAX
 }
 
-/// `length` bytes that repeat nowhere in a way that would hide a mix-up.
+/// Returns `length` pseudorandom bytes, so that misplaced data is detected.
 pub fn value(length: usize) -> Bytes {
     let mut state = length as u64 | 1 << 40;
     let mut bytes = Vec::with_capacity(length + 8);
@@ -75,7 +74,7 @@ pub async fn get_range(
     Ok(value)
 }
 
-/// Everything that was reserved is given back, once what was given up has had its turn to end.
+/// Asserts that all memory is released, after letting aborted tasks finish.
 pub async fn assert_nothing_buffered(pool: &FakePool) {
     use infinicache_engine::Pool;
     for _ in 0..100 {

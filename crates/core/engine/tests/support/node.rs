@@ -1,4 +1,4 @@
-//! A node that keeps units in memory and fails as a test asks.
+//! A fake node that stores units in memory and supports fault injection.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -12,37 +12,43 @@ use infinicache_engine::{NodeLink, mux::CALL_DEADLINE};
 use infinicache_wire::{ChunkId, Reply, Request, WriteId, checksum};
 use tokio::time;
 
-/// How a node behaves.
+/// The behavior of a fake node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
+// RENAME Mood Behavior
 pub enum Mood {
     #[default]
+    // RENAME Well Healthy
     Well,
-    /// The pool has no link to it, and what it held is gone.
+    /// Is unreachable and has lost its data.
     Dead,
-    /// It never answers.
+    /// Never replies.
     Frozen,
-    /// It takes so long for each answer.
+    /// Delays each reply.
     Slow(Duration),
-    /// It has no room for another unit.
+    /// Rejects new units as full.
     Full,
-    /// It keeps units, and after so long its link breaks before it has said so.
+    /// Stores units, but the link breaks after the delay, before they are acknowledged.
+    // RENAME Unheard LosesAck
     Unheard(Duration),
-    /// It loses units, and after so long its link breaks.
+    /// Discards units, and the link breaks after the delay.
+    // RENAME Breaking LosesUnit
     Breaking(Duration),
 }
 
-/// A node. Clones are handles to the same.
+/// A fake node. Clones share its state.
 #[derive(Clone, Default)]
 pub struct FakeNode(Arc<Mutex<State>>);
 
 #[derive(Default)]
 pub struct State {
+    // RENAME mood behavior
     pub mood: Mood,
-    /// After so many further units it behaves otherwise.
+    /// The behavior to switch to after the given number of further units.
+    // RENAME turns switch_after
     pub turns: Option<(usize, Mood)>,
     units: HashMap<(ChunkId, u32), (Bytes, u64)>,
     complete: HashSet<ChunkId>,
-    /// Chunks of these indexes come back with a bit flipped.
+    /// Chunks with these indexes are returned with a flipped bit.
     pub corrupt: HashSet<u8>,
     /// Requests received.
     pub gets: usize,
@@ -58,17 +64,17 @@ impl FakeNode {
         self.state().mood = mood;
     }
 
-    /// Takes `units` more units and then behaves otherwise.
+    /// Switches behavior after receiving `units` more units.
     pub fn set_after(&self, units: usize, mood: Mood) {
         self.state().turns = Some((units, mood));
     }
 
-    /// Loses what it holds of a chunk.
+    /// Drops all units of a chunk.
     pub fn lose(&self, chunk: ChunkId) {
         self.state().units.retain(|(held, _), _| *held != chunk);
     }
 
-    /// Loses one unit.
+    /// Drops one unit.
     pub fn lose_unit(&self, chunk: ChunkId, unit: u32) {
         self.state()
             .units
@@ -76,7 +82,7 @@ impl FakeNode {
             .expect("it holds the unit");
     }
 
-    /// The units of a chunk, in order; those that it lacks between others are `None`.
+    /// Returns the units of a chunk in order, with `None` for gaps.
     pub fn units(&self, chunk: ChunkId) -> Vec<Option<Bytes>> {
         let state = self.state();
         let numbers = state
@@ -90,7 +96,7 @@ impl FakeNode {
             .collect()
     }
 
-    /// Whether it holds anything of a write.
+    /// Returns whether the node holds any unit of `write`.
     pub fn holds(&self, write: WriteId) -> bool {
         self.state()
             .units
@@ -106,7 +112,7 @@ impl FakeNode {
         self.state().complete.contains(&chunk)
     }
 
-    /// Does what a request asks for, at once.
+    /// Executes a request immediately, regardless of the configured behavior.
     pub fn serve(&self, request: Request) -> Reply {
         let mut state = self.state();
         match request {
@@ -121,7 +127,7 @@ impl FakeNode {
                     return Reply::Conflict;
                 }
                 state.puts += 1;
-                // A real node copies off the network: what it keeps is no budget's any more.
+                // Copy, as a real node does from the network, so the unit stops holding budget.
                 let kept = Bytes::copy_from_slice(&bytes);
                 state.units.insert((chunk, unit), (kept, checksum));
                 Reply::DONE
@@ -170,7 +176,7 @@ impl FakeNode {
             | Request::Copy { .. }
             | Request::StoreView(_)
             | Request::ReadState => {
-                panic!("only a proxy asks for this: {request:?}")
+                panic!("request that only a proxy sends: {request:?}")
             }
         }
     }
@@ -220,7 +226,7 @@ impl NodeLink for FakeNode {
     }
 
     async fn call_noting(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
-        // As on a real link, an answer takes at least a turn of the scheduler.
+        // As on a real link, a reply takes at least one scheduler turn.
         tokio::task::yield_now().await;
         sent();
         let answered = time::timeout(CALL_DEADLINE, self.answer(request)).await;

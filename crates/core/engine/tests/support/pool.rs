@@ -1,4 +1,4 @@
-//! A pool of fake nodes: it places writes in the order of its nodes.
+//! A pool of fake nodes that places chunks in node order.
 
 use std::{
     collections::HashMap,
@@ -17,7 +17,7 @@ use infinicache_wire::{
 
 use super::{FakeNode, Mood, encoding, stripe};
 
-/// A pool. Clones are handles to the same.
+/// A fake pool. Clones share its state.
 #[derive(Clone)]
 pub struct FakePool(Arc<Inner>);
 
@@ -38,14 +38,14 @@ pub struct State {
     pub aborted: Vec<WriteId>,
     pub replaced: Vec<(u8, MemberId)>,
     pub reserved: u64,
-    /// There is no room that is unused: others go for what is there.
+    /// If true, there is no free capacity, so every reservation requires eviction.
     pub is_full: bool,
     pub commits: usize,
-    /// The most bytes of budget that were in use when a unit was asked for or sent.
+    /// The peak budget usage in bytes, sampled whenever a unit is requested or sent.
     pub most_used: usize,
-    /// The pool never finds another member for a chunk.
+    /// If true, requests for a replacement member hang forever.
     pub never_replaces: bool,
-    /// Commits need not wait for units that are on their way. Here they overtake them nevertheless.
+    /// If true, commits do not wait for in-flight units. In this fake they can still overtake them.
     pub in_order: bool,
 }
 
@@ -54,10 +54,11 @@ struct Write {
     key: Vec<u8>,
     code: Code,
     members: Vec<MemberId>,
+    // RENAME given_up replaced
     given_up: Vec<MemberId>,
 }
 
-/// Where a value is.
+/// The location of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FakeFound {
     pub write: WriteId,
@@ -89,20 +90,21 @@ impl FakeFound {
 }
 
 impl FakePool {
-    /// Whether a write was neither committed nor given up.
+    /// Returns whether a write is neither committed nor aborted.
     pub fn is_open(&self, write: WriteId) -> bool {
         self.state().writes.contains_key(&write)
     }
 
-    /// How long a commit waits for a member that does not answer.
+    /// How long a commit waits for an unresponsive member.
+    // RENAME PATIENCE COMMIT_TIMEOUT
     pub const PATIENCE: Duration = Duration::from_secs(1);
 
-    /// A pool of this code, with `spare` nodes more than it is wide, and plenty of memory.
+    /// Creates a pool with `spare` more nodes than the code's width, and plenty of memory.
     pub fn new(code: &str, spare: usize) -> Self {
         Self::with_budget(code, spare, 1 << 30)
     }
 
-    /// The same, whose commits need not wait for units that are on their way.
+    /// Lets commits proceed without waiting for in-flight units.
     pub fn in_order(self) -> Self {
         self.state().in_order = true;
         self
@@ -137,6 +139,7 @@ impl FakePool {
         self.state().values.get(key.as_bytes()).cloned()
     }
 
+    // RENAME noted incident_count
     pub fn noted(&self, incident: Incident) -> usize {
         self.state()
             .incidents
@@ -145,12 +148,12 @@ impl FakePool {
             .count()
     }
 
-    /// The node that holds a chunk.
+    /// Returns the node that holds a chunk.
     pub fn holder(&self, found: &FakeFound, index: usize) -> &FakeNode {
-        self.node(found.members[index].expect("somebody holds it"))
+        self.node(found.members[index].expect("the chunk has a holder"))
     }
 
-    /// Nothing is left on any node, and no write is open.
+    /// Asserts that all nodes are empty and no write is open.
     pub fn assert_empty(&self) {
         for (number, node) in self.nodes().iter().enumerate() {
             assert!(node.is_empty(), "node {number} still holds units");
@@ -158,16 +161,16 @@ impl FakePool {
         assert!(self.state().writes.is_empty(), "a write is still open");
     }
 
-    /// Every member holds its chunk complete, bit by bit as an independent encoder makes it,
-    /// and no node holds anything else.
+    /// Asserts that every member holds a complete chunk that matches the independent encoder, and
+    /// that no other node holds part of the write.
     pub fn assert_exact(&self, found: &FakeFound, value: &[u8]) {
         let code = found.geometry.code();
         let expected = encoding::chunks(value, code.data(), code.parity());
         for (index, expected) in expected.into_iter().enumerate() {
             let node = self.holder(found, index);
             let units: Option<Vec<_>> = node.units(found.chunk(index)).into_iter().collect();
-            let units = units.unwrap_or_else(|| panic!("chunk {index} lacks units"));
-            assert!(units == expected, "chunk {index} is not as it should be");
+            let units = units.unwrap_or_else(|| panic!("chunk {index} is missing units"));
+            assert!(units == expected, "chunk {index} has the wrong contents");
             assert!(
                 node.is_complete(found.chunk(index)),
                 "chunk {index} is not complete"
@@ -184,7 +187,7 @@ impl FakePool {
         );
     }
 
-    /// Deletes a value; whether there was one.
+    /// Deletes a value and returns whether it existed.
     pub fn forget(&self, key: &str) -> bool {
         let Some(found) = self.state().values.remove(key.as_bytes()) else {
             return false;
@@ -339,7 +342,7 @@ impl Pool for FakePool {
             (is_dead || node.serve(request) != Reply::DONE).then_some(index)
         };
         let incomplete: Vec<u8> = (0u8..).zip(&open.members).filter_map(finish).collect();
-        // As a real one does before it holds a member for lost to the write.
+        // A real pool also waits before it treats a member as failed.
         let is_frozen = |member: &MemberId| self.node(*member).state().mood == Mood::Frozen;
         if open.members.iter().any(is_frozen) {
             tokio::time::sleep(Self::PATIENCE).await;
