@@ -1,33 +1,34 @@
+//! Parses the address of a proxy, in one of these forms:
+//!
 //! ```text
 //! host[:port]
 //! redis://[[user][:password]@]host[:port][/[database]]
 //! ```
 //!
-//! The second is what applications find in `REDIS_URL`; `rediss://` is the same under TLS, and
-//! `infinicache://` the same with the proxy's port. User and password are percent-encoded there, as
-//! in every URL; what stands alone before the `@` is the password, as redis-cli
-//! takes it.
+//! The second form is the one that applications use in `REDIS_URL`. `rediss://` adds TLS, and
+//! `infinicache://` defaults to the proxy's port. The user and password are percent-encoded, as in
+//! any URL. A single value before the `@` is the password, as in redis-cli.
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
 use infinicache_engine::Error;
 
-/// The proxy's port, unless the address names another.
+/// The default port of a proxy.
 const DEFAULT_PORT: u16 = 6378;
 
-/// The port of a `redis://` URL that names none.
+/// The default port of a `redis://` URL.
 const REDIS_PORT: u16 = 6379;
 
-/// Where a proxy is, or a Redis, and the login to give to it.
+/// The address of a proxy or Redis server, with optional credentials.
 ///
-/// Printed, it is `host:port`: the login is never shown.
+/// It is displayed as `host:port`, never with the credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
     host_port: String,
     login: Option<Login>,
     is_tls: bool,
     database: u32,
-    /// What its certificate names, if that is not the host.
+    /// The name to verify the TLS certificate against, if it differs from the host.
     name: Option<Box<str>>,
 }
 
@@ -40,50 +41,52 @@ pub struct Login {
     pub password: String,
 }
 
-/// Why a text is no address.
+/// An error from parsing an [`Address`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseAddressError {
-    /// A URL of something else.
-    #[error("host:port or redis://host:port is expected")]
+    /// The URL scheme is not supported.
+    #[error("unsupported scheme: expected host:port or redis://host:port")]
     Scheme,
-    /// There is none.
+    /// The host is empty.
     #[error("the host is missing")]
     Host,
-    /// It is no port.
+    /// The port is invalid.
     #[error("the port is not a number from 1 to 65535")]
     Port,
     /// The path is not a database number.
     #[error("invalid database {0:?}: expected a number such as 0 or 3")]
     Database(String),
-    /// What follows a question mark.
+    /// The URL has a query string.
     #[error("parameters are not supported: {0:?}")]
     Parameters(String),
-    /// A login before what is no URL.
-    #[error("a user or a password is taken from a redis:// URL only")]
+    /// Credentials were given in an address that is not a URL.
+    #[error("a user or password requires a redis:// URL")]
     Login,
-    /// A `%` without two hexadecimal digits, or bytes that are no text.
+    /// A `%` is not followed by two hexadecimal digits, or the decoded bytes are not UTF-8.
     #[error("the user or the password is not percent-encoded UTF-8")]
     Encoding,
 }
 
 impl Address {
-    /// The address, as `host:port`.
+    /// Returns the address as `host:port`.
     pub fn as_str(&self) -> &str {
         &self.host_port
     }
 
-    /// Whether connections are under TLS.
+    /// Returns whether connections use TLS.
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
 
-    /// What the certificate there names.
+    /// Returns the name to verify the TLS certificate against.
+    // RENAME name server_name
     pub(crate) fn name(&self) -> &str {
         let host = || self.host_port.rsplit_once(':').map_or("", |(host, _)| host);
         self.name.as_deref().unwrap_or_else(host)
     }
 
-    /// Another proxy of the same pool.
+    /// Returns the address of another replica of the same cache, keeping credentials and TLS name.
+    // RENAME beside for_replica
     pub fn beside(&self, address: SocketAddr) -> Self {
         Self {
             host_port: address.to_string(),
@@ -92,7 +95,7 @@ impl Address {
         }
     }
 
-    /// The whole address as a URL, with its login: not to be shown.
+    /// Returns the address as a URL. It includes the credentials, so do not log or display it.
     pub fn to_url(&self) -> String {
         let scheme = if self.is_tls { "rediss" } else { "redis" };
         let login = self.login.as_ref().map_or(String::new(), Login::encode);
@@ -125,7 +128,7 @@ impl Address {
         self
     }
 
-    /// The login, if the URL has one.
+    /// Returns the credentials, if the URL has any.
     pub fn login(&self) -> Option<&Login> {
         self.login.as_ref()
     }
@@ -192,13 +195,13 @@ fn host_port(text: &str, default: u16) -> Result<String, ParseAddressError> {
 }
 
 impl Login {
-    /// The login of the default user.
+    /// Creates credentials for the default user.
     pub fn of_default_user(password: String) -> Self {
         let user = String::new();
         Self { user, password }
     }
 
-    /// As it stands in a URL, with its `@`.
+    /// Returns the credentials in URL form, including the trailing `@`.
     fn encode(&self) -> String {
         let (user, password) = (percent_encode(&self.user), percent_encode(&self.password));
         format!("{user}:{password}@")
@@ -259,7 +262,7 @@ impl TryFrom<&str> for Address {
 
     fn try_from(text: &str) -> Result<Self, Error> {
         let refused = |why| {
-            // A login that was meant to be one is not told.
+            // Keep anything that may be a password out of the error message.
             let shown = text.rsplit('@').next().unwrap_or_default();
             Error::Refused(format!("address {shown:?}: {why}"))
         };
@@ -313,7 +316,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_url_of_an_address_reads_as_the_same(user in ".*", password in ".+", tls: bool, database: u32) {
+        fn url_round_trips(user in ".*", password in ".+", tls: bool, database: u32) {
             let address = Address {
                 host_port: "[::1]:6378".into(),
                 login: Some(Login { user, password }),
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_read_as_host_and_port() {
+    fn addresses_parse_to_host_and_port() {
         for (text, address) in [
             ("cache:7000", "cache:7000"),
             ("cache", "cache:6378"),
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_is_the_database() {
+    fn path_selects_the_database() {
         for (text, database) in [
             ("cache:1", 0),
             ("redis://cache/", 0),
@@ -362,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_can_have_a_user_and_a_password() {
+    fn url_credentials_are_parsed_and_hidden() {
         for (text, user, password) in [
             ("redis://:secret@cache:1", "", "secret"),
             ("redis://default:secret@cache:1/0", "default", "secret"),
@@ -388,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_the_reason() {
+    fn invalid_addresses_are_rejected() {
         for (text, why) in [
             ("", ParseAddressError::Host),
             (":1", ParseAddressError::Host),
@@ -411,16 +414,16 @@ mod tests {
             ("redis://:%ff@host", ParseAddressError::Encoding),
         ] {
             assert_eq!(text.parse::<Address>(), Err(why), "{text:?}");
-            let Err(Error::Refused(told)) = Address::try_from(text) else {
+            let Err(Error::Refused(message)) = Address::try_from(text) else {
                 panic!("{text:?}")
             };
-            assert!(!told.contains("secret"), "{told}");
+            assert!(!message.contains("secret"), "{message}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_text_is_too_odd(text in "(redis://)?[\\PC%@:/]{0,40}") {
+        fn parsing_never_panics(text in "(redis://)?[\\PC%@:/]{0,40}") {
             let _ = text.parse::<Address>();
         }
     }

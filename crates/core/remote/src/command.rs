@@ -1,4 +1,4 @@
-//! The `IC.*` commands of [`infinicache_wire::control`], and how their answers are read.
+//! Sends the `IC.*` commands of [`infinicache_wire::control`] and parses their replies.
 
 use infinicache_engine::Error;
 use infinicache_wire::control::ControlCommand;
@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl Control {
-    /// Sends a command that is answered with a document.
+    /// Sends a command and parses its JSON reply.
+    // RENAME ask query
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         command: &ControlCommand,
@@ -23,8 +24,9 @@ impl Control {
         document(self.send(command).await?)
     }
 
-    /// The same of a command that opens something, with what keeps it open; `None` if there is
-    /// nothing to open.
+    /// Sends a command that opens a write or a read lease. Returns its JSON reply and a guard that
+    /// keeps the connection open, or `None` if the reply is nil.
+    // RENAME ask_to_open query_with_owner
     pub(crate) async fn ask_to_open<T: DeserializeOwned>(
         &self,
         command: &ControlCommand,
@@ -36,7 +38,8 @@ impl Control {
         }
     }
 
-    /// Pipelines read-only commands that are each answered with a document, nil or an error.
+    /// Pipelines read-only commands, each of which returns JSON, nil or an error.
+    // RENAME ask_each query_each
     pub(crate) async fn ask_each<T: DeserializeOwned>(
         &self,
         commands: &[ControlCommand],
@@ -51,12 +54,14 @@ impl Control {
         Ok(replies.into_iter().map(read).collect())
     }
 
-    /// Sends a command that is answered with a number.
+    /// Sends a command and returns its integer reply.
+    // RENAME ask_number query_number
     pub(crate) async fn ask_number(&self, command: &ControlCommand) -> Result<u64, Error> {
         number(self.send(command).await?)
     }
 
-    /// Sends a command that is answered with nothing but whether it was done.
+    /// Sends a command and discards a successful reply.
+    // RENAME tell execute
     pub(crate) async fn tell(&self, command: &ControlCommand) -> Result<(), Error> {
         self.send(command).await.map(drop)
     }
@@ -66,8 +71,8 @@ impl Control {
     }
 }
 
-/// A write that its client never heard of is given up when its connection ends, or when it idles; so to open
-/// one twice does no harm.
+/// Returns whether `command` is safe to retry. `Open` is, because a write that its client never
+/// learned of is aborted when its connection closes or it becomes idle.
 fn repeat(command: &ControlCommand) -> Repeat {
     match command {
         ControlCommand::Commit { .. } | ControlCommand::ReleaseWrite { .. } => Never,
@@ -85,7 +90,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
 fn document<T: DeserializeOwned>(answer: BytesFrame) -> Result<T, Error> {
     match answer {
         BytesFrame::BulkString(json) => serde_json::from_slice(&json)
-            .map_err(|error| Error::Protocol(format!("answer cannot be read: {error}"))),
+            .map_err(|error| Error::Protocol(format!("invalid JSON in reply: {error}"))),
         other => Err(unexpected(&other)),
     }
 }
@@ -98,5 +103,5 @@ pub(crate) fn number(answer: BytesFrame) -> Result<u64, Error> {
 }
 
 pub(crate) fn unexpected(answer: &BytesFrame) -> Error {
-    Error::Protocol(format!("a {:?} is no answer to that", answer.kind()))
+    Error::Protocol(format!("unexpected reply type {:?}", answer.kind()))
 }

@@ -1,10 +1,9 @@
-//! One connection to a proxy's Redis port: requests out, answers in, one at a time.
+//! A request-reply connection to a proxy's Redis port.
 //!
-//! To the proxy, what is opened over a connection belongs to it, and ends with
-//! it. Here a connection may be closed because a request over it was cancelled,
-//! which has nothing to do with what was opened over it before. So a caller that
-//! opens something gets an [`Owner`], and the socket stays open for as long as
-//! that.
+//! The proxy ties writes and read leases to the connection that opened them, and ends them when it
+//! closes. The client discards a connection when a request on it is canceled, which must not affect
+//! anything opened earlier. A caller that opens something therefore gets an [`Owner`], which keeps
+//! the socket open.
 
 use std::{io, sync::Arc};
 
@@ -19,7 +18,8 @@ use tokio::{
     task::unconstrained,
 };
 
-/// Longest answer: a thousand of the longest keys.
+/// The maximum reply size in bytes, enough for a thousand keys of the maximum length.
+// RENAME MOST_ANSWER MAX_REPLY_BYTES
 const MOST_ANSWER: usize = 256 << 20;
 
 /// The two halves of a socket.
@@ -28,17 +28,17 @@ pub type Halves = (MaybeTlsReader, MaybeTlsWriter);
 /// A connection that carries one request at a time.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Only this locks it: owners hold it.
+    /// Only the connection locks the socket. An [`Owner`] merely keeps it open.
     socket: Arc<Mutex<Halves>>,
     buffer: BytesMut,
 }
 
-/// Keeps a connection open, whether it is of use for requests or not.
+/// A guard that keeps a socket open, even after its [`Connection`] has been discarded.
 #[derive(Clone, Debug)]
 pub(crate) struct Owner(pub(crate) Arc<Mutex<Halves>>);
 
 impl Connection {
-    /// Speaks over a socket.
+    /// Wraps a connected socket.
     pub(crate) fn new(socket: Halves) -> Self {
         Self {
             socket: Arc::new(Mutex::new(socket)),
@@ -46,20 +46,20 @@ impl Connection {
         }
     }
 
-    /// What keeps it open.
+    /// Returns a guard that keeps the socket open.
     pub(crate) fn owner(&self) -> Owner {
         Owner(self.socket.clone())
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its reply.
     ///
     /// # Errors
     ///
-    /// The connection is of no use then. [`io::ErrorKind::UnexpectedEof`] if the peer closed it.
+    /// [`io::ErrorKind::UnexpectedEof`] if the peer closed the connection. Discard it on any error.
     ///
     /// # Cancellation
     ///
-    /// Not safe: the answer would be taken for that of the next request.
+    /// Not cancel safe: the reply would be mistaken for the reply to the next request.
     pub(crate) async fn exchange(&mut self, request: &[Bytes]) -> io::Result<BytesFrame> {
         let mut encoded = BytesMut::new();
         request::encode(&mut encoded, request);
@@ -68,7 +68,7 @@ impl Connection {
         receive(reader, &mut self.buffer).await
     }
 
-    /// Sends several requests at once and returns their replies in order.
+    /// Sends several requests in one batch and returns their replies in order.
     ///
     /// Errors and cancellation are as for [`Self::exchange`].
     pub(crate) async fn pipeline(
@@ -93,7 +93,8 @@ impl Connection {
         Ok(replies)
     }
 
-    /// Whether the peer has neither closed the connection nor said anything out of turn.
+    /// Returns whether the connection is still open and has no unsolicited data to read.
+    // RENAME is_quiet is_reusable
     pub(crate) fn is_quiet(&self) -> bool {
         let Ok(mut socket) = self.socket.try_lock() else {
             return false;
@@ -103,13 +104,13 @@ impl Connection {
         read.now_or_never().is_none() && self.buffer.is_empty()
     }
 
-    /// The bare socket, and what was read of it but belongs to no answer.
+    /// Returns the socket and any bytes received after the last reply.
     ///
     /// # Panics
     ///
-    /// If anything was opened over it.
+    /// Panics if an [`Owner`] of the connection exists.
     pub(crate) fn into_inner(self) -> (Halves, BytesMut) {
-        let socket = Arc::into_inner(self.socket).expect("nothing was opened over it");
+        let socket = Arc::into_inner(self.socket).expect("the connection has no owners");
         (socket.into_inner(), self.buffer)
     }
 }

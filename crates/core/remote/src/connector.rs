@@ -1,8 +1,7 @@
-//! The way in to a proxy: connections are dialled, and not too often.
+//! Opens and authenticates connections to a proxy, with exponential backoff.
 //!
-//! After a failure the connector refuses for a while, and twice as long after the
-//! next one. A caller that comes meanwhile is refused at once, so that a proxy that
-//! is gone costs its users no waiting, and one that comes back no stampede.
+//! After a failure, connection attempts fail immediately until the backoff expires. Callers thus do
+//! not wait for a proxy that is down, and do not stampede one that has just restarted.
 
 use std::{
     io,
@@ -28,26 +27,27 @@ use crate::{
     error_reply::{redirection, refusal},
 };
 
-/// How long dialling may take, looking the name up included.
+/// The timeout for connecting, including name resolution.
 pub(crate) const DIAL_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a proxy is left alone at most that could not be reached, if nothing else is asked for.
+/// The default maximum backoff after failing to connect to a proxy.
+// RENAME LONGEST_PAUSE MAX_BACKOFF
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
-/// How long to wait for a proxy that takes its port over from its front.
+/// The retry delay while a new leader takes over its port from its front.
 const HAND_OVER: Duration = Duration::from_millis(20);
 
-/// How long the connector waits after a failure.
+/// The backoff after a failed connection attempt.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONGEST_PAUSE);
 
-/// Dials one proxy.
+/// A factory for connections to one proxy.
 #[derive(Debug)]
 pub(crate) struct Connector {
     address: String,
     login: Option<Login>,
-    /// With what the certificate names.
+    /// The TLS client and the name to verify the certificate against.
     tls: Option<(TlsClient, String)>,
-    /// What the processes of the pool share, if this one knows it: it needs no login then.
+    /// The pool's shared secret, if known. It is used instead of the login.
     secret: Option<Secret>,
     /// The database that every connection selects.
     database: u32,
@@ -58,7 +58,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// The connector of the proxy at `address`, under TLS if there is `tls`.
+    /// Creates a connector for the proxy at `address`, using TLS if `tls` is given.
     pub(crate) fn new(
         address: String,
         login: Option<Login>,
@@ -76,7 +76,7 @@ impl Connector {
         }
     }
 
-    /// The same for a process that may know the pool's secret, with pauses up to this one.
+    /// Sets the pool's shared secret and the maximum backoff.
     pub(crate) fn with(self, secret: Option<Secret>, longest_pause: Duration) -> Self {
         Self {
             secret,
@@ -95,7 +95,8 @@ impl Connector {
         }
     }
 
-    /// The connector of another proxy of the same pool.
+    /// Returns a connector with the same settings for another replica of the same cache.
+    // RENAME beside for_replica
     pub(crate) fn beside(&self, address: SocketAddr) -> Self {
         Self {
             address: address.to_string(),
@@ -109,17 +110,18 @@ impl Connector {
         }
     }
 
-    /// Where it leads.
+    /// Returns the proxy's address.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// A new connection, on which the login has been given if there is one.
+    /// Opens a connection, authenticates if credentials are set, and selects the database.
     ///
     /// # Errors
     ///
-    /// [`Error::Connection`], or [`Error::Unreachable`] at once while the connector waits;
-    /// [`Error::Refused`] if the password is not the right one.
+    /// [`Error::Connection`] if connecting fails, [`Error::Unreachable`] immediately during a
+    /// backoff, or [`Error::Refused`] if the password is wrong.
+    // RENAME enter open
     pub(crate) async fn enter(&self) -> Result<Connection, Error> {
         let end = clock::now() + DIAL_DEADLINE;
         loop {
@@ -129,18 +131,21 @@ impl Connector {
             if !leads || clock::now() >= end {
                 return entered;
             }
-            // It has begun to lead at this moment, and its front had the port a moment ago.
+            // Redirected to the same address: it has just become leader, and its front replied.
             time::sleep(HAND_OVER).await;
         }
     }
 
+    // RENAME introduce handshake
     async fn introduce(&self) -> Result<Connection, Error> {
         let mut connection = Connection::new(self.dial().await?);
         if let Some(secret) = &self.secret {
             let asking = FrontCommand::Peer(None).encode();
             let challenge = self.ask(&mut connection, &asking).await?;
             let BytesFrame::BulkString(challenge) = challenge else {
-                return Err(Error::Protocol("no challenge".into()));
+                return Err(Error::Protocol(
+                    "expected an authentication challenge".into(),
+                ));
             };
             let proof = FrontCommand::Peer(Some(front::prove(secret, &challenge).into()));
             self.ask(&mut connection, &proof.encode()).await?;
@@ -159,7 +164,8 @@ impl Connector {
         Ok(connection)
     }
 
-    /// Sends a request over a connection that was just made, and waits for what is not an error.
+    /// Sends a setup command on a new connection. An error reply is returned as an error.
+    // RENAME ask setup_command
     async fn ask(
         &self,
         connection: &mut Connection,
@@ -169,7 +175,7 @@ impl Connector {
             Ok(Ok(BytesFrame::Error(text))) => Err(refusal(&text)),
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(self.broken(error)),
-            Err(_) => Err(self.broken(late("no answer", self.setup_timeout))),
+            Err(_) => Err(self.broken(late("no reply", self.setup_timeout))),
         }
     }
 
@@ -193,7 +199,8 @@ impl Connector {
         Err(self.broken(why))
     }
 
-    /// What became of a connection to the proxy, over which nothing has been asked yet.
+    /// Returns the error for a connection that failed before any request was sent.
+    // RENAME broken connection_error
     pub(crate) fn broken(&self, source: io::Error) -> Error {
         Error::Connection {
             address: self.address.clone(),
@@ -209,24 +216,24 @@ impl Connector {
         let Some((tls, name)) = &self.tls else {
             return Ok(plain(stream));
         };
-        // A hibernating cache answers the handshake only once it has woken.
+        // A hibernating cache completes the handshake only after it has woken.
         let handshake = time::timeout(self.setup_timeout, tls.connect(stream, name)).await;
         handshake.map_err(|_| late("no TLS handshake", self.setup_timeout))?
     }
 
     fn pause(&self) -> MutexGuard<'_, Pause> {
-        // Plain numbers: whatever a panic left there is usable.
         self.pause.lock()
     }
 }
 
-/// What did not come before the deadline.
+/// Returns a timeout error that reads "`what` within `timeout`".
+// RENAME late timed_out
 fn late(what: &str, timeout: Duration) -> io::Error {
     let text = format!("{what} within {timeout:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-/// How long no request dials, after failures in a row.
+/// The backoff state after consecutive connection failures.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     failures: u32,
@@ -234,13 +241,14 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// How much longer no caller should try.
+    /// Returns the remaining backoff, or `None` if an attempt is allowed.
+    // RENAME rest remaining
     pub(crate) fn rest(&self, now: Instant) -> Option<Duration> {
         let rest = self.until?.saturating_duration_since(now);
         (!rest.is_zero()).then_some(rest)
     }
 
-    /// An attempt failed. Several that ran side by side count once.
+    /// Records a failed attempt. Concurrent failures count as one.
     pub(crate) fn extend(&mut self, now: Instant, backoff: Backoff, random: u32) {
         if self.rest(now).is_some() {
             return;
@@ -249,6 +257,7 @@ impl Pause {
         self.failures = self.failures.saturating_add(1);
     }
 
+    // RENAME end reset
     fn end(&mut self) {
         *self = Self::default();
     }
@@ -259,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_bound_and_end_with_success() {
+    fn backoff_doubles_up_to_limit_and_resets() {
         let mut pause = Pause::default();
         let mut now = clock::now();
         assert_eq!(pause.rest(now), None);
@@ -274,12 +283,12 @@ mod tests {
         assert_eq!(
             pause.rest(now),
             Some(BACKOFF.first() / 2),
-            "half of a pause is certain"
+            "jitter should remove at most half of the backoff"
         );
     }
 
     #[test]
-    fn failures_of_one_time_count_once() {
+    fn concurrent_failures_count_once() {
         let mut pause = Pause::default();
         let now = clock::now();
         for _ in 0..100 {
@@ -289,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_request_dials_during_a_pause() {
+    async fn no_connection_attempt_during_backoff() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connector = Connector::new(listener.local_addr().unwrap().to_string(), None, None);
         drop(listener);
@@ -301,7 +310,8 @@ mod tests {
         assert!(why.contains("next attempt in"), "{why}");
     }
 
-    /// A proxy that reads one AUTH and says `answer`.
+    /// Connects to a fake proxy that reads one `AUTH` and replies with `answer`.
+    // RENAME asked authenticate
     async fn asked(user: &str, answer: &'static [u8]) -> Result<Connection, Error> {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -327,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_password_is_given_before_anything_else() {
+    async fn auth_is_the_first_command() {
         for user in ["", "me"] {
             assert!(asked(user, b"+OK\r\n").await.is_ok());
             let refused = asked(user, b"-WRONGPASS invalid\r\n").await;

@@ -1,4 +1,4 @@
-//! Requests to a proxy, over a few connections that are kept open.
+//! Sends requests to a proxy over a pool of persistent connections.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -15,12 +15,12 @@ use crate::{
     error_reply::refusal,
 };
 
-/// Whether a request may be sent again when it is not known if it was received.
+/// The retry policy for a request that may already have been received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// Doing it twice does no harm.
+    /// The request is safe to repeat.
     Harmless,
-    /// Doing it twice is not the same as once.
+    /// The request is not idempotent.
     Never,
 }
 
@@ -50,7 +50,7 @@ impl Exchange for [Vec<Bytes>] {
     }
 }
 
-/// Connections to one proxy, as many as there are requests at once, up to a bound.
+/// A bounded pool of connections to one proxy, with one connection per concurrent request.
 #[derive(Debug)]
 pub struct Control {
     connector: Arc<Connector>,
@@ -60,7 +60,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// At most `connections`, each request for at most `deadline`.
+    /// Creates a pool of up to `connections` connections. Requests time out after `deadline`.
     pub(crate) fn new(connector: Arc<Connector>, connections: usize, deadline: Duration) -> Self {
         Self {
             connector,
@@ -70,20 +70,20 @@ impl Control {
         }
     }
 
-    /// What dials the proxy.
+    /// Returns the connector that opens new connections.
     pub(crate) fn connector(&self) -> &Connector {
         &self.connector
     }
 
-    /// Sends a request and waits for what is not an error.
+    /// Sends a request and returns its reply.
     ///
     /// # Errors
     ///
-    /// What the proxy refused the request with, or what kept the answer from coming.
+    /// The proxy's error reply, a connection error or a timeout.
     ///
     /// # Cancellation
     ///
-    /// Safe: the connection is closed, and the request may have been done or not.
+    /// Cancel safe: the connection is discarded. The request may or may not have been executed.
     pub(crate) async fn request(
         &self,
         repeat: Repeat,
@@ -93,12 +93,13 @@ impl Control {
         Ok(answer)
     }
 
-    /// The same of a request that opens something, with what keeps the connection open to which
-    /// that belongs.
+    /// Like [`Self::request`], for a request that opens a write or a read lease. Also returns a
+    /// guard that keeps the owning connection open.
     ///
     /// # Errors
     ///
-    /// As of [`Self::request`].
+    /// See [`Self::request`].
+    // RENAME request_to_open request_with_owner
     pub(crate) async fn request_to_open(
         &self,
         repeat: Repeat,
@@ -121,12 +122,13 @@ impl Control {
         Ok(self.in_time(exchange).await?.0)
     }
 
+    // RENAME in_time with_timeout
     async fn in_time<T>(
         &self,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let answered = time::timeout(self.deadline, exchange).await;
-        answered.unwrap_or(Err(Error::TimedOut("the proxy did not answer".into())))
+        answered.unwrap_or(Err(Error::TimedOut("the proxy did not respond".into())))
     }
 
     async fn exchange<R: Exchange + ?Sized>(
@@ -148,9 +150,9 @@ impl Control {
                     self.idle().push(connection);
                     return Ok((answer, owner));
                 }
-                // The peer may have closed it just before: a new one shows.
+                // The peer may have just closed the idle connection. Retry once on a new one.
                 Err(error) if is_used && repeat == Repeat::Harmless => {
-                    debug!(proxy = self.connector.address(), %error, "idle connection broken");
+                    debug!(proxy = self.connector.address(), %error, "idle connection failed; reconnecting");
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     return Err(Error::Protocol(error.to_string()));
@@ -166,7 +168,7 @@ impl Control {
         }
     }
 
-    /// A connection that is open as far as this side knows: the one used last.
+    /// Takes the most recently used idle connection that still appears to be open.
     fn take_idle(&self) -> Option<Connection> {
         let mut idle = self.idle();
         while let Some(connection) = idle.pop() {
@@ -178,7 +180,6 @@ impl Control {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
-        // A list is whole between any two statements.
         self.idle.lock()
     }
 }

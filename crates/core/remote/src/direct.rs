@@ -1,12 +1,11 @@
-//! Direct links: units go between client and nodes without the proxy in between.
+//! Direct links, which transfer units between a client and the nodes without the proxy.
 //!
-//! A client that opens or locates a value gets the routes to its members, with a
-//! token for each. A node is dialled when it is first needed; until it answers,
-//! and wherever it cannot be reached, the relay is the way. A token is shown once
-//! over a link, before the first request that it covers.
+//! When a client opens or locates a value, it receives a route and a token for each member. It
+//! connects to a node on first use, and uses the relay until then or if the node is unreachable.
+//! Each token is presented once per link, before the first request that it authorizes.
 //!
-//! The relay may be of a proxy that has just failed, or of its successor, which
-//! numbers members anew. So a request that it does not serve waits for the dial.
+//! The relay may belong to a leader that has just failed, or to a newer leader that has renumbered
+//! the members. A request that fails on the relay therefore waits for the direct connection.
 
 use std::{
     pin::pin,
@@ -35,21 +34,23 @@ use crate::{
     relay::Relayed,
 };
 
-/// How long dialling may take.
+/// The timeout for connecting to a node.
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// No token is taken to be good for longer. Its issuer may say what it likes.
+/// The maximum token lifetime, regardless of what the proxy reports.
+// RENAME LONGEST MAX_TOKEN_TTL
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// A link that ends sooner than this never was one.
+/// A link that closes sooner than this counts as a failed connection attempt.
 const STABLE: Duration = Duration::from_secs(1);
 
-/// Nodes and tokens that are remembered. Beyond that there is the relay.
+/// The maximum number of cached nodes and tokens. Operations beyond it use the relay.
+// RENAME MOST MAX_CACHED
 const MOST: usize = 4096;
 
 /// The direct links to the nodes of one pool.
 ///
-/// They are kept by address: members are numbered anew by each run of the proxy.
+/// Links are keyed by address, because each leader renumbers the members.
 #[derive(Debug)]
 pub(crate) struct Direct {
     peers: Mutex<HashMap<String, Arc<Peer>>>,
@@ -57,19 +58,19 @@ pub(crate) struct Direct {
     runtime: Handle,
 }
 
-/// The routes of one write, and for how many operations.
+/// The routes of one write, and the number of operations that use them.
 #[derive(Debug)]
 struct KnownRoutes {
     users: usize,
     routes: Vec<KnownRoute>,
 }
 
-/// A route, and until when its token is good by the clock of this process.
+/// A route, with the expiry of its token on the local clock.
 #[derive(Debug)]
 struct KnownRoute {
     route: Route,
-    /// Of a value that was located: the chunk that it leads to. Reads of one value share the latest
-    /// routes, though different runs of the proxy have numbered their members.
+    /// For reads, the chunk that the route leads to. All reads of a value share its latest routes,
+    /// and different leaders may have numbered the members differently, so reads match by chunk.
     chunk: Option<usize>,
     until: Instant,
 }
@@ -94,12 +95,12 @@ impl KnownRoute {
     }
 }
 
-/// One node.
+/// The connection state of one node.
 #[derive(Debug)]
 struct Peer {
     address: String,
     state: Mutex<PeerState>,
-    /// Changes when a dial has ended.
+    /// Signaled when a connection attempt finishes.
     dialled: watch::Sender<()>,
 }
 
@@ -114,6 +115,7 @@ struct PeerState {
 struct Linked {
     link: MuxLink,
     since: Instant,
+    // RENAME shown presented
     shown: HashSet<(WriteId, Permission)>,
 }
 
@@ -127,8 +129,9 @@ impl Direct {
         })
     }
 
-    /// An operation on a write has begun, and may use these routes until [`Direct::forget`]. A read
-    /// tells the `holders` of the chunks.
+    /// Registers the routes for an operation on `write`, until [`Direct::forget`] is called. A read
+    /// also passes the `holders` of the chunks.
+    // RENAME learn register
     pub(crate) fn learn(
         &self,
         write: WriteId,
@@ -155,14 +158,15 @@ impl Direct {
         }
     }
 
-    /// The same operation may use another route besides.
+    /// Adds a route for an operation that is already registered.
+    // RENAME learn_more add_route
     pub(crate) fn learn_more(&self, write: WriteId, right: Permission, route: Route) {
         if let Some(known) = lock(&self.tokens).get_mut(&(write, right)) {
             known.routes.push(KnownRoute::new(route, &[]));
         }
     }
 
-    /// An operation on a write has ended.
+    /// Unregisters an operation on `write`. The routes are removed with the last one.
     pub(crate) fn forget(&self, write: WriteId, right: Permission) {
         let mut tokens = lock(&self.tokens);
         if let Some(known) = tokens.get_mut(&(write, right)) {
@@ -173,8 +177,8 @@ impl Direct {
         }
     }
 
-    /// The node that a request to a member is for, if there is a route to it; and the link, if there is
-    /// one that may be used for the request.
+    /// Returns the node for `request`, or `None` without a valid route. Includes the link to the
+    /// node if it is connected and authorized for the request.
     fn link(&self, member: MemberId, request: &Request) -> Option<(Arc<Peer>, Option<MuxLink>)> {
         let (write, right) = Permission::needed(request)?;
         let (peer, token, until) = {
@@ -220,7 +224,8 @@ impl Direct {
 }
 
 impl Peer {
-    /// The link, if a token has been shown over it.
+    /// Returns the link if it is open and the token for this operation was presented on it.
+    // RENAME shown authorized_link
     fn shown(&self, write: WriteId, right: Permission) -> Option<MuxLink> {
         let state = lock(&self.state);
         let linked = state.linked.as_ref()?;
@@ -228,7 +233,8 @@ impl Peer {
         is_usable.then(|| linked.link.clone())
     }
 
-    /// Shows a token over the link; dials, if there is none.
+    /// Presents `token` and returns the link. If there is no link, starts connecting instead.
+    // RENAME show present
     fn show(self: &Arc<Self>, token: &Token, runtime: &Handle) -> Option<MuxLink> {
         let mut state = lock(&self.state);
         state.drop_ended(clock::now());
@@ -255,7 +261,7 @@ impl Peer {
         while lock(&self.state).dialling && dialled.changed().await.is_ok() {}
     }
 
-    /// The node's answer; none if the link has ended. A link over which it is late ends.
+    /// Sends a request and returns the reply, or `None` if the link closed. A timeout closes it.
     async fn call(&self, link: &MuxLink, request: Request) -> Option<Reply> {
         let reply = link.call(request).await;
         if reply == Reply::Late
@@ -266,7 +272,7 @@ impl Peer {
         (reply != Reply::Unreachable).then_some(reply)
     }
 
-    /// `first` is a token, which lets the link come about.
+    /// Connects to the node. `first` is a token frame, which the node requires to accept the link.
     async fn dial(&self, first: Frame) {
         let dialled = time::timeout(
             DIAL_DEADLINE,
@@ -284,18 +290,18 @@ impl Peer {
             Ok(stream) => {
                 let (reader, writer) = stream.into_split();
                 let unsolicited =
-                    |frame: Frame| debug!(kind = ?frame.header.kind, "frame that answers nothing");
+                    |frame: Frame| debug!(kind = ?frame.header.kind, "ignoring unsolicited frame");
                 let mux = Mux::start(reader, writer, Decoder::new(), unsolicited);
                 mux.post(first);
                 state.linked = Some(Linked {
-                    // The node knows which member it is.
+                    // The member ID is unused on a direct link.
                     link: mux.link(MemberId(0)),
                     since: clock::now(),
                     shown: HashSet::default(),
                 });
             }
             Err(error) => {
-                debug!(address = self.address, %error, "node not reached directly");
+                debug!(address = self.address, %error, "direct connection to node failed");
                 state.pause.extend(clock::now(), BACKOFF, random());
             }
         }
@@ -303,7 +309,7 @@ impl Peer {
 }
 
 impl PeerState {
-    /// Lets go of a link that has ended.
+    /// Drops the link if it has closed, and backs off if it was short-lived.
     fn drop_ended(&mut self, now: Instant) {
         let ended = self.linked.take_if(|linked| linked.link.mux().is_closed());
         match ended {
@@ -316,10 +322,10 @@ impl PeerState {
     }
 }
 
-/// The route to one member: the direct one if there is one, the relay otherwise.
+/// A link to one member that is direct if possible, and relayed otherwise.
 #[derive(Clone, Debug)]
 pub struct Routed {
-    /// `None` if there is to be nothing but the relay.
+    /// `None` if direct links are disabled.
     pub(crate) direct: Option<Arc<Direct>>,
     pub(crate) relayed: Relayed,
 }
@@ -329,7 +335,7 @@ impl Routed {
         self.direct.as_ref()?.link(self.relayed.member, request)
     }
 
-    /// Asks by the relay, and over the link that is being dialled if the relay does not serve the request.
+    /// Sends the request through the relay, and falls back to the direct link once it connects.
     async fn call_while_dialling(&self, peer: &Peer, request: Request) -> Reply {
         let mut direct = pin!(async {
             peer.until_dialled().await;
@@ -337,7 +343,7 @@ impl Routed {
             peer.call(&link?, request.clone()).await
         });
         let mut relayed = pin!(self.relayed.call(request.clone()));
-        // A read does not wait for a proxy that froze. The units of a write are sent once at a time.
+        // Reads race both paths in case the proxy is frozen. Writes use one path at a time.
         let is_read = matches!(request, Request::Get { .. });
         tokio::select! {
             biased;
@@ -364,13 +370,12 @@ impl NodeLink for Routed {
             Some((peer, None)) => return Box::pin(self.call_while_dialling(&peer, request)).await,
             None => {}
         }
-        // Every request may be repeated.
+        // All node requests are idempotent, so this is safe after a failed direct attempt.
         self.relayed.call(request).await
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is kept is whole between any two statements.
     mutex.lock()
 }
 
@@ -395,7 +400,7 @@ mod tests {
         sequence: 7,
     };
 
-    /// A node that believes every token and answers every request with its name.
+    /// Starts a fake node that accepts any token and replies to every request with `name`.
     async fn node(name: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -418,12 +423,12 @@ mod tests {
         address
     }
 
-    /// Tells of a value whose chunks are on these nodes, as members with these numbers.
+    /// Registers a value whose chunks are on `nodes`, with the member IDs `numbers`.
     fn locate(direct: &Direct, nodes: &[String], numbers: &[u32]) {
         let route = |(address, number): (&String, &u32)| Route {
             member: MemberId(*number),
             address: address.clone(),
-            // The node's clock is none of the client's business.
+            // The client must ignore this field, which uses the node's clock.
             until_ms: 0,
             ttl_ms: 60_000,
             proof: "proof".to_owned(),
@@ -433,7 +438,7 @@ mod tests {
         direct.learn(WRITE, Permission::Get, routes, &holders);
     }
 
-    /// Which node answers a request for a chunk, beside the relay of a proxy.
+    /// Reads a chunk, with `proxy` as the relay, and returns the name of the node that replied.
     async fn answers(direct: &Arc<Direct>, proxy: &str, index: u8, member: u32) -> Bytes {
         let connector = Arc::new(Connector::new(proxy.to_owned(), None, None));
         let routed = Routed {
@@ -457,11 +462,11 @@ mod tests {
         }
     }
 
-    /// No proxy listens there.
+    /// An address where no proxy listens.
     const GONE: &str = "127.0.0.1:1";
 
     #[tokio::test]
-    async fn the_first_read_of_a_node_needs_no_proxy() {
+    async fn first_direct_read_needs_no_proxy() {
         let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for proxy in [GONE, &frozen.local_addr().unwrap().to_string()] {
             let direct = Direct::new();
@@ -471,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_goes_on_when_another_run_locates_its_value_with_other_numbers() {
+    async fn read_survives_member_renumbering() {
         let (direct, nodes) = (Direct::new(), [node("first").await, node("second").await]);
         locate(&direct, &nodes, &[1, 2]);
         assert_eq!(answers(&direct, GONE, 0, 1).await, "first");

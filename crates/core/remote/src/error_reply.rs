@@ -1,4 +1,4 @@
-//! How an error that a proxy answers becomes an [`Error`]: the other way round from the proxy's.
+//! Converts between a proxy's Redis error replies and [`Error`].
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ pub(crate) fn plain_redis() -> Error {
     Error::Refused(PLAIN_REDIS.into())
 }
 
-/// Returns whether `error` is the one of [`plain_redis`].
+/// Returns whether `error` was created by [`plain_redis`].
 pub(crate) fn is_plain_redis(error: &Error) -> bool {
     matches!(error, Error::Refused(reason) if reason == PLAIN_REDIS)
 }
@@ -26,7 +26,8 @@ fn rejects_our_command(reply: &str) -> bool {
     name.is_some_and(|name| name.trim_start_matches(['\'', '`']).starts_with("IC.NODES"))
 }
 
-/// What an error answer means: its first word says.
+/// Parses an error reply, classifying it by its prefix.
+// RENAME refusal parse_error_reply
 pub(crate) fn refusal(text: &str) -> Error {
     let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
     match word {
@@ -50,7 +51,7 @@ pub(crate) fn refusal(text: &str) -> Error {
     }
 }
 
-/// Where the proxy is that leads, if this is what one says that does not.
+/// Returns the leader's address if `error` is a redirect from a follower.
 pub fn redirection(error: &Error) -> Option<SocketAddr> {
     match error {
         Error::Refused(text) => text.strip_prefix(front::REDIRECT)?.trim().parse().ok(),
@@ -58,7 +59,8 @@ pub fn redirection(error: &Error) -> Option<SocketAddr> {
     }
 }
 
-/// What a proxy answers with for an error.
+/// Formats `error` as a Redis error reply.
+// RENAME refusal_text format_error_reply
 pub fn refusal_text(error: &Error) -> String {
     match error {
         Error::OutOfMemory(_) => {
@@ -78,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_without_our_commands_is_a_plain_redis() {
+    fn unknown_ic_nodes_means_plain_redis() {
         for (reply, expected) in [
             (
                 "ERR unknown command 'IC.NODES', with args beginning with: ",
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_word_of_an_error_answer_says_what_to_do() {
+    fn error_replies_are_classified_by_prefix() {
         assert!(matches!(refusal("OOM no room"), Error::OutOfMemory(why) if why == "no room"));
         let lost = Error::Lost { have: 7, need: 10 };
         assert!(matches!(

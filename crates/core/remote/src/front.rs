@@ -1,4 +1,4 @@
-//! What a front needs besides: to speak for a client, and to refer to values.
+//! Operations that only a front uses: forwarding client connections and passing value references.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,31 +14,35 @@ use crate::{
     proxy::{LocatedValue, Proxy},
 };
 
-/// How long the proxy may take to begin a client's session.
+/// The timeout for the leader to start a client's session.
+// RENAME BEGIN SESSION_START_TIMEOUT
 const BEGIN: Duration = Duration::from_secs(10);
 
-/// What keeps writes open whose values were sent: the proxy gives up those of a connection that has
-/// ended, unless it has taken them over.
+/// Guards that keep uploaded but uncommitted writes open. The leader aborts the writes of a closed
+/// connection unless it has already taken them over.
 #[derive(Debug, Default)]
 pub struct SentValues(Vec<Owner>);
 
-/// A connection over which a front speaks for a client.
+/// A connection on which a front forwards one client's commands to the leader.
 #[derive(Debug)]
+// RENAME Spoken ForwardedConnection
 pub struct Spoken {
     /// The socket.
     pub halves: Halves,
-    /// What has been received over it.
+    /// Bytes already received but not yet parsed.
     pub received: BytesMut,
-    /// What no other run of the proxy has.
+    /// A unique ID of the leader's term.
+    // RENAME run leader_id
     pub run: Bytes,
 }
 
 impl Proxy {
-    /// A connection over which to speak for a client that has connected from `peer`.
+    /// Opens a connection that forwards the commands of the client at `peer`.
     ///
     /// # Errors
     ///
-    /// What keeps the proxy from serving the client.
+    /// Fails if the leader is unreachable or rejects the client.
+    // RENAME speak_for forward_client
     pub async fn speak_for(&self, peer: &str) -> Result<Spoken, Error> {
         let connector = self.control().connector();
         let mut connection = connector.enter().await?;
@@ -58,14 +62,15 @@ impl Proxy {
             }
             Ok(BytesFrame::Error(text)) => Err(refusal(&text)),
             Ok(other) => Err(Error::Protocol(format!(
-                "a {:?} begins no session",
+                "unexpected reply type {:?} when starting a session",
                 other.kind()
             ))),
             Err(error) => Err(connector.broken(error)),
         }
     }
 
-    /// Leaves a value that was sent to the proxy: a command refers to it.
+    /// Hands an upload over to the leader, so that a forwarded command can refer to it.
+    // RENAME leave hand_over_upload
     pub fn leave(&self, value: Upload<impl Pool>, sent: &mut SentValues) {
         let owner = self.sent(hand_over(value));
         let is_new = |owner: &Owner| !sent.0.iter().any(|it| Arc::ptr_eq(&it.0, &owner.0));
@@ -74,11 +79,12 @@ impl Proxy {
         }
     }
 
-    /// The value that a reply refers to.
+    /// Resolves a value reference from a reply.
     ///
     /// # Errors
     ///
-    /// [`Error::Protocol`] if it makes no sense.
+    /// [`Error::Protocol`] if the reference is invalid.
+    // RENAME referred resolve_reference
     pub fn referred(&self, located: Located) -> Result<LocatedValue, Error> {
         LocatedValue::new(self.clone(), located, None)
     }

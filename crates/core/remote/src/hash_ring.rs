@@ -1,23 +1,22 @@
-//! Which proxy a key belongs to, when there are several.
+//! Assigns keys to proxies by consistent hashing.
 //!
-//! Every proxy has many points on a ring of hashes, and a key belongs to the
-//! proxy of the first point at or after its own hash. So keys spread evenly, and
-//! when a proxy is added only the keys that it takes over move. Clients agree as
-//! long as they spell the proxies' names alike, in whatever order.
+//! Each proxy has many points on a ring of hashes, and a key belongs to the proxy with the first
+//! point at or after the key's hash. Keys spread evenly, and adding a proxy moves only the keys
+//! that it takes over. Clients agree if they spell the proxies' names identically, in any order.
 
 use twox_hash::XxHash3_64;
 
-/// Points of one proxy. The share of a proxy varies by about 1/√160, 8 %.
+/// Points per proxy. Each proxy's share of the keys varies by about 1/√160, or 8%.
 const POINTS: u32 = 160;
 
-/// Proxies, by index, on a ring of hashes.
+/// A consistent hash ring that maps keys to proxy indexes.
 #[derive(Clone, Debug)]
 pub struct HashRing {
     points: Vec<(u64, usize)>,
 }
 
 impl HashRing {
-    /// A ring of the proxies of these names.
+    /// Creates a ring from the proxies' names.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut points: Vec<(u64, usize)> = names
             .into_iter()
@@ -30,11 +29,11 @@ impl HashRing {
         Self { points }
     }
 
-    /// Whose a key is; `None` on a ring without proxies.
+    /// Returns the index of the proxy that owns `key`, or `None` if the ring is empty.
     pub fn owner(&self, key: &[u8]) -> Option<usize> {
         let hash = XxHash3_64::oneshot(key);
         let next = self.points.partition_point(|(point, _)| *point < hash);
-        // Past the last point the ring begins again.
+        // Wrap around after the last point.
         let (_, owner) = self.points.get(next).or(self.points.first())?;
         Some(*owner)
     }
@@ -70,7 +69,7 @@ mod tests {
         for key in keys() {
             counts[ring.owner(key.as_bytes()).unwrap()] += 1;
         }
-        // 20 000 / 5, give or take three deviations.
+        // 20,000 / 5, within three standard deviations.
         assert!(
             counts.iter().all(|count| (3_000..5_000).contains(count)),
             "{counts:?}"
@@ -78,14 +77,14 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_is_added_takes_its_share_and_nothing_else_moves() {
+    fn adding_a_proxy_moves_only_its_share() {
         let names = names(5);
         let (before, after) = (ring(&names[..4]), ring(&names));
         let mut moved = 0;
         for key in keys() {
             let (old, new) = (before.owner(key.as_bytes()), after.owner(key.as_bytes()));
             if old != new {
-                assert_eq!(new, Some(4), "{key} moved between proxies that stayed");
+                assert_eq!(new, Some(4), "{key} moved between existing proxies");
                 moved += 1;
             }
         }
@@ -93,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_names_does_not_matter() {
+    fn name_order_does_not_matter() {
         let names = names(3);
         let reversed: Vec<String> = names.iter().rev().cloned().collect();
         let (forth, back) = (ring(&names), ring(&reversed));
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_without_proxies_owns_nothing() {
+    fn empty_ring_has_no_owner() {
         assert_eq!(HashRing::new([]).owner(b"key"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What is asked of keys and not of the bytes of their values: the Redis commands of these names.
+//! Redis commands that operate on keys without transferring their values.
 
 use std::time::Duration;
 
@@ -14,31 +14,31 @@ use crate::{
     },
 };
 
-/// Keys that a proxy looks at before it answers with those that fit.
+/// The `COUNT` of a `SCAN`: how many keys the proxy examines per reply.
 const PAGE: &str = "1000";
 
-/// What becomes of the value that a key has.
+/// The policy for a destination key that already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overwrite {
-    /// It is replaced.
+    /// Replace its value.
     Always,
-    /// It stays.
+    /// Keep its value.
     Never,
 }
 
 impl Control {
-    /// Removes the values of keys; how many there were.
+    /// Deletes `keys` and returns how many existed.
     ///
     /// # Errors
     ///
-    /// What kept the proxy from answering: it is not known which values are there.
+    /// Fails if the request fails. Some of the keys may have been deleted.
     pub async fn delete(&self, keys: impl IntoIterator<Item = Bytes>) -> Result<u64, Error> {
         let mut request = vec![word("DEL")];
         request.extend(keys);
         number(self.request(Never, request).await?)
     }
 
-    /// A section of `INFO`.
+    /// Returns a section of `INFO`.
     pub(crate) async fn info(&self, section: &'static str) -> Result<String, Error> {
         match self
             .request(Harmless, vec![word("INFO"), word(section)])
@@ -49,42 +49,42 @@ impl Control {
         }
     }
 
-    /// Whether a key has a value.
+    /// Returns whether `key` exists.
     ///
     /// # Errors
     ///
-    /// What kept the proxy from answering.
+    /// Fails if the request fails.
     pub async fn exists(&self, key: &[u8]) -> Result<bool, Error> {
         self.is_done(Harmless, [word("EXISTS"), copied(key)]).await
     }
 
-    /// Has the value of a key expire after a time, in milliseconds; whether there is one.
+    /// Sets the time to live of `key`, with millisecond precision. Returns whether the key exists.
     ///
     /// # Errors
     ///
-    /// What kept the proxy from answering: it is not known when the value expires.
+    /// Fails if the request fails. The expiry may or may not have changed.
     pub async fn expire(&self, key: &[u8], after: Duration) -> Result<bool, Error> {
-        // As of Redis, whose numbers are signed.
+        // Redis integers are signed.
         let millis = after.as_millis().clamp(1, i64::MAX as u128 / 2);
         let request = [word("PEXPIRE"), copied(key), millis.to_string().into()];
         self.is_done(Never, request).await
     }
 
-    /// Has the value of a key stay; whether it would have expired.
+    /// Removes the expiry of `key` and returns whether it had one.
     ///
     /// # Errors
     ///
-    /// As of [`Self::expire`].
+    /// See [`Self::expire`].
     pub async fn persist(&self, key: &[u8]) -> Result<bool, Error> {
         self.is_done(Never, [word("PERSIST"), copied(key)]).await
     }
 
-    /// Makes the value of a key that of another one too; whether there is one, and the other key
-    /// was free or may be overwritten.
+    /// Copies the value of `from` to `to`. Returns false if `from` does not exist, or if `to`
+    /// exists and may not be overwritten.
     ///
     /// # Errors
     ///
-    /// What kept the proxy from answering, or from copying.
+    /// Fails if the request or the copy fails.
     pub async fn copy(&self, from: &[u8], to: &[u8], overwrite: Overwrite) -> Result<bool, Error> {
         let mut request = vec![word("COPY"), copied(from), copied(to)];
         if overwrite == Overwrite::Always {
@@ -93,12 +93,12 @@ impl Control {
         self.is_done(Never, request).await
     }
 
-    /// Some keys that begin with `prefix`, and the cursor to go on with, which is 0 at the end. A
-    /// key that has a value all the time is among them, perhaps twice.
+    /// Returns a page of keys that start with `prefix`, and the next cursor, which is 0 at the end.
+    /// A key that exists throughout the scan is returned at least once.
     ///
     /// # Errors
     ///
-    /// What kept the proxy from answering.
+    /// Fails if the request fails.
     pub async fn scan(&self, prefix: &[u8], cursor: u64) -> Result<(Vec<Bytes>, u64), Error> {
         let request = vec![
             word("SCAN"),
@@ -125,7 +125,8 @@ impl Control {
         keys.zip(next).ok_or_else(|| unexpected(&answer))
     }
 
-    /// Sends a request that is answered with whether, or how often, it was done.
+    /// Sends a request and returns whether its integer reply is positive.
+    // RENAME is_done request_bool
     async fn is_done(&self, repeat: Repeat, request: impl Into<Vec<Bytes>>) -> Result<bool, Error> {
         let done = number(self.request(repeat, request.into()).await?)?;
         Ok(done > 0)
@@ -140,7 +141,8 @@ fn copied(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(key)
 }
 
-/// The pattern of keys that begin with `prefix`, whatever is in it.
+/// Returns a glob pattern for keys that start with `prefix`, escaping special characters.
+// RENAME beginning_with prefix_pattern
 fn beginning_with(prefix: &[u8]) -> Bytes {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for byte in prefix {
@@ -158,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_no_pattern() {
+    fn prefix_is_escaped() {
         assert_eq!(beginning_with(b"a/b"), &b"a/b*"[..]);
         assert_eq!(beginning_with(br"[*?]\"), &br"\[\*\?\]\\*"[..]);
         assert_eq!(beginning_with(b""), &b"*"[..]);

@@ -1,18 +1,19 @@
-//! The pool of a proxy, as other processes use it: the client library, and fronts.
+//! Access to a proxy's pool from other processes: the client library and fronts.
 //!
-//! They code and place values themselves and exchange their units with the nodes;
-//! of the proxy they ask only where things are and whether a write counts.
+//! These processes encode and place values themselves, and exchange units with the nodes. They need
+//! the leader only to locate values and to open and commit writes.
 //!
 //! In reading order:
 //!
-//! - `proxy`: one proxy as the [`Pool`](infinicache_engine::Pool) of the algorithms;
-//! - `pool_status`: what is known of the pool, and which members to propose for a value;
-//! - `proxies`: several of them, and `hash_ring`: which one owns a key;
-//! - `command`, `key_command`, `control`, `connection`, `error_reply`: requests and answers, on
-//!   Redis's protocol;
-//! - `direct`, `relay`: the links over which units move, to the nodes or through the proxy;
-//! - `front`: what a front needs besides; `stat`: what operators want to know of a value;
-//! - `connector` and `address`: how a proxy is reached.
+//! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
+//! - `pool_status`: the cached pool status, and placement proposals;
+//! - `proxies` and `hash_ring`: sharding keys over several proxies;
+//! - `command`, `key_command`, `control`, `connection`, `error_reply`: requests and replies in the
+//!   Redis protocol;
+//! - `direct` and `relay`: the links that carry units, directly or through the proxy;
+//! - `front`: operations that only fronts use;
+//! - `stat`: details of a value for operators;
+//! - `connector` and `address`: connecting to a proxy.
 #![forbid(unsafe_code)]
 
 mod address;

@@ -1,8 +1,7 @@
-//! What a client knows of a pool, and whom it proposes for a value.
+//! Caches the pool's status on the client, and proposes members for new values.
 //!
-//! The status is as old as the last time that a caller needed it: it is fetched
-//! again in the background while it is used, never on a schedule. Being a little
-//! old does no harm, since the proxy corrects a proposal that makes no sense.
+//! The status is refreshed in the background when it is used, never on a timer. A slightly stale
+//! status is harmless, because the proxy corrects invalid proposals.
 
 use std::{
     sync::Arc,
@@ -17,47 +16,51 @@ use infinicache_wire::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-/// A view of this age is fetched again.
+/// The age at which the status is refreshed.
+// RENAME FRESH REFRESH_INTERVAL
 const FRESH: Duration = Duration::from_secs(3);
 
-/// One that has proved wrong is, after this.
+/// The age at which a status that is known to be stale is refreshed.
+// RENAME LEAST STALE_REFRESH_INTERVAL
 const LEAST: Duration = Duration::from_millis(500);
 
-/// A view of this age is of no use.
+/// The age at which the status is no longer used.
+// RENAME OLD MAX_AGE
 const OLD: Duration = Duration::from_secs(30);
 
-/// The view of one pool.
+/// The cached status of one pool.
 #[derive(Debug, Default)]
 pub(crate) struct StatusCache(Mutex<CachedStatus>);
 
 #[derive(Debug, Default)]
 struct CachedStatus {
     view: Option<(Arc<PoolStatus>, Instant)>,
-    /// When fetching it was last begun, and whether that is still under way.
+    /// The time of the last fetch attempt.
     tried: Option<Instant>,
     fetching: bool,
+    // RENAME doubted is_stale
     doubted: bool,
 }
 
 impl StatusCache {
     fn state(&self) -> MutexGuard<'_, CachedStatus> {
-        // Whatever a panic left there is a view of some time.
         self.0.lock()
     }
 
-    /// The view, if it is of use.
+    /// Returns the cached status unless it is too old.
     pub(crate) fn current(&self, now: Instant) -> Option<Arc<PoolStatus>> {
         let state = self.state();
         let (view, taken_at) = state.view.as_ref()?;
         (now.saturating_duration_since(*taken_at) < OLD).then(|| view.clone())
     }
 
-    /// The proxy did otherwise than the view made expect.
+    /// Marks the status as stale, because the proxy's behavior contradicted it.
+    // RENAME doubt mark_stale
     pub(crate) fn doubt(&self) {
         self.state().doubted = true;
     }
 
-    /// Whether the caller is to fetch the view now: then it must call [`StatusCache::fetched`].
+    /// Returns whether the caller should fetch now. If so, it must call [`StatusCache::fetched`].
     pub(crate) fn must_fetch(&self, now: Instant) -> bool {
         let mut state = self.state();
         let interval = if state.doubted { LEAST } else { FRESH };
@@ -70,7 +73,7 @@ impl StatusCache {
         true
     }
 
-    /// Keeps a view that was fetched, or the one before if that failed.
+    /// Stores a fetched status. `None` means that the fetch failed, and keeps the previous one.
     pub(crate) fn fetched(&self, view: Option<Arc<PoolStatus>>, now: Instant) {
         let mut state = self.state();
         state.fetching = false;
@@ -82,8 +85,8 @@ impl StatusCache {
     }
 }
 
-/// The members to propose for a value of `size` bytes; none, if the proxy has to wake
-/// nodes for it and so knows better.
+/// Returns the members to propose for a value of `size` bytes. The result is empty if nodes must be
+/// woken, which leaves the choice to the proxy.
 pub(crate) fn propose(
     view: &PoolStatus,
     size: Option<u64>,
@@ -154,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_fetched_when_it_is_old_and_sooner_when_it_is_doubted() {
+    fn status_is_refreshed_sooner_when_stale() {
         let view = StatusCache::default();
         let start = Instant::now();
         assert!(view.must_fetch(start));
-        assert!(!view.must_fetch(start + FRESH), "it is being fetched");
+        assert!(!view.must_fetch(start + FRESH), "a fetch is in progress");
         view.fetched(Some(Arc::new(self::view(&[]))), start);
         assert!(!view.must_fetch(start + LEAST));
         view.doubt();
@@ -167,13 +170,13 @@ mod tests {
         view.fetched(None, start + LEAST);
         assert!(
             view.current(start).is_some(),
-            "a failure leaves the view that was there"
+            "a failed fetch should keep the previous status"
         );
         assert!(view.current(start + OLD).is_none());
     }
 
     #[test]
-    fn active_members_are_proposed_as_wide_as_the_code() {
+    fn proposal_is_as_wide_as_the_code() {
         let view = view(&[NodeState::Active; 8]);
         let mut wide = propose(&view, None, 7, |_| false);
         wide.sort_unstable();
@@ -182,7 +185,7 @@ mod tests {
         assert_eq!(
             propose(&view, Some(1), 7, |_| false).len(),
             3,
-            "small values are copied"
+            "small values are replicated"
         );
     }
 
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn no_member_is_proposed_when_nodes_have_to_be_woken() {
+    fn no_proposal_when_nodes_must_be_woken() {
         let mut states = [NodeState::Active; 6];
         states[0] = NodeState::Asleep;
         assert_eq!(propose(&view(&states), None, 7, |_| false), []);

@@ -1,4 +1,4 @@
-//! One proxy or several, each with a cache of its own.
+//! Shards keys over one or more proxies, each with its own cache.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -15,9 +15,9 @@ use crate::{
     proxy::{Proxy, ProxyOptions},
 };
 
-/// Proxies of which each owns part of the keys. Clones are handles to the same.
+/// A set of proxies that each own a share of the keys. Clones share their connections.
 ///
-/// Who owns a key follows from their names: others who are given the same ones agree.
+/// Ownership depends only on the addresses, so clients with the same addresses agree.
 #[derive(Clone, Debug)]
 pub struct ProxySet(Arc<ProxySetInner>);
 
@@ -29,13 +29,13 @@ struct ProxySetInner {
 }
 
 impl ProxySet {
-    /// Connects to the proxies at these addresses, and buffers at most `budget` bytes at once.
-    /// `authorities` is a file with those that sign certificates, for addresses under TLS.
+    /// Connects to the proxies at `addresses`, with a buffer limit of `budget` bytes. `authorities`
+    /// is a file of CA certificates for addresses that use TLS.
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if there is no address or one is a plain Redis, and what went wrong with
-    /// the first if none can be reached.
+    /// [`Error::Refused`] if there is no address or one is a plain Redis server. If no proxy is
+    /// reachable, the error of the first one.
     pub async fn connect(
         mut addresses: Vec<Address>,
         options: ProxyOptions,
@@ -67,7 +67,7 @@ impl ProxySet {
             }
         }
         if views.iter().all(Result::is_err) {
-            let none = Error::Refused("the address of a proxy is needed".into());
+            let none = Error::Refused("at least one proxy address is required".into());
             return Err(views.into_iter().find_map(Result::err).unwrap_or(none));
         }
         Ok(Self(Arc::new(ProxySetInner {
@@ -77,18 +77,18 @@ impl ProxySet {
         })))
     }
 
-    /// All of them, in the order of their names.
+    /// Returns all proxies, sorted by address.
     pub fn all(&self) -> &[Proxy] {
         &self.0.proxies
     }
 
-    /// The one that owns a key.
+    /// Returns the proxy that owns `key`.
     pub fn owner(&self, key: &[u8]) -> &Proxy {
-        let owner = self.0.ring.owner(key).expect("there is a proxy");
+        let owner = self.0.ring.owner(key).expect("the set is not empty");
         &self.0.proxies[owner]
     }
 
-    /// The pool of each, beside its address.
+    /// Fetches the pool status of each proxy, paired with its address.
     pub async fn pools(&self) -> Vec<(String, Result<PoolStatus, Error>)> {
         let view = async |proxy: &Proxy| {
             let view = proxy.fetch_status().await;
@@ -97,11 +97,11 @@ impl ProxySet {
         join_all(self.0.proxies.iter().map(view)).await
     }
 
-    /// A section of the `INFO` of each, beside its address.
+    /// Fetches a section of `INFO` from each proxy, paired with its address.
     ///
     /// # Errors
     ///
-    /// What kept one of them from answering.
+    /// Fails if the request to any proxy fails.
     pub async fn info(&self, section: &'static str) -> Result<Vec<(&str, String)>, Error> {
         let mut all = Vec::new();
         for proxy in &self.0.proxies {
@@ -110,18 +110,19 @@ impl ProxySet {
         Ok(all)
     }
 
-    /// Waits until all have heard which reads have ended and which writes were given up.
+    /// Waits until all background notifications of finished reads and aborted writes are sent.
+    // RENAME told flush
     pub async fn told(&self) {
         join_all(self.0.proxies.iter().map(Proxy::told)).await;
     }
 
-    /// Bytes that all operations together hold in buffers now.
+    /// Returns the number of bytes currently buffered by all operations.
     pub fn buffered_bytes(&self) -> usize {
         self.0.budget.used()
     }
 }
 
-/// What proxies under TLS have to prove.
+/// Builds the TLS client that verifies the proxies' certificates.
 async fn tls(authorities: Option<PathBuf>) -> Result<TlsClient, Error> {
     let reading = task::spawn_blocking(move || TlsClient::new(authorities.as_deref())).await;
     let read = reading.map_err(io::Error::other).flatten();

@@ -1,4 +1,4 @@
-//! One proxy, and its pool as the cache's algorithms see it.
+//! The client of a cache's leader, which implements [`Pool`] with `IC.*` commands.
 
 use std::{
     sync::{
@@ -38,29 +38,31 @@ use crate::{
     relay::{Relay, Relayed},
 };
 
-/// Messages under way that no caller waits for. Those beyond are not sent: the proxy
-/// notices in its own time.
+/// The maximum number of background notifications in flight. Further ones are dropped, and the
+/// proxy eventually cleans up by itself.
+// RENAME MOST_MESSAGES MAX_NOTIFICATIONS
 const MOST_MESSAGES: usize = 256;
 
-/// Data chunks of the widest code, before the pool has told.
+/// The number of data chunks to assume until the pool's status is known.
 const PRESUMED_DATA: usize = 10;
 
-/// How a proxy is used.
+/// Options for a [`LeaderClient`].
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
-    /// What is given to the proxy, unless its address has a login.
+    /// The credentials to use if the address has none.
     pub login: Option<Login>,
-    /// Requests that may be under way at once, each on a connection of its own.
+    /// The maximum number of concurrent requests, each on its own connection.
     pub connections: usize,
-    /// Links that the proxy relays to its nodes.
+    /// The number of relay links through the proxy to its nodes.
     pub links: usize,
-    /// Whether nodes are reached directly where they can be.
+    /// If true, connects directly to nodes where possible.
     pub is_direct: bool,
-    /// How long a request may take.
+    /// The timeout of each request.
     pub deadline: Duration,
-    /// How long the proxy is left alone at most after it could not be reached.
+    /// The maximum backoff after failing to connect to the proxy.
+    // RENAME longest_pause max_backoff
     pub longest_pause: Duration,
-    /// What the processes of the pool share, if this one knows it: it needs no login then.
+    /// The pool's shared secret, if known. It is used instead of the login.
     pub secret: Option<Secret>,
 }
 
@@ -78,11 +80,13 @@ impl Default for ProxyOptions {
     }
 }
 
-/// A proxy. Clones are handles to the same.
+/// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
+// RENAME Proxy LeaderClient
 pub struct Proxy(Arc<ProxyInner>);
 
 #[derive(Debug)]
+// RENAME ProxyInner Inner
 struct ProxyInner {
     address: String,
     control: Control,
@@ -93,13 +97,13 @@ struct ProxyInner {
     latencies: LatencyTracker,
     seed: AtomicU64,
     messages: Arc<Semaphore>,
-    /// The connections to which the writes belong that are open.
+    /// The connection that owns each open write.
     owners: Mutex<HashMap<WriteId, Owner>>,
     runtime: Handle,
 }
 
 impl Proxy {
-    /// The proxy there; nothing is dialled yet. Must be called within a tokio runtime.
+    /// Creates a client that connects lazily. Must be called within a tokio runtime.
     pub fn new(
         at: Address,
         options: &ProxyOptions,
@@ -140,17 +144,17 @@ impl Proxy {
         }))
     }
 
-    /// Where it is, as `host:port`.
+    /// Returns the proxy's address as `host:port`.
     pub fn address(&self) -> &str {
         &self.0.address
     }
 
-    /// Requests to it.
+    /// Returns the connection pool for sending commands.
     pub fn control(&self) -> &Control {
         &self.0.control
     }
 
-    /// Asks for the view of the pool, and keeps it.
+    /// Fetches and caches the pool's status.
     pub async fn fetch_status(&self) -> Result<Arc<PoolStatus>, Error> {
         let fetched = self
             .0
@@ -164,47 +168,53 @@ impl Proxy {
         fetched
     }
 
-    /// The view of the pool, as far as it is known; fetched again beside, if it is old.
+    /// Returns the cached pool status, and refreshes it in the background if it is old.
+    // RENAME view cached_status
     pub(crate) fn view(&self) -> Option<Arc<PoolStatus>> {
         let now = clock::now();
         if self.0.view.must_fetch(now) {
             let proxy = self.clone();
             self.0.runtime.spawn(task::scoped(async move {
                 if let Err(error) = proxy.fetch_status().await {
-                    debug!(proxy = proxy.address(), %error, "no view of the pool");
+                    debug!(proxy = proxy.address(), %error, "failed to fetch pool status");
                 }
             }));
         }
         self.0.view.current(now)
     }
 
-    /// Tells the proxy something without waiting.
+    /// Sends a best-effort notification to the proxy in the background.
+    // RENAME tell notify
     fn tell(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let Ok(permit) = self.0.messages.clone().try_acquire_owned() else {
-            debug!(proxy = self.address(), "too many messages under way");
+            debug!(
+                proxy = self.address(),
+                "too many notifications in flight; dropping one"
+            );
             return;
         };
         let proxy = self.clone();
         self.0.runtime.spawn(task::scoped(async move {
             if let Err(error) = message.await {
-                debug!(proxy = proxy.address(), %error, "message not received");
+                debug!(proxy = proxy.address(), %error, "failed to send notification");
             }
             drop(permit);
         }));
     }
 
-    /// Waits until the proxy has received all that was sent to it in the background.
+    /// Waits until all background notifications have been delivered or have failed.
+    // RENAME told flush
     pub async fn told(&self) {
         let all = self.0.messages.acquire_many(MOST_MESSAGES as u32).await;
         drop(all);
     }
 
-    /// Where a value is that is to be read.
+    /// Locates a value for reading.
     pub async fn locate(&self, key: &[u8]) -> Result<Option<LocatedValue>, Error> {
         self.locate_by(key, self.0.direct.is_some(), false).await
     }
 
-    /// Where a value is that is not read: to the cache it does not count as used.
+    /// Locates a value without counting as an access for eviction.
     pub async fn peek(&self, key: &[u8]) -> Result<Option<LocatedValue>, Error> {
         self.locate_by(key, false, true).await
     }
@@ -213,7 +223,7 @@ impl Proxy {
     ///
     /// # Errors
     ///
-    /// The outer error means that the proxy did not answer. An inner one concerns that key alone.
+    /// The outer error means that the request failed. An inner error concerns only its key.
     pub async fn peek_many(
         &self,
         keys: impl IntoIterator<Item = Bytes>,
@@ -234,7 +244,7 @@ impl Proxy {
     ///
     /// # Errors
     ///
-    /// Only if it certainly is one. A server that is down or refuses `INFO` passes.
+    /// Fails only if it certainly is one. A server that is down or rejects `INFO` passes.
     pub async fn ensure_not_redis(&self) -> Result<(), Error> {
         let info = self.control().info("server").await.unwrap_or_default();
         let has = |field| info.lines().any(|line| line.starts_with(field));
@@ -258,7 +268,8 @@ impl Proxy {
         located.map(found).transpose()
     }
 
-    /// Nothing more is put for a write; what has kept it open.
+    /// Drops the routes of a write that sends no more units, and returns its connection guard.
+    // RENAME sent finish_sending
     pub(crate) fn sent(&self, write: WriteId) -> Option<Owner> {
         if let Some(direct) = &self.0.direct {
             direct.forget(write, Permission::Put);
@@ -267,7 +278,6 @@ impl Proxy {
     }
 
     fn owners(&self) -> MutexGuard<'_, HashMap<WriteId, Owner>> {
-        // A map is whole between any two statements.
         self.0.owners.lock()
     }
 
@@ -291,7 +301,7 @@ impl Proxy {
             blind,
         };
         let answer: Option<(Opened, Owner)> = self.0.control.ask_to_open(&open).await?;
-        let no_write = || Error::Protocol("no write was opened".into());
+        let no_write = || Error::Protocol("unexpected nil reply to IC.OPEN".into());
         let (mut opened, owner) = answer.ok_or_else(no_write)?;
         self.owners().insert(opened.write, owner);
         if let Some(direct) = &self.0.direct {
@@ -302,7 +312,7 @@ impl Proxy {
                 &[],
             );
         }
-        // Members that were not proposed are no news: an overwrite stays in place.
+        // Only unknown members imply a stale status. An overwrite may ignore the proposal.
         let is_known = |id: &MemberId| {
             view.iter()
                 .flat_map(|it| &it.nodes)
@@ -339,7 +349,7 @@ impl Pool for Proxy {
         debug!(
             proxy = self.address(),
             ?incident,
-            "made up for while reading"
+            "read worked around a fault"
         );
     }
 
@@ -348,7 +358,7 @@ impl Pool for Proxy {
         view.map_or(PRESUMED_DATA, |view| usize::from(view.data).max(1)) * UNIT_MAX
     }
 
-    /// Runs to its end even if no caller waits for it any more, so that a write is not left open.
+    /// Runs to completion even if the caller is canceled, so that no write is left open.
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
         let (sender, receiver) = oneshot::channel();
         let (proxy, key) = (self.clone(), key.to_vec());
@@ -358,10 +368,10 @@ impl Pool for Proxy {
                 proxy,
                 opened: Some(opened),
             });
-            // A write that is not claimed is given up when it is dropped.
+            // If the caller was canceled, dropping the guard aborts the write.
             let _ = sender.send(guarded);
         }));
-        let stopped = || Error::Unreachable("the client's runtime stops".into());
+        let stopped = || Error::Unreachable("the client's runtime is shutting down".into());
         let mut unclaimed = receiver.await.map_err(|_| stopped())??;
         unclaimed.opened.take().ok_or_else(stopped)
     }
@@ -408,7 +418,7 @@ impl Pool for Proxy {
     }
 }
 
-/// A write that was opened and not yet handed to its caller.
+/// An open write that its caller has not received yet. Dropping it aborts the write.
 struct Unclaimed {
     proxy: Proxy,
     opened: Option<Opened>,
@@ -422,37 +432,39 @@ impl Drop for Unclaimed {
     }
 }
 
-/// A value that was located. The lease on it, if there is one, ends with the last clone.
+/// A located value. Its read lease, if any, is released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct LocatedValue(Arc<Inside>);
 
 #[derive(Debug)]
+// RENAME Inside LocatedInner
 struct Inside {
     proxy: Proxy,
     located: Located,
-    /// By the clock of this machine.
+    /// The expiry time on the local clock.
     expires_at: Option<SystemTime>,
     geometry: Geometry,
-    /// Chunks that turned out not to be where they should.
+    /// For each chunk, true if it turned out to be missing or corrupt.
+    // RENAME given_up is_lost
     given_up: Vec<AtomicBool>,
     _lease: Option<ReadLease>,
 }
 
-/// A lease that the proxy has granted; released when this is dropped.
+/// A read lease granted by the proxy, released on drop.
 #[derive(Debug)]
 struct ReadLease {
     proxy: Proxy,
     number: u64,
-    /// The connection to which it belongs, if that has to be kept open.
+    /// Keeps the lease's connection open, if nothing else does.
     _owner: Option<Owner>,
 }
 
 impl LocatedValue {
-    /// What `proxy` says of a value, over the connection of `owner` if that is not open anyway.
+    /// Creates a value from the proxy's reply. `owner` keeps the lease's connection open.
     ///
     /// # Errors
     ///
-    /// [`Error::Protocol`] if it makes no sense.
+    /// [`Error::Protocol`] if the reply is invalid.
     pub(crate) fn new(
         proxy: Proxy,
         mut located: Located,
@@ -467,7 +479,7 @@ impl LocatedValue {
             .map_err(|error| Error::Protocol(error.to_string()))?;
         if located.members.len() != code.width() {
             return Err(Error::Protocol(
-                "a value of another width than its code".into(),
+                "the value's member count does not match its code".into(),
             ));
         }
         let geometry = Geometry::new(located.size, code);
@@ -493,12 +505,12 @@ impl LocatedValue {
         })))
     }
 
-    /// What the proxy said, but for the lease and the routes.
+    /// Returns the proxy's reply, without the lease and the routes.
     pub fn located(&self) -> &Located {
         &self.0.located
     }
 
-    /// When the value expires, if it does.
+    /// Returns when the value expires, if it has an expiry.
     pub fn expires_at(&self) -> Option<SystemTime> {
         self.0.expires_at
     }

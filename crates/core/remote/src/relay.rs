@@ -1,9 +1,8 @@
-//! Data moves as frames through the proxy, which relays them to the nodes.
+//! Relay links, which carry frames to the nodes through the proxy.
 //!
-//! A few connections to each proxy are turned into links by `IC.LINK`. Members
-//! are spread over them, and a link that breaks is dialled anew by the request
-//! that needs it next; every request may be repeated, so that one which met a
-//! broken link is made once more on the new one.
+//! `IC.LINK` turns a few connections to each proxy into links, and members are spread over them. A
+//! broken link is reconnected by the next request that needs it. All requests are idempotent, so
+//! one that fails on a broken link is retried once on the new link.
 
 use std::{
     sync::{
@@ -26,15 +25,16 @@ use crate::{
     error_reply::{redirection, refusal},
 };
 
-/// How long the proxy may take to turn a connection into a link.
+/// The timeout for opening a link.
 const LINK_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Members whose links are remembered. Links are made anew cheaply, so that all are
-/// forgotten when there are more.
+/// The maximum number of cached member links. They are cheap, so overflow clears the cache.
+// RENAME MOST_LINKS MAX_LINKS
 const MOST_LINKS: usize = 1024;
 
-/// After so many late answers in a row the connection itself is held for broken:
-/// its peer may be gone without a word.
+/// The number of consecutive timeouts after which the connection is closed, because its peer may
+/// have disappeared without closing it.
+// RENAME MOST_SILENCE MAX_TIMEOUTS
 const MOST_SILENCE: u32 = 16;
 
 /// The links to one proxy.
@@ -44,23 +44,24 @@ pub(crate) struct Relay {
     slots: Vec<LinkSlot>,
 }
 
-/// One of the links.
+/// The slot for one relay connection.
 #[derive(Debug, Default)]
 struct LinkSlot {
     current: Mutex<Option<Arc<Linked>>>,
     dialling: tokio::sync::Mutex<()>,
 }
 
-/// A link that was up when last seen.
+/// A relay connection that was open when last checked.
 #[derive(Debug)]
 struct Linked {
     mux: Mux,
     links_by_member: Mutex<HashMap<MemberId, MuxLink>>,
+    // RENAME silence timeouts
     silence: AtomicU32,
 }
 
 impl Relay {
-    /// `links` links through `connector`, made when they are needed.
+    /// Creates a relay with `links` connections, which are opened on demand.
     pub(crate) fn new(connector: Arc<Connector>, links: usize) -> Self {
         Self {
             connector,
@@ -68,7 +69,7 @@ impl Relay {
         }
     }
 
-    /// The link for a member; dialled, if it is not up.
+    /// Returns the connection for `member`, connecting if necessary.
     async fn linked(&self, member: MemberId) -> Result<Arc<Linked>, Error> {
         let slot = &self.slots[member.0 as usize % self.slots.len()];
         if let Some(linked) = slot.up() {
@@ -102,7 +103,7 @@ impl LinkSlot {
 }
 
 impl Linked {
-    /// The route to a member: always the same one, since its credit is counted there.
+    /// Returns the link to `member`. It is cached because it tracks the member's credit.
     fn link_to(&self, member: MemberId) -> MuxLink {
         let mut links_by_member = self.links_by_member.lock();
         if links_by_member.len() >= MOST_LINKS && !links_by_member.contains_key(&member) {
@@ -114,17 +115,18 @@ impl Linked {
             .clone()
     }
 
+    // RENAME heard record_reply
     fn heard(&self, reply: &Reply) {
         if *reply != Reply::Late {
             self.silence.store(0, Relaxed);
         } else if self.silence.fetch_add(1, Relaxed) + 1 >= MOST_SILENCE {
-            debug!("link is silent");
+            debug!("closing unresponsive relay link");
             self.mux.close();
         }
     }
 }
 
-/// Dials a proxy, or the one that leads its pool, and turns the connection into a link.
+/// Connects to a proxy, following a redirect to the leader, and turns the connection into a link.
 async fn link(connector: &Connector) -> Result<Mux, Error> {
     let linked = link_to(connector).await;
     match linked.as_ref().err().and_then(redirection) {
@@ -141,14 +143,14 @@ async fn link_to(connector: &Connector) -> Result<Mux, Error> {
         BytesFrame::Error(text) => return Err(refusal(&text)),
         other => {
             return Err(Error::Protocol(format!(
-                "a {:?} opens no link",
+                "unexpected reply type {:?} to IC.LINK",
                 other.kind()
             )));
         }
     }
     let ((reader, writer), ahead) = connection.into_inner();
     let unsolicited =
-        |frame: Frame| debug!(kind = ?frame.header.kind, "frame that answers nothing");
+        |frame: Frame| debug!(kind = ?frame.header.kind, "ignoring unsolicited frame");
     Ok(Mux::start(
         reader,
         writer,
@@ -157,7 +159,7 @@ async fn link_to(connector: &Connector) -> Result<Mux, Error> {
     ))
 }
 
-/// The route to one member through its proxy.
+/// A link to one member through the proxy.
 #[derive(Clone, Debug)]
 pub(crate) struct Relayed {
     pub(crate) relay: Arc<Relay>,
@@ -171,7 +173,7 @@ impl NodeLink for Relayed {
             let linked = match self.relay.linked(self.member).await {
                 Ok(linked) => linked,
                 Err(error) => {
-                    debug!(%error, "no link");
+                    debug!(%error, "failed to open relay link");
                     return Reply::Unreachable;
                 }
             };

@@ -1,4 +1,4 @@
-//! What is known of a value, and where its chunks are.
+//! Describes a value and the locations of its chunks.
 
 use std::time::SystemTime;
 
@@ -14,25 +14,25 @@ use crate::{
     proxy::{LocatedValue, Proxy},
 };
 
-/// A value, as its proxy knows it.
+/// The metadata of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// Its length in bytes.
+    /// The length in bytes.
     pub size: u64,
-    /// How it is cut: `10+2`, say.
+    /// The erasure code, such as `10+2`.
     pub code: Code,
-    /// Its version.
+    /// The version.
     pub version: Version,
-    /// The write that made it: nodes know it by this.
+    /// The ID of the write that created the value, by which nodes identify it.
     pub write: WriteId,
-    /// When it expires by the clock of this machine, if it does.
+    /// The expiry time on the local clock, if any.
     pub expires_at: Option<SystemTime>,
-    /// Its chunks, data before parity; none if it is parked.
+    /// The data chunks followed by the parity chunks. Empty if the value is parked.
     pub chunks: Vec<ChunkStat>,
 }
 
 impl Stat {
-    /// How many chunks a member holds.
+    /// Returns the number of chunks that are not lost.
     pub fn chunks_held(&self) -> usize {
         self.chunks
             .iter()
@@ -44,28 +44,28 @@ impl Stat {
 /// One chunk of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkStat {
-    /// Which chunk.
+    /// The chunk's index.
     pub index: usize,
-    /// Whether it is a parity chunk.
+    /// True for a parity chunk.
     pub is_parity: bool,
-    /// Its length in bytes.
+    /// The length in bytes.
     pub bytes: u64,
-    /// The member that holds it; none, if it is lost.
+    /// The member that holds the chunk, or `None` if it is lost.
     pub member: Option<MemberId>,
-    /// The name of the node that the member is.
+    /// The name of the member's node.
     pub node: Option<String>,
-    /// Where that node is in its life.
+    /// The lifecycle state of that node.
     pub state: Option<NodeState>,
-    /// Whether it is late with its answers.
+    /// True if that node has recently been slow to reply.
     pub is_slow: bool,
 }
 
 impl ProxySet {
-    /// What is known of the value of `key`.
+    /// Returns the metadata of the value of `key`.
     ///
     /// # Errors
     ///
-    /// [`Error::Miss`] if there is none.
+    /// [`Error::Miss`] if the key does not exist.
     pub async fn stat(&self, key: impl AsRef<[u8]>) -> Result<Stat, Error> {
         let proxy = self.owner(key.as_ref());
         let found = proxy.peek(key.as_ref()).await?.ok_or(Error::Miss)?;
