@@ -299,9 +299,12 @@ mod tests {
 
     #[tokio::test]
     async fn no_connection_attempt_during_backoff() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connector = Connector::new(listener.local_addr().unwrap().to_string(), None, None);
-        drop(listener);
+        // A bound socket that does not listen refuses connections, and keeps the port reserved.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let mut connector = Connector::new(socket.local_addr().unwrap().to_string(), None, None);
+        let hour = Duration::from_secs(3600);
+        connector.backoff = Backoff::new(hour, hour);
         let refused = connector.dial().await;
         assert!(matches!(refused, Err(Error::Connection { .. })));
         let Err(Error::Unreachable(why)) = connector.dial().await else {
