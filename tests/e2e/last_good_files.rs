@@ -1,6 +1,9 @@
 //! A proxy that `up` starts after hibernation or a crash uses the last good version of a broken file.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use rustix::process::Signal;
 
@@ -9,6 +12,15 @@ use crate::{
     processes::kill,
     scratch::Scratch,
 };
+
+/// Replaces the contents of `file` atomically.
+///
+/// `fs::write` truncates first, and a reload could take the empty file for a valid version.
+pub(crate) fn replace_file(file: &Path, contents: impl AsRef<[u8]>) {
+    let new = file.with_extension("new");
+    fs::write(&new, contents).unwrap();
+    fs::rename(&new, file).unwrap();
+}
 
 /// The reloaded files of a cache.
 struct Files {
@@ -44,7 +56,7 @@ impl Files {
         let tls = [&self.certificates.cert_file, &self.certificates.key_file];
         for file in [&self.policies, &self.users.1].into_iter().chain(tls) {
             match contents {
-                Some(contents) => fs::write(file, contents).unwrap(),
+                Some(contents) => replace_file(file, contents),
                 None => fs::remove_file(file).unwrap(),
             }
         }
@@ -75,7 +87,7 @@ async fn a_cache_wakes_with_the_last_good_files() {
     let files = Files::new("last-good-asleep", "INFINICACHE_PASSWORD_FILE", "first\n");
     let cluster = Cluster::start(|up| files.configure(up).hibernate_after("1s")).await;
     cluster.until_asleep().await;
-    fs::write(&files.users.1, "second\n").unwrap();
+    replace_file(&files.users.1, "second\n");
     cluster.until_logged("last_good_updated", 1).await;
     files.replace_all(Some(INVALID));
     cluster.until_logged("last_good_kept", 3).await;

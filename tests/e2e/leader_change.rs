@@ -51,8 +51,9 @@ async fn clients_of_followers_keep_them_after_a_failover() {
     let digest = configure(&mut Raw::connect(leader.redis).await).await;
     assert_eq!(client.ask("PING").await, "+PONG");
     kill(leader.process, Signal::KILL);
+    // The killed proxy is restarted, and may win the election too.
     until("another proxy leads", async || {
-        (followers[0].leads().await || followers[1].leads().await).then_some(())
+        (roles(&cluster).await.0.process != leader.process).then_some(())
     })
     .await;
     assert_configured(&mut client, &digest).await;

@@ -128,8 +128,9 @@ async fn a_reader_gets_a_whole_value_that_is_no_older_than_the_last_acknowledged
         let mut random = Random::new(&format!("reader-{way}"));
         reading.spawn(async move {
             let client = cluster.client().await;
-            let mut reads = 0;
-            while !done.load(SeqCst) {
+            // At least one read, even if the writers finish first.
+            let mut has_read = false;
+            while !has_read || !done.load(SeqCst) {
                 let key = random.below(KEYS.into()) as u32;
                 let progress = &progress[key as usize];
                 let least = progress.acknowledged.load(SeqCst);
@@ -142,9 +143,8 @@ async fn a_reader_gets_a_whole_value_that_is_no_older_than_the_last_acknowledged
                     (least..=most).contains(&number),
                     "{number}, not {least} to {most}"
                 );
-                reads += 1;
+                has_read = true;
             }
-            assert!(reads > 0);
         });
     }
     while let Some(ended) = writing.join_next().await {

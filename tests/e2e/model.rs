@@ -235,18 +235,19 @@ impl Test {
 
     /// What is missing was evicted, and nothing was lost.
     async fn check_counters(&self) {
-        let metrics = self.cluster.metrics().await;
-        let removed =
-            |reason| metrics.of("infinicache_proxy_objects_removed_total", "reason", reason);
-        assert_eq!(removed("lost"), 0.0);
+        // A background eviction is counted just after the key disappears.
+        let metrics = until("every miss is explained by an eviction", async || {
+            let metrics = self.cluster.metrics().await;
+            let removed =
+                |reason| metrics.of("infinicache_proxy_objects_removed_total", "reason", reason);
+            assert_eq!(removed("lost"), 0.0);
+            let is_explained = f64::from(self.missed) <= removed("evicted");
+            is_explained.then_some(metrics)
+        })
+        .await;
         assert_eq!(
             metrics.of("infinicache_proxy_reads_total", "result", "lost"),
             0.0
-        );
-        let (missed, evicted) = (self.missed, removed("evicted"));
-        assert!(
-            f64::from(missed) <= evicted,
-            "{missed} missed, {evicted} evicted"
         );
     }
 

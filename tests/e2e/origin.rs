@@ -21,6 +21,7 @@ use tokio::{net::TcpListener, sync::RwLock};
 
 use crate::{
     cluster::{Cluster, until},
+    last_good_files::replace_file,
     minio::Minio,
     scratch::Scratch,
     values::Value,
@@ -217,11 +218,11 @@ async fn an_error_is_no_miss_and_a_set_is_refused() {
 async fn policies_follow_their_file_unless_it_makes_no_sense() {
     let (cluster, _, files) = before_site().await;
     fs::write(files.0.join("long"), Value::new(7, LONG).bytes()).unwrap();
-    fs::write(
-        files.0.join("policies"),
+    let policies = files.0.join("policies");
+    replace_file(
+        &policies,
         format!("disk/* origin=file://{}/{{key}}", files.0.display()),
-    )
-    .unwrap();
+    );
     assert_eq!(
         until("the policy counts", async || writer_of(
             &cluster,
@@ -232,7 +233,7 @@ async fn policies_follow_their_file_unless_it_makes_no_sense() {
         .await,
         7
     );
-    fs::write(files.0.join("policies"), "* park-after=1s").unwrap();
+    replace_file(&policies, "* park-after=1s");
     until("the file is refused", async || {
         (cluster
             .metrics()
@@ -284,11 +285,11 @@ async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
     value.assert_part(0, &blob[..1 << 20]);
     assert_eq!(writer_of(&cluster, "s3/none").await, Ok(None));
     assert!(writer_of(&cluster, "wrong/hidden").await.is_err());
-    let logged = cluster.logged();
-    assert!(
-        logged.contains("404 Not Found") && !logged.contains("hidden"),
-        "{logged}"
-    );
+    let logged = until("the error is logged", async || {
+        Some(cluster.logged()).filter(|it| it.contains("404 Not Found"))
+    })
+    .await;
+    assert!(!logged.contains("hidden"), "{logged}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,7 @@ use std::{
 use redis::AsyncCommands;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, until},
     outside::{self, said},
     processes::ports,
 };
@@ -183,6 +183,9 @@ fn of_pip(program: &str) -> Option<PathBuf> {
 async fn sccache() {
     let program = of_pip("sccache").expect("the sccache of PyPI");
     let cluster = Cluster::start(|up| up).await;
+    // sccache turns read-only if its first write times out, so wake the nodes before it starts.
+    let mut redis = cluster.redis().await;
+    let () = redis.set_ex("wake", 1, 600).await.unwrap();
     let folder = sources("sccache");
     let [port] = ports();
     let sccache = |args: &[&str]| {
@@ -200,26 +203,25 @@ async fn sccache() {
             .env("SCCACHE_IDLE_TIMEOUT", "20");
         command
     };
-    for _ in 0..2 {
+    // sccache may store a result after the compilation has returned.
+    until("a compilation hits the cache", async || {
         run(
             &mut sccache(&["cc", "-c", "one.c", "-o", "one.o"]),
             cluster.address(),
         );
-    }
-    let counted = run(
-        &mut sccache(&["--show-stats", "--stats-format=json"]),
-        cluster.address(),
-    );
+        let stats = run(
+            &mut sccache(&["--show-stats", "--stats-format=json"]),
+            cluster.address(),
+        );
+        println!("{stats}");
+        stats.find(r#""cache_hits":{"counts":{"C/C++":"#)
+    })
+    .await;
     run(&mut sccache(&["--stop-server"]), cluster.address());
     fs::remove_dir_all(&folder).unwrap();
-    assert!(
-        counted.contains(r#""cache_hits":{"counts":{"C/C++":1}"#),
-        "{counted}"
-    );
 
-    let mut redis = cluster.redis().await;
     let keys: Vec<String> = redis.keys("*").await.unwrap();
-    assert!(!keys.is_empty());
+    assert!(keys.len() > 1, "{keys:?}");
     for key in keys {
         let ttl: i64 = redis.ttl(&key).await.unwrap();
         assert!((1..=600).contains(&ttl), "{key}: {ttl}");

@@ -15,11 +15,17 @@ async fn overwrites_stay_in_place_and_the_next_proxy_finds_only_the_last() {
     for size in sizes {
         let (key, mut places) = (size.to_string(), Vec::new());
         for writer in 1..=20 {
+            // An overwrite avoids a node that was recently slow.
+            until("no node is slow", async || {
+                let pool = cluster.pool().await;
+                pool.nodes.iter().all(|node| !node.slow).then_some(())
+            })
+            .await;
             raw.set(&key, &Value::new(writer, size)).await;
             let chunks = proxies.stat(&key).await.unwrap().chunks;
             places.push(chunks.into_iter().map(|it| it.node).collect::<Vec<_>>());
         }
-        // A node that is late for a moment is avoided.
+        // A node can still become slow during a write, and some overwrites move on purpose.
         places.dedup();
         assert!(places.len() < 10, "{size} bytes: {places:?}");
     }

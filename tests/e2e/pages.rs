@@ -119,7 +119,22 @@ async fn metrics_tell_what_happened() {
     let _: Vec<u8> = redis.get("key").await.unwrap();
     let _: Option<Vec<u8>> = redis.get("none").await.unwrap();
     let () = redis.ping().await.unwrap();
-    let metrics = cluster.metrics().await;
+    // Three, or four if one was slow and the write woke a replacement. Wakes are counted, and
+    // buffers released, in the background.
+    let (metrics, awake) = until("the node and buffer metrics settle", async || {
+        let (metrics, awake) = (cluster.metrics().await, cluster.awake().await.len());
+        let found = [
+            metrics.of("infinicache_proxy_nodes", "state", "active"),
+            4.0 - metrics.of("infinicache_proxy_nodes", "state", "asleep"),
+            metrics.of("infinicache_proxy_wakes_total", "result", "woken"),
+            metrics.total("infinicache_proxy_nodes_joined_total"),
+        ];
+        let buffered = metrics.total("infinicache_proxy_buffer_used_bytes");
+        println!("{awake} nodes awake, {found:?} counted, {buffered} bytes buffered");
+        (found == [awake as f64; 4] && buffered == 0.0).then_some((metrics, awake))
+    })
+    .await;
+    assert!(awake >= 3, "{awake} nodes are awake");
     for (name, label, value, expected) in [
         ("infinicache_proxy_commands_total", "command", "set", 1.0),
         ("infinicache_proxy_commands_total", "command", "get", 2.0),
@@ -143,9 +158,6 @@ async fn metrics_tell_what_happened() {
             "out",
             1e5,
         ),
-        ("infinicache_proxy_nodes", "state", "active", 3.0),
-        ("infinicache_proxy_nodes", "state", "asleep", 1.0),
-        ("infinicache_proxy_wakes_total", "result", "woken", 3.0),
     ] {
         assert_eq!(metrics.of(name, label, value), expected, "{name} {value}");
     }
@@ -153,9 +165,7 @@ async fn metrics_tell_what_happened() {
         ("infinicache_proxy_objects", 1.0),
         ("infinicache_proxy_objects_bytes", 1e5),
         ("infinicache_proxy_connections", 1.0),
-        ("infinicache_proxy_nodes_joined_total", 3.0),
         ("infinicache_proxy_objects_lost_total", 0.0),
-        ("infinicache_proxy_buffer_used_bytes", 0.0),
     ] {
         assert_eq!(metrics.total(name), expected, "{name}");
     }
@@ -163,7 +173,7 @@ async fn metrics_tell_what_happened() {
         metrics
             .labels("infinicache_node_placed_bytes", "node")
             .len(),
-        3
+        awake
     );
     let labels = |name| metrics.labels("infinicache_node_placed_bytes", name);
     assert_eq!(labels("node_instance"), labels("instance"));

@@ -3,7 +3,7 @@
 use redis::{AsyncCommands, SetExpiry, SetOptions, Value as Reply};
 
 use crate::{
-    cluster::{Cluster, dbsize},
+    cluster::{Cluster, dbsize, until},
     random::Random,
     values::Value,
 };
@@ -119,7 +119,16 @@ async fn info_has_what_clients_look_for() {
     let () = redis.set_options("key", "value", options).await.unwrap();
     let () = redis.get("key").await.unwrap();
     let _: Option<String> = redis.get("none").await.unwrap();
-    let info: redis::InfoDict = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
+    // Two nodes hold the value, but a slow one makes the write wake another.
+    let info = until("INFO counts the nodes that are awake", async || {
+        let info: redis::InfoDict = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
+        let awake = cluster.awake().await.len();
+        assert!(awake >= 2, "{awake} nodes are awake");
+        let active = info.get::<usize>("nodes_active");
+        let asleep = info.get::<usize>("nodes_asleep");
+        (active == Some(awake) && asleep == Some(4 - awake)).then_some(info)
+    })
+    .await;
     let told = |name: &str| info.get::<String>(name).unwrap_or_else(|| panic!("{name}"));
     for (name, value) in [
         ("redis_mode", "standalone"),
@@ -130,8 +139,6 @@ async fn info_has_what_clients_look_for() {
         ("keyspace_hits", "1"),
         ("keyspace_misses", "1"),
         ("lost_keys", "0"),
-        ("nodes_active", "2"),
-        ("nodes_asleep", "2"),
     ] {
         assert_eq!(told(name), value, "{name}");
     }

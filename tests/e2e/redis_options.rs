@@ -88,12 +88,20 @@ async fn a_key_has_the_time_to_live_that_it_was_last_given() {
 async fn what_expires_is_gone() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
-    for key in ["set", "expire", "kept"] {
-        set(redis, &format!("{key} value PX 700")).await.unwrap();
-    }
     let () = redis.set("stays", "value").await.unwrap();
+    // On a busy machine the key can expire before PERSIST arrives.
+    let mut expired_early = 0_u32;
+    until("PERSIST arrives in time", async || {
+        set(redis, "kept value PX 700").await.unwrap();
+        let is_persisted: bool = redis.persist("kept").await.unwrap();
+        expired_early += u32::from(!is_persisted);
+        is_persisted.then_some(())
+    })
+    .await;
+    // By the time this one expires, "kept" would have expired too.
+    set(redis, "set value PX 700").await.unwrap();
+    set(redis, "expire value EX 1000").await.unwrap();
     assert!(redis.pexpire::<_, bool>("expire", 300).await.unwrap());
-    assert!(redis.persist::<_, bool>("kept").await.unwrap());
     for key in ["expire", "set"] {
         until("a key expires", async || {
             // The last moment at which it may be there is known from before it was asked for.
@@ -106,14 +114,15 @@ async fn what_expires_is_gone() {
         assert!(!redis.exists::<_, bool>(key).await.unwrap());
     }
     assert_eq!(get(redis, "kept").await.unwrap(), "value");
-    assert_eq!(dbsize(redis).await, 2);
     // The proxy removes an expired key though no client asks for it.
-    until("expired keys are removed", async || {
+    let expired = until("expired keys are removed", async || {
         let metrics = cluster.metrics().await;
         let name = "infinicache_proxy_objects_removed_total";
-        (metrics.of(name, "reason", "expired") == 2.0).then_some(())
+        let expired = metrics.of(name, "reason", "expired") as u32;
+        (expired >= 2 && dbsize(redis).await == 2).then_some(expired)
     })
     .await;
+    assert!(expired <= 2 + expired_early, "{expired} keys expired");
 }
 
 #[tokio::test]

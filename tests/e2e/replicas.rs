@@ -91,6 +91,11 @@ async fn lose_leader_by(signal: Signal) -> u64 {
     let losing = async {
         load.until_more_rounds(100).await;
         kill(leader.process, signal);
+        // A leader that got SIGTERM serves for a while longer, so rounds prove no failover.
+        until("another proxy leads", async || {
+            (roles(&cluster).await.0.process != leader.process).then_some(())
+        })
+        .await;
         load.until_more_rounds(100).await;
         if signal == Signal::STOP {
             kill(leader.process, Signal::CONT);
@@ -99,12 +104,10 @@ async fn lose_leader_by(signal: Signal) -> u64 {
         load.is_over.store(true, Relaxed);
     };
     tokio::join!(join_all(clients), losing);
-    let (next, _) = roles(&cluster).await;
-    assert_ne!(next.process, leader.process);
     // It serves clients again, whether it was started anew or thawed.
     until("it is back", async || {
         let mut client = Raw::try_connect(leader.redis).await?;
-        (client.ask("EXISTS own:0").await == ":1").then_some(())
+        (client.try_ask("EXISTS own:0").await? == ":1").then_some(())
     })
     .await;
     load.in_doubt.load(Relaxed)
@@ -148,7 +151,7 @@ async fn no_request_fails_at_the_proxies_that_stay_while_all_restart_in_turn() {
             until("it is back", async || {
                 process_at_port().await.filter(|it| *it != before)?;
                 let mut client = Raw::try_connect(port).await?;
-                (client.ask("EXISTS long").await == ":1").then_some(())
+                (client.try_ask("EXISTS long").await? == ":1").then_some(())
             })
             .await;
             load.until_more_rounds(20).await;
@@ -162,6 +165,15 @@ async fn no_request_fails_at_the_proxies_that_stay_while_all_restart_in_turn() {
     assert_eq!(client.end_get(length, async || {}).await, value);
 }
 
+/// Waits until `leader` has an open write.
+async fn until_write_is_open(leader: &Replica) {
+    until("a write is open", async || {
+        let metrics = leader.metrics().await;
+        (metrics.total("infinicache_proxy_open_writes") > 0.0).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
     let cluster = three().await;
@@ -171,6 +183,8 @@ async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
     slow.set("slow", &Value::new(2, value.size)).await;
     slow.begin_set("slow", value.size).await;
     slow.send_part(&value, 0, value.size - 1).await;
+    // The value may still be in socket buffers, and an idle connection is closed on SIGTERM.
+    until_write_is_open(&leader).await;
     kill(others[0].process, Signal::TERM);
     until("it drains", async || {
         cluster.logged().find("front::server: shutdown requested")

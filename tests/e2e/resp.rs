@@ -48,6 +48,16 @@ impl Raw {
         self.line().await
     }
 
+    /// Like [`Self::ask`], but returns `None` if the server closes the connection first.
+    pub(crate) async fn try_ask(&mut self, command: &str) -> Option<String> {
+        let request = format!("{command}\r\n");
+        self.0.get_mut().write_all(request.as_bytes()).await.ok()?;
+        let mut line = String::new();
+        let reading = self.0.read_line(&mut line);
+        time::timeout(PATIENCE, reading).await.unwrap().ok()?;
+        line.strip_suffix("\r\n").map(str::to_owned)
+    }
+
     /// The first line of what comes back to a command, or was sent before it.
     pub(crate) async fn first_line(&mut self, command: &str) -> String {
         // The other side may have hung up already.

@@ -9,6 +9,13 @@ use crate::{
     stored::Stored,
 };
 
+/// The lease of both proxies in tests that start a second one. If the second had a shorter lease,
+/// it would exit before the lease of a frozen first one ends.
+const LEASE: (&str, &str) = ("INFINICACHE_LEASE", "5s");
+
+/// How long a restarted proxy waits for frozen nodes. A busy node must be able to rejoin within it.
+const RECOVERY_DEADLINE: &str = "10s";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_the_proxy_was_killed_everything_is_as_it_was() {
     let cluster = Cluster::start(|up| up).await;
@@ -81,7 +88,7 @@ async fn what_was_deleted_while_nodes_were_frozen_stays_deleted_when_they_thaw()
     let cluster = Cluster::start(|up| {
         up.nodes(4)
             .lost_after("3s")
-            .env("INFINICACHE_RECOVERY_DEADLINE", "3s")
+            .env("INFINICACHE_RECOVERY_DEADLINE", RECOVERY_DEADLINE)
     })
     .await;
     let mut redis = cluster.redis().await;
@@ -111,7 +118,8 @@ async fn what_was_deleted_while_nodes_were_frozen_stays_deleted_when_they_thaw()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_proxy_does_without_nodes_that_were_lost_with_it() {
-    let cluster = Cluster::start(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", "3s")).await;
+    let cluster =
+        Cluster::start(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", RECOVERY_DEADLINE)).await;
     let mut stored = Stored::new(&cluster, 2).await;
     let (killed, frozen) = {
         let chosen = Random::new("lost").choose(2, &cluster.awake().await);
@@ -131,14 +139,11 @@ async fn a_restarted_proxy_does_without_nodes_that_were_lost_with_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_proxy_is_refused_and_ends_and_takes_nothing_from_the_first() {
-    let cluster = Cluster::start(|up| {
-        up.env("INFINICACHE_SECRET", SECRET)
-            .env("INFINICACHE_LEASE", "2s")
-    })
-    .await;
+    let cluster =
+        Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut stored = Stored::new(&cluster, 3).await;
     for _ in 0..2 {
-        let (went_well, said) = cluster.start_another_proxy(&[]).await.ended().await;
+        let (went_well, said) = cluster.start_another_proxy(&[LEASE]).await.ended().await;
         assert!(!went_well);
         assert!(said.contains("another proxy leads this pool"), "{said}");
         stored.assert_all().await;
@@ -151,15 +156,12 @@ async fn a_second_proxy_is_refused_and_ends_and_takes_nothing_from_the_first() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() {
-    let cluster = Cluster::start(|up| {
-        up.env("INFINICACHE_SECRET", SECRET)
-            .env("INFINICACHE_LEASE", "2s")
-    })
-    .await;
+    let cluster =
+        Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut stored = Stored::new(&cluster, 3).await;
     let old = cluster.proxy().await;
     kill(old, rustix::process::Signal::STOP);
-    let rival = cluster.another_proxy(&[]).await;
+    let rival = cluster.another_proxy(&[LEASE]).await;
     kill(old, rustix::process::Signal::CONT);
     until("it has ended, and those after it", async || {
         (cluster.proxy_restarts().await >= 2).then_some(())
@@ -183,16 +185,13 @@ async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_that_thaws_after_another_took_over_answers_nothing() {
-    let cluster = Cluster::start(|up| {
-        up.env("INFINICACHE_SECRET", SECRET)
-            .env("INFINICACHE_LEASE", "2s")
-    })
-    .await;
+    let cluster =
+        Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut redis = cluster.redis().await;
     let () = redis.set("key", "old").await.unwrap();
     let old = cluster.proxy().await;
     kill(old, rustix::process::Signal::STOP);
-    let rival = cluster.another_proxy(&[]).await;
+    let rival = cluster.another_proxy(&[LEASE]).await;
     let mut its = rival.redis().await;
     let found: String = its.get("key").await.unwrap();
     assert_eq!(found, "old");

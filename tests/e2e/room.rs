@@ -55,7 +55,8 @@ async fn a_value_makes_room_for_another_while_it_is_scrubbed() {
 #[tokio::test]
 async fn a_stalled_reader_of_a_deleted_value_costs_no_other_value() {
     const OTHERS: u32 = 10;
-    let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
+    let cluster =
+        Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB").stall_timeout("10m")).await;
     let mut redis = cluster.redis().await;
     let pinned = Value::new(100, 8 * MIB);
     let () = redis.set("pinned", pinned.bytes()).await.unwrap();

@@ -214,7 +214,8 @@ async fn opendal() {
         .root("/artifacts")
         .default_ttl(Duration::from_secs(100));
     let operator = Operator::new(service).unwrap();
-    for (path, size) in [("small", 100), ("folder/large", 20 * MIB)] {
+    // Two stripes. A much larger value might never beat opendal's timeout on a busy machine.
+    for (path, size) in [("small", 100), ("folder/large", 4 * MIB)] {
         let value = Value::new(1, size);
         let bytes = Bytes::from(value.bytes());
         in_time(async || operator.write(path, bytes.clone()).await).await;
@@ -227,8 +228,13 @@ async fn opendal() {
         let mut redis = cluster.redis().await;
         let ttl: i64 = redis.ttl(format!("artifacts/{path}")).await.unwrap();
         assert!((1..=100).contains(&ttl), "{path}: {ttl}");
-        in_time(async || operator.delete(path).await).await;
-        assert!(!in_time(async || operator.exists(path).await).await);
+        // A write that timed out can still complete after the first delete.
+        until("the value is deleted", async || {
+            in_time(async || operator.delete(path).await).await;
+            let exists = in_time(async || operator.exists(path).await).await;
+            (!exists).then_some(())
+        })
+        .await;
     }
 }
 

@@ -10,6 +10,9 @@ use crate::{
     values::Value,
 };
 
+/// The proxy renews its wakes after a third of this; a longer stall than the rest stops the nodes.
+const IDLE_WINDOW: &str = "8s";
+
 async fn awake(cluster: &Cluster) -> BTreeSet<String> {
     let awake = cluster.awake().await.into_iter();
     awake.map(|node| node.name).collect()
@@ -17,7 +20,7 @@ async fn awake(cluster: &Cluster) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_stay_while_they_hold_something_and_go_when_they_do_not() {
-    let cluster = Cluster::start(|up| up.idle_window("3s")).await;
+    let cluster = Cluster::start(|up| up.idle_window(IDLE_WINDOW)).await;
     assert!(cluster.nodes().await.iter().all(|node| node.started == 0));
     let client = cluster.client().await;
 
@@ -68,7 +71,7 @@ async fn nodes_stay_while_they_hold_something_and_go_when_they_do_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pool_that_holds_little_is_gathered_on_the_fewest_nodes() {
     let change = |up: crate::cluster::Options| {
-        up.idle_window("3s")
+        up.idle_window(IDLE_WINDOW)
             .env("INFINICACHE_CONSOLIDATE_AFTER", "300ms")
     };
     let cluster = Cluster::start(change).await;
@@ -94,11 +97,16 @@ async fn a_pool_that_holds_little_is_gathered_on_the_fewest_nodes() {
     }
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
-    let used = metrics.total("infinicache_proxy_node_seconds_total");
-    let always_on = metrics.total("infinicache_proxy_node_always_on_seconds_total");
+    // The saving accumulates while the pool is small.
+    let (used, always_on) = until("a tenth of the node time is saved", async || {
+        let metrics = cluster.metrics().await;
+        let used = metrics.total("infinicache_proxy_node_seconds_total");
+        let always_on = metrics.total("infinicache_proxy_node_always_on_seconds_total");
+        (used < always_on * 0.9).then_some((used, always_on))
+    })
+    .await;
     let released = metrics.total("infinicache_proxy_members_scaled_down_total");
     println!("{used:.0} node-seconds of {always_on:.0} always on, {released} nodes released");
-    assert!(used < always_on * 0.9, "{used} of {always_on}");
     assert!(released >= 6.0);
 
     // It grows again when it has to.

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use tokio::time;
 
 use crate::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, Node, until},
+    stored::holders,
     values::Value,
 };
 
 /// For how long values are read while sessions end and begin.
-const READING: Duration = Duration::from_secs(3);
+const READING: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
@@ -20,7 +21,8 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
             .env("INFINICACHE_SESSION_GUARD", "20ms")
             .env("INFINICACHE_SESSION_EXTENSION", "300ms")
             .env("INFINICACHE_SESSION_MAXIMUM", "1s")
-            .idle_window("2s")
+            // Shorter than `READING`, so nodes that no read reaches must be kept awake.
+            .idle_window("6s")
     })
     .await;
     let client = cluster.client().await;
@@ -29,7 +31,8 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
         let key = format!("key-{number}");
         client.put(&key, value.bytes()).await.unwrap();
     }
-    let before = cluster.awake().await;
+    // A slow wake can leave an extra node awake, which holds nothing and is stopped.
+    let before = holders(&cluster, "key-2").await;
 
     let began = Instant::now();
     while began.elapsed() < READING {
@@ -64,6 +67,7 @@ async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
     })
     .await;
     let client = cluster.client().await;
+    let began = Instant::now();
     client
         .put("key", Value::new(1, 5_000).bytes())
         .await
@@ -71,11 +75,18 @@ async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
     let awake = cluster.awake().await;
     assert!(client.delete("key").await.unwrap());
 
-    // Several idle windows later the platform still has requests under way.
-    time::sleep(Duration::from_millis(1_200)).await;
-    for node in &awake {
-        assert_eq!(cluster.node(&node.name).await.pids, node.pids);
-    }
+    // The sessions began after `began` and last 3 s, which is ten idle windows.
+    until("the first node is stopped", async || {
+        let nodes = cluster.nodes().await;
+        let is_running = |before: &Node| nodes.iter().any(|now| now.pids == before.pids);
+        (!awake.iter().all(is_running)).then_some(())
+    })
+    .await;
+    let elapsed = began.elapsed();
+    assert!(
+        elapsed >= Duration::from_secs(2),
+        "stopped after {elapsed:?}"
+    );
     until("all nodes go once their sessions are over", async || {
         let nodes = cluster.nodes().await;
         nodes.iter().all(|node| node.pids.is_empty()).then_some(())

@@ -1,5 +1,7 @@
 //! A pool is too small for what it holds, for good or for a while.
 
+use std::net::SocketAddr;
+
 use redis::{AsyncCommands, SetExpiry, SetOptions};
 use tokio::{
     io::copy_bidirectional,
@@ -9,11 +11,21 @@ use tokio::{
 
 use crate::{
     cluster::{Cluster, Node, SECRET, until},
+    processes::ports,
     values::Value,
 };
 
+/// The usual lease of a proxy, which outlasts a stall of a busy machine.
+const LEASE: (&str, &str) = ("INFINICACHE_LEASE", "5s");
+
+/// Returns an address that no other process takes while nothing listens on it.
+fn reserved_address() -> SocketAddr {
+    let [port] = ports();
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
 /// Passes connections on until it is dropped.
-async fn detour(listener: TcpListener, to: std::net::SocketAddr) {
+async fn detour(listener: TcpListener, to: SocketAddr) {
     let mut passed = JoinSet::new();
     loop {
         let (mut from, _) = listener.accept().await.unwrap();
@@ -28,8 +40,8 @@ async fn detour(listener: TcpListener, to: std::net::SocketAddr) {
 async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code() {
     let cluster = Cluster::start(|up| up.nodes(6).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let way = listener.local_addr().unwrap();
+    let way = reserved_address();
+    let listener = TcpListener::bind(way).await.unwrap();
     let detour = tokio::spawn(detour(listener, activator));
     let url = |number| format!("node-{number}=http://{activator}/node-{number}");
     let mut urls: Vec<String> = (0..5).map(url).collect();
@@ -42,6 +54,7 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
         ("INFINICACHE_PREDECESSOR", "none"),
         ("INFINICACHE_NODE_LOST_AFTER", "3s"),
         ("INFINICACHE_REENCODE_AFTER", "3s"),
+        LEASE,
     ];
     let proxy = cluster.another_proxy(&env).await;
     let mut redis = proxy.redis().await;
@@ -64,7 +77,8 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
         let metrics = proxy.metrics().await;
         let reencoded = metrics.total("infinicache_proxy_reencoded_objects_total");
         let degraded = metrics.total("infinicache_proxy_objects_degraded");
-        (reencoded >= values.len() as f64 && degraded == 0.0).then_some(())
+        let backlog = metrics.total("infinicache_proxy_repair_backlog_bytes");
+        (reencoded >= values.len() as f64 && degraded == 0.0 && backlog == 0.0).then_some(())
     })
     .await;
     for (number, value) in values.iter().enumerate() {
@@ -76,17 +90,14 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
     }
     let metrics = proxy.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
-    assert_eq!(metrics.total("infinicache_proxy_repair_backlog_bytes"), 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later() {
     let cluster = Cluster::start(|up| up.nodes(3).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let way = listener.local_addr().unwrap();
-    // The third node cannot be woken yet.
-    drop(listener);
+    // Nothing listens there yet, so the third node cannot be woken.
+    let way = reserved_address();
     let urls = format!(
         "node-0=http://{activator}/node-0,node-1=http://{activator}/node-1,node-2=http://{way}/node-2"
     );
@@ -95,6 +106,7 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
         ("INFINICACHE_DATA", "1"),
         ("INFINICACHE_PARITY", "2"),
         ("INFINICACHE_PREDECESSOR", "none"),
+        LEASE,
     ];
     let proxy = cluster.another_proxy(&env).await;
     let mut redis = proxy.redis().await;
@@ -121,7 +133,11 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
     for name in ["node-0", "node-1"] {
         cluster.node(name).await.kill();
     }
-    let found: Vec<u8> = redis.get("key").await.unwrap();
-    value.assert_is(&found);
+    // A majority was killed, so the lease may lapse until those nodes are replaced.
+    let found = until("the proxy serves the read", async || {
+        redis.get::<_, Option<Vec<u8>>>("key").await.ok()
+    })
+    .await;
+    value.assert_is(&found.expect("the third node has a copy"));
     detour.abort();
 }

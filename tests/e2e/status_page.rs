@@ -9,6 +9,7 @@ use crate::{
     cluster::{Cluster, PATIENCE, until},
     outside,
     replicas::roles,
+    stored::holders,
     values::Value,
 };
 
@@ -66,7 +67,7 @@ async fn the_page_shows_what_has_happened_and_no_key() {
             .find(|it| it.bytes_in > 0)
     })
     .await;
-    cluster.awake().await[0].kill();
+    holders(&cluster, "secret-key").await[0].kill();
     until("the value is whole again", async || {
         Some(report().await).filter(|it| it.repaired_chunks > 0 && it.degraded_objects == 0)
     })

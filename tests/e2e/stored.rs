@@ -9,10 +9,22 @@ use infinicache_client::Client;
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 use tokio::task::JoinHandle;
 
-use crate::{cluster::Cluster, values::Value};
+use crate::{
+    cluster::{Cluster, Node},
+    values::Value,
+};
 
 /// From a replicated value to several stripes.
 pub(crate) const SIZES: [u64; 7] = [16, 5_000, 40_000, 200_000, 400_000, 1_310_721, 4_000_000];
+
+/// Returns the nodes that hold a chunk of `key`. On a busy machine, others may be awake too.
+pub(crate) async fn holders(cluster: &Cluster, key: &str) -> Vec<Node> {
+    let stat = cluster.proxies().await.stat(key).await.unwrap();
+    let names: Vec<String> = stat.chunks.into_iter().filter_map(|it| it.node).collect();
+    let mut nodes = cluster.nodes().await;
+    nodes.retain(|node| names.contains(&node.name));
+    nodes
+}
 
 /// Values, and both kinds of client to read them.
 #[derive(Clone)]

@@ -18,6 +18,23 @@ async fn until_recovered(cluster: &Cluster, stored: &Stored, lost: f64) {
     cluster.until_whole(stored.keys()).await;
 }
 
+/// Kills `nodes` as if at the same instant: no repair or read can use one after another has died.
+fn kill_together(nodes: &[Node]) {
+    nodes.iter().for_each(Node::freeze);
+    nodes.iter().for_each(Node::kill);
+}
+
+/// Asserts that `expected` objects are counted as lost. The counter lags behind their removal.
+async fn assert_lost(cluster: &Cluster, expected: usize) {
+    let lost = until("the lost objects are counted", async || {
+        let metrics = cluster.metrics().await;
+        let lost = metrics.total("infinicache_proxy_objects_lost_total") as usize;
+        (lost >= expected).then_some(lost)
+    })
+    .await;
+    assert_eq!(lost, expected);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_two_nodes_may_be_killed_and_then_any_two_others() {
     let cluster = Cluster::start(|up| up).await;
@@ -80,15 +97,13 @@ async fn of_three_nodes_killed_at_once_exactly_what_all_three_held_is_lost_and_c
         }
     }
 
-    victims.iter().for_each(Node::kill);
+    kill_together(&victims);
     // Whatever is read meanwhile is right or missing.
     stored.missing().await;
     cluster.until_woken_again(&victims).await;
     until_recovered(&cluster, &stored, 3.0).await;
     assert_eq!(stored.missing().await, doomed);
-    let metrics = cluster.metrics().await;
-    let lost = metrics.total("infinicache_proxy_objects_lost_total");
-    assert_eq!(lost, doomed.len() as f64);
+    assert_lost(&cluster, doomed.len()).await;
     assert!(!doomed.is_empty() && doomed.len() < stored.keys().count());
 }
 
@@ -97,14 +112,10 @@ async fn a_cache_of_which_every_node_was_killed_serves_again() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
     let mut stored = Stored::new(&cluster, 1).await;
     let nodes = cluster.awake().await;
-    nodes.iter().for_each(Node::kill);
+    kill_together(&nodes);
     cluster.until_woken_again(&nodes).await;
     until_recovered(&cluster, &stored, nodes.len() as f64).await;
     assert_eq!(stored.missing().await.len(), stored.keys().count());
-    let metrics = cluster.metrics().await;
-    assert_eq!(
-        metrics.total("infinicache_proxy_objects_lost_total"),
-        stored.keys().count() as f64
-    );
+    assert_lost(&cluster, stored.keys().count()).await;
     Stored::new(&cluster, 1).await.assert_all().await;
 }

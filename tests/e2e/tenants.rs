@@ -2,7 +2,7 @@
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
-use crate::cluster::{Cluster, dbsize};
+use crate::cluster::{Cluster, dbsize, until};
 
 const USERS: &str = "user default on nopass ~* &* +@all\n\
     user acme on >secret ~* &* +@all prefix=acme: quota=3mb\n";
@@ -36,8 +36,13 @@ async fn a_tenant_keeps_to_its_keys_and_its_quota_whichever_run_of_the_proxy_ser
         assert_eq!(dbsize(&mut acme).await, 3);
 
         cluster.restart_proxy().await;
-        let metrics = cluster.metrics().await;
-        assert_eq!(metrics.total("infinicache_proxy_tenant_bytes"), 3_000_000.0);
+        // Evicted values are deleted in the background. The new proxy may recover one, and then
+        // evicts it again.
+        until("the tenant is at its quota", async || {
+            let metrics = cluster.metrics().await;
+            (metrics.total("infinicache_proxy_tenant_bytes") == 3_000_000.0).then_some(())
+        })
+        .await;
         let mut operator = cluster.redis().await;
         assert_eq!(dbsize(&mut operator).await, 4);
         let others: String = operator.get("0").await.unwrap();

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 
 use crate::{
     cluster::{Cluster, until},
+    stored::holders,
     values::Value,
 };
 
@@ -62,7 +63,7 @@ async fn a_set_is_a_trace_with_its_wakes_and_its_commit_and_without_its_key() {
     assert!(format!("{:?}", set.attributes).contains("\"set\""));
     find(&|it| it.name == "wake" && it.trace_id == set.trace_id).await;
 
-    cluster.awake().await[0].kill();
+    holders(&cluster, "secret-key").await[0].kill();
     let repair = find(&|it| it.name == "repair").await;
     let write = |span: Span| span.attributes.into_iter().find(|it| it.key == "write");
     assert_eq!(write(repair).unwrap(), write(commit).unwrap());

@@ -85,8 +85,10 @@ impl<'a> Lane<'a> {
             }
             let mut piece = Vec::with_capacity(PIECE);
             let read = tokio::select! {
-                read = from.read_buf(&mut piece) => read,
+                // A new fault must apply to the bytes that were sent after it was set.
+                biased;
                 () = changed(&mut self.suffered.suffering) => continue,
+                read = from.read_buf(&mut piece) => read,
             };
             if fault == Fault::HalfOpen {
                 swallowed = true;

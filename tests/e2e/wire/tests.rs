@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::processes::DEADLINE;
+use crate::{cluster::until, processes::DEADLINE};
 
 /// So long that nothing comes any more if nothing has come.
 const A_WHILE: Duration = Duration::from_millis(100);
@@ -107,6 +107,10 @@ async fn a_half_open_connection_swallows_everything_and_is_reset_when_it_is_over
     wire.harm_all(Fault::HalfOpen);
     let swallowed = time::timeout(A_WHILE, echo(&mut a, b"ping"));
     assert!(swallowed.await.is_err(), "neither an answer nor an end");
+    until("the bytes are discarded", async || {
+        (wire.harmed() > 0).then_some(())
+    })
+    .await;
     wire.heal();
     assert!(echo(&mut a, b"ping").await.is_err());
     node(&wire, "a").await;
