@@ -1,19 +1,20 @@
-//! Which arguments are values that the front sends itself.
+//! Identifies the arguments that are values, which the front uploads to the nodes itself.
 
 use bytes::Bytes;
 
-/// What is known of the command that is being passed on.
+/// Parsing state of the command being forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Arguments {
     name: Vec<u8>,
-    /// How many have been seen.
+    /// Number of arguments seen so far.
     count: usize,
-    /// The last one, if it was short.
+    /// The last argument, unless it was large.
     last: Option<Bytes>,
 }
 
 impl Arguments {
-    /// These come next.
+    /// Records the next small arguments.
+    // RENAME saw record
     pub(crate) fn saw(&mut self, args: &[Bytes]) {
         if self.count == 0
             && let Some(name) = args.first()
@@ -26,14 +27,15 @@ impl Arguments {
         }
     }
 
-    /// A long one comes next.
+    /// Records that the next argument is large.
+    // RENAME saw_long record_large
     pub(crate) fn saw_long(&mut self) {
         self.count += 1;
         self.last = None;
     }
 
-    /// The key whose value the next argument is, if the command is one that takes values of any
-    /// length.
+    /// Returns the key if the next argument is its value and the command accepts values of any
+    /// size.
     pub(crate) fn key_of_next(&self) -> Option<&Bytes> {
         let is_value = match &self.name[..] {
             b"set" | b"setnx" | b"getset" => self.count == 2,
@@ -50,7 +52,7 @@ impl Arguments {
 mod tests {
     use super::*;
 
-    /// The key of what follows `line`.
+    /// Returns the key of the argument that would follow `line`.
     fn key_after(line: &'static str) -> Option<Bytes> {
         let mut arguments = Arguments::default();
         let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_told_from_keys_and_options() {
+    fn values_are_distinguished_from_keys_and_options() {
         for line in ["SET k", "getset k", "MSET a 1 k", "msetex 2 a 1 k"] {
             assert_eq!(key_after(line).unwrap(), "k", "{line}");
         }
@@ -77,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_behind_a_long_one_is_found() {
+    fn value_after_a_large_value_is_found() {
         let mut arguments = Arguments::default();
         arguments.saw(&["MSET".into(), "a".into()]);
         arguments.saw_long();

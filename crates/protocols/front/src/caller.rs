@@ -1,30 +1,30 @@
-//! Who has connected, as far as the connection tells.
+//! Addresses and identity of a connected client.
 
 use std::net::SocketAddr;
 
 use infinicache_host::watch;
 
-/// A client, or another front.
+/// A connected client, which may be another front.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Where it has connected from.
+    /// The client's remote address.
     pub(crate) peer: String,
-    /// Where it has reached this process.
+    /// The local address that the client connected to.
     pub(crate) local: SocketAddr,
-    /// For a TLS client: the TLS port of the leader, if that is known.
+    /// The leader's TLS port, if known. `None` for a plaintext client.
     pub(crate) leader_tls_port: Option<watch::Receiver<Option<u16>>>,
-    /// The user that its certificate names.
+    /// The user named by the client certificate.
     pub(crate) user: Option<String>,
 }
 
 impl Caller {
-    /// Where it reaches a proxy that this process reaches at `leader`.
+    /// Translates the address at which this process reaches the leader into one for the client.
     pub(crate) fn leader_at(&self, leader: &str) -> String {
         let Ok(mut leader) = leader.parse::<SocketAddr>() else {
             return leader.to_owned();
         };
         if leader.ip().is_loopback() {
-            // It is on this machine.
+            // The leader is on this machine, but the client may not be.
             leader.set_ip(self.local.ip());
         }
         if let Some(port) = &self.leader_tls_port {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_told_by_an_address_at_which_the_caller_reaches_it() {
+    fn leader_address_is_translated_for_the_caller() {
         let caller = |tls: Option<Option<u16>>| Caller {
             peer: "10.0.0.9:1".into(),
             local: ([10, 0, 0, 7], 6390).into(),

@@ -1,10 +1,10 @@
-//! From the client to the proxy.
+//! Forwards commands from a client to the leader.
 //!
-//! Commands are passed on as they come, those that come together in one write. A long value is sent
-//! to the nodes first, while earlier commands are run; what follows it waits, as it would anywhere.
+//! Commands are forwarded as they arrive, and pipelined commands share one write. A large value is
+//! first uploaded to the nodes, while the leader runs the earlier commands. Later commands wait.
 //!
-//! A proxy that is lost takes nothing from the client: what has not been sent goes to the next one.
-//! Only a long argument that was on its way to the proxy itself is gone, and its command is refused.
+//! If the leader is lost, unsent commands go to the next leader. The exception is a large argument
+//! that was being streamed to the leader itself: it is not buffered, so its command fails.
 
 use std::{
     future::{Future, pending},
@@ -39,47 +39,50 @@ use crate::{
     write::{UploadedValue, Uploader},
 };
 
-/// Commands are passed on once they are this many bytes, even if more have come.
+/// Buffered commands are flushed at this many bytes, even if more are ready to be read.
 const FLUSH_AT: usize = 64 << 10;
 
-/// How long a long value waits for the proxy to say that the client may send any: an `AUTH` before it
-/// may be on its way.
+/// How long a large value waits for the leader to confirm that the client is authenticated. An
+/// earlier `AUTH` may still be in flight.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Commands that only the proxy which leads can take: another front begins, or frames follow.
+/// Commands that are redirected to the leader, because they switch the connection to the front or
+/// link protocol.
 const FOR_LEADER: [&str; 3] = [front::COMMAND, FrontCommand::PEER, Verb::Link.name()];
 
-/// Others that a front gives itself, besides those that restore a session.
+/// Commands that only a front may send, in addition to [`FrontCommand::RESTORING`].
+// RENAME OWN FRONT_ONLY
 const OWN: [&str; 2] = [FrontCommand::AGAIN, front::REFUSE];
 
-/// Passes the commands of one client on.
+/// The client-to-leader half of a session.
 pub(crate) struct Commands<'a, R, W> {
     caller: &'a Caller,
     client: &'a mut Connection<R, W>,
     journal: &'a Mutex<Journal>,
     counters: &'a Counters,
-    /// Whether the client has said who it is, or need not.
+    /// True if the client has authenticated or does not need to.
+    // RENAME is_known is_authenticated
     is_known: watch::Receiver<bool>,
     uploader: Uploader<'a>,
-    /// What was sent has to outlast the proxy's taking it over.
+    /// Uploaded values, kept alive until the leader has taken them over.
     sent: SentValues,
-    /// Commands that were not sent yet, and how long each is.
+    /// Encoded commands that have not been sent yet. `lengths` has the length of each.
     requests: BytesMut,
     lengths: Vec<usize>,
-    /// Whether the client has nothing more to ask.
+    /// True after a protocol error: no more commands are read.
     is_over: bool,
 }
 
-/// Where commands go.
+/// The connection to the leader.
 pub(crate) struct Upstream<'a, P> {
     pub(crate) socket: &'a mut P,
     pub(crate) proxy: &'a Proxy,
-    /// The proxy sends no more.
+    /// Cancelled when the leader stops sending.
     pub(crate) lost: &'a CancellationToken,
 }
 
 impl<P: AsyncWrite + Unpin> Upstream<'_, P> {
-    /// Sends all bytes.
+    /// Writes all of `bytes`, unless the leader is lost first.
     async fn write(&mut self, bytes: &mut impl bytes::Buf) -> Result<(), Interruption> {
         tokio::select! {
             biased;
@@ -112,15 +115,16 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
     }
 
-    /// Sends what `resumes` the session, and passes on what comes until there is no more, or `stop`
-    /// completes between two commands; or until the proxy is lost.
+    /// Sends `resumes`, which restores the session, and then forwards commands. Returns when the
+    /// client closes, when `stop` completes between two commands, or when the leader is lost.
+    // RENAME pass forward
     pub(crate) async fn pass<P: AsyncWrite + Unpin>(
         &mut self,
         mut resumes: Bytes,
         mut to: Upstream<'_, P>,
         stop: impl Future,
     ) -> Result<(), SessionError> {
-        // Commands that are sent again may refer to these.
+        // Replayed commands may refer to these values, so keep them until this call returns.
         let _earlier = mem::take(&mut self.sent);
         let passing = async {
             to.write(&mut resumes).await?;
@@ -134,6 +138,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
     }
 
+    // RENAME pass_all forward_all
     async fn pass_all<P: AsyncWrite + Unpin>(
         &mut self,
         to: &mut Upstream<'_, P>,
@@ -161,7 +166,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(())
     }
 
-    /// What the client sends makes no sense, so it gets an error, and that is all; or its connection failed.
+    /// Queues a final error reply for a protocol error. Returns any other error unchanged.
+    // RENAME end handle_read_error
     fn end(&mut self, error: ClientError) -> Result<(), Interruption> {
         let ClientError::Protocol(reason) = error else {
             return Err(error.into());
@@ -171,11 +177,13 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(())
     }
 
-    /// Waits until the client asks for something, while there is no proxy; `false` if it has left.
+    /// Waits for the client's next command without consuming it. Used while there is no leader.
+    /// Returns `false` if the client has disconnected.
     ///
     /// # Cancellation
     ///
-    /// Safe.
+    /// Cancel safe.
+    // RENAME is_asked wait_for_command
     pub(crate) async fn is_asked(&mut self) -> Result<bool, SessionError> {
         if self.is_over {
             return Ok(!self.lengths.is_empty());
@@ -191,12 +199,14 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(true)
     }
 
-    /// Whether there are commands that no proxy was sent.
+    /// Returns whether there are commands that have not been sent to any leader.
+    // RENAME has_some has_unsent
     pub(crate) fn has_some(&mut self) -> bool {
         !self.lengths.is_empty() || self.client.is_ready()
     }
 
-    /// Throws these away; how many there were.
+    /// Discards the unsent commands and returns their number.
+    // RENAME give_up discard_unsent
     pub(crate) async fn give_up(&mut self) -> Result<usize, SessionError> {
         self.requests.clear();
         let mut count = mem::take(&mut self.lengths).len();
@@ -209,7 +219,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(count)
     }
 
-    /// Sends the commands that wait for that.
+    /// Records the buffered commands in the journal and sends them.
     async fn flush<P: AsyncWrite + Unpin>(
         &mut self,
         to: &mut Upstream<'_, P>,
@@ -218,7 +228,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             return Ok(());
         }
         if to.lost.is_cancelled() {
-            // They go to the next proxy, and are in no doubt.
+            // Keep them out of the journal, so that they are not in doubt at the next leader.
             return Err(Interruption::Lost);
         }
         let mut requests = self.requests.split().freeze();
@@ -228,6 +238,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         to.write(&mut requests).await
     }
 
+    // RENAME one forward_one
     async fn one<P: AsyncWrite + Unpin>(
         &mut self,
         command: Command,
@@ -250,9 +261,10 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             self.refuse(&format!("{} {leader}", front::REDIRECT));
             return Ok(());
         }
-        // The next proxy would take one that waits for `EXEC` for the word of this front.
+        // If one were queued in a transaction and replayed, the next leader would trust it as
+        // coming from this front.
         if is_any_of(&OWN) || is_any_of(&FrontCommand::RESTORING) {
-            self.refuse("ERR unknown command: it is one of fronts");
+            self.refuse("ERR unknown command: reserved for fronts");
             return Ok(());
         }
         let before = self.requests.len();
@@ -264,7 +276,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(())
     }
 
-    /// Passes on a command with long arguments. What was before has been sent.
+    /// Forwards a command that has large arguments. All earlier commands must have been flushed.
+    // RENAME long forward_large
     async fn long<P: AsyncWrite + Unpin>(
         &mut self,
         mut command: Command,
@@ -314,7 +327,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             .into_iter()
             .for_each(|value| value.leave(&mut self.sent));
         if is_begun {
-            // It may be whole by now.
+            // Part of the command was streamed and it is already in the journal, so send the rest.
             let mut rest = self.requests.split();
             return to.write(&mut rest).await;
         }
@@ -322,34 +335,36 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         Ok(())
     }
 
-    /// Refuses a long command, of which a part may have been sent.
+    /// Fails a large command. `is_begun` is true if the leader has received part of it.
+    // RENAME give_up_long abort_large
     async fn give_up_long(&mut self, refused: &str, is_begun: bool) -> Result<(), Interruption> {
-        // If it was the connection that failed, this says so.
+        // If the client's connection was the cause, this returns its error.
         self.client.discard_rest().await?;
         self.requests.clear();
         if is_begun {
             lock(self.journal).refuse_last(refused);
-            // The proxy waits for the rest in vain.
+            // The leader is waiting for the rest of the command, so this connection is unusable.
             return Err(Interruption::Lost);
         }
         self.refuse(refused);
         Ok(())
     }
 
-    /// Has the proxy answer with an error, in its turn.
+    /// Queues a command that makes the leader reply with an error, which keeps replies in order.
     fn refuse(&mut self, text: &str) {
         let before = self.requests.len();
         request::encode(&mut self.requests, &[front::REFUSE, text]);
         self.lengths.push(self.requests.len() - before);
     }
 
-    /// Whether the client may send values, as far as the proxy says in time.
+    /// Returns whether the leader confirms within [`AUTH_TIMEOUT`] that the client is
+    /// authenticated.
     async fn may_send(&mut self) -> bool {
         let known = self.is_known.wait_for(|is_known| *is_known);
         matches!(time::timeout(AUTH_TIMEOUT, known).await, Ok(Ok(_)))
     }
 
-    /// Sends a value to the nodes; or tells why not.
+    /// Uploads a value to the nodes. The error is the text of the reply for the client.
     async fn send<P>(
         &mut self,
         key: &Bytes,
@@ -361,7 +376,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         sent.map_err(|error| refusal_text(&error))
     }
 
-    /// Passes a long argument on as it comes.
+    /// Streams a large argument to the leader as it arrives.
     async fn stream<P: AsyncWrite + Unpin>(
         &mut self,
         length: u64,
@@ -386,12 +401,12 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     }
 }
 
-/// The journal of a session, between any two changes.
+/// Locks a session's journal.
 pub(crate) fn lock(journal: &Mutex<Journal>) -> MutexGuard<'_, Journal> {
     journal.lock()
 }
 
-/// A value as the client sends it.
+/// A [`Source`] that reads a value from the client's connection.
 struct Body<'a, R>(Value<'a, R>);
 
 impl<R: Input> Source for Body<'_, R> {

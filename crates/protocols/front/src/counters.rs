@@ -1,4 +1,4 @@
-//! What has happened to sessions whose proxy was lost.
+//! Failover metrics of a front.
 
 use infinicache_wire::Version;
 use parking_lot::{Mutex, MutexGuard};
@@ -8,61 +8,61 @@ use prometheus_client::{
 };
 use tracing::info;
 
-/// What all sessions of a front have in common.
+/// Failover metrics and the latest known commit, shared by all sessions of a front.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Sessions that went on at another proxy, or another run of it.
+    /// Sessions that resumed on another leader, or in a new term of the same proxy.
     pub moved: Counter,
-    /// Commands that were sent again.
+    /// Commands that were replayed after a failover.
     pub repeated: Counter,
     /// Commands whose outcome is unknown.
     pub in_doubt: Counter,
-    /// Commands that were refused because there was no proxy for too long.
+    /// Commands that were rejected because no leader was available in time.
     pub refused: Counter,
-    /// Sessions that wait for a proxy.
+    /// Sessions that are waiting for a leader.
     pub waiting: Gauge,
-    /// The latest commit that any proxy has told.
+    /// The latest commit that any leader has reported.
     committed: Mutex<Version>,
 }
 
-/// A session that waits for a proxy, until this is dropped.
+/// A guard that counts a session as waiting for a leader.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a>(&'a Counters);
 
 impl Counters {
-    /// Shows them among other metrics.
+    /// Registers the metrics in `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Sessions that went on at another proxy";
+        let help = "Sessions resumed on a new leader";
         registry.register("sessions_moved", help, self.moved.clone());
-        let help = "Sessions that wait for a proxy";
+        let help = "Sessions waiting for a leader";
         registry.register("sessions_waiting", help, self.waiting.clone());
-        let help = "Commands that were sent again to another proxy";
+        let help = "Commands replayed to a new leader";
         registry.register("commands_repeated", help, self.repeated.clone());
-        let help = "Commands whose outcome is unknown, as the proxy was lost before it answered";
+        let help = "Commands with an unknown outcome because the leader was lost before it replied";
         registry.register("commands_in_doubt", help, self.in_doubt.clone());
-        let help = "Commands that were refused because no proxy led for too long";
+        let help = "Commands rejected because no leader was available in time";
         registry.register("commands_refused", help, self.refused.clone());
     }
 
-    /// A proxy has told of this commit.
+    /// Records a commit that a leader has reported.
+    // RENAME reached record_commit
     pub(crate) fn reached(&self, committed: Version) {
         let mut latest = self.latest();
         *latest = committed.max(*latest);
     }
 
-    /// A commit that was the last one a moment ago: what is sent now comes after it.
+    /// Returns the latest known commit. Any command sent from now on commits after it.
     pub(crate) fn committed(&self) -> Version {
         *self.latest()
     }
 
-    /// A session begins to wait for another proxy.
+    /// Counts a session as waiting for a leader until the guard is dropped.
     pub(crate) fn wait(&self) -> Waiting<'_> {
         self.waiting.inc();
         Waiting(self)
     }
 
     fn latest(&self) -> MutexGuard<'_, Version> {
-        // It is replaced as a whole.
         self.committed.lock()
     }
 }
@@ -76,7 +76,7 @@ impl Drop for Waiting<'_> {
                 repeated = counters.repeated.get(),
                 in_doubt = counters.in_doubt.get(),
                 refused = counters.refused.get(),
-                "no session waits for a proxy any more"
+                "no sessions are waiting for a leader"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Why a client's session ends before the client or the proxy wants it to.
+//! Errors that end a client's session.
 
 use std::io;
 
@@ -6,35 +6,36 @@ use infinicache_wire::front::NoMark;
 
 use crate::journal::TooManyAnswers;
 
-/// Why a session cannot go on.
+/// An error that ends a session.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// What there is to say of the client.
+    /// The connection to the client failed.
     #[error("client: {0}")]
     Client(#[from] infinicache_connection::Error),
-    /// The value of a reply could not be read to its end.
+    /// Reading a value from the nodes failed partway through a reply.
     #[error("nodes: {0}")]
     Nodes(#[from] io::Error),
-    /// The proxy says what makes no sense.
-    #[error("the proxy refers to a value in a way that cannot be read: {0}")]
+    /// The leader sent a malformed value reference.
+    #[error("invalid value reference from the leader: {0}")]
     Reference(#[from] serde_json::Error),
-    /// The proxy says what makes no sense.
-    #[error("the proxy says what is no mark")]
+    /// The leader sent a malformed mark.
+    #[error("invalid mark from the leader")]
     Mark(#[from] NoMark),
-    /// The proxy says what makes no sense.
+    /// The leader acknowledged more commands than were sent.
     #[error(transparent)]
     Answers(#[from] TooManyAnswers),
-    /// The proxy was lost, and the session cannot be restored at another.
-    #[error("the proxy was lost, and {0}")]
+    /// The leader was lost, and the session cannot be resumed on another one.
+    #[error("the leader was lost, and {0}")]
+    // RENAME Bound NotResumable
     Bound(&'static str),
 }
 
-/// Why the commands of a client are not passed on.
+/// The reason why forwarding a client's commands stopped.
 #[derive(Debug)]
 pub(crate) enum Interruption {
-    /// The proxy is lost.
+    /// The connection to the leader was lost.
     Lost,
-    /// The connection to the client cannot go on.
+    /// The connection to the client failed.
     Client(infinicache_connection::Error),
 }
 

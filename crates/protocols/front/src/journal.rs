@@ -1,13 +1,14 @@
-//! What a session needs to go on at another proxy: the commands that restore it, those that wait for
-//! `EXEC`, and those that were not answered.
+//! Records the state needed to resume a session on another leader: the commands that restore its
+//! settings, the commands queued for `EXEC`, and the unanswered commands.
 //!
 //! ```text
 //! [ MULTI | SET a 1 | SET b 2 | GET c ]
 //!   `---- waiting ----'  `- not answered -'
 //! ```
 //!
-//! A command is kept as it was sent, with the last commit before that: by this the next proxy tells
-//! whether it was run. Those for which there is no memory are not kept, and their outcome is unknown.
+//! Each command is stored as it was sent, with the last commit known at that time. The next leader
+//! uses that commit to decide whether the command has already run. A command for which there is no
+//! memory is not stored, so its outcome is unknown after a failover.
 
 use std::collections::VecDeque;
 
@@ -19,52 +20,55 @@ use infinicache_wire::{
     front::{self, FrontCommand},
 };
 
-/// Bytes of commands that are kept for a session in any case; more, while the process has memory to spare.
+/// Bytes of commands that each session can always store. More needs spare memory from the budget.
+// RENAME MOST GUARANTEED_BYTES
 const MOST: usize = 64 << 10;
 
-/// What a command takes besides its bytes.
+/// Bookkeeping bytes charged for each stored command.
 const OVERHEAD: usize = 64;
 
-/// The reply to a command that was not kept.
+/// The reply to a command that a lost leader may have run and that cannot be replayed.
 pub(crate) const IN_DOUBT: &str =
     "INDOUBT the proxy was lost before it answered: the command may have been done, or not";
 
-/// The reply to one that was not kept, and has not been run.
+/// The reply to a command that has not run and cannot be replayed.
 pub(crate) const NOT_RUN: &str =
-    "TRYAGAIN the proxy was lost while it received the command, which has not been run";
+    "TRYAGAIN the leader was lost while receiving the command; it was not executed";
 
 /// A command that was sent.
 #[derive(Debug)]
 struct Sent {
-    /// As it was sent, if it is kept.
+    /// The encoded command, or `None` if it was not stored.
     request: Option<Bytes>,
-    /// The last commit before.
+    /// The last commit known when the command was sent.
     since: Version,
-    /// Whether a proxy was lost that may have run it.
+    /// True if a lost leader may have run the command.
     is_in_doubt: bool,
 }
 
-/// What a session needs to go on.
+/// The state needed to resume a session on another leader.
 #[derive(Debug)]
 pub(crate) struct Journal {
-    /// The commands that restore it, if it can be.
+    /// The commands that restore the session, or `None` if it cannot be restored.
     session: Option<Bytes>,
-    /// Whether the client wants no replies.
+    /// True if the client has turned replies off.
     pub(crate) is_silent: bool,
-    /// Whether the client has said who it is, or need not. Until then a proxy takes few words.
+    /// True if the client has authenticated or does not need to. Until then, the leader accepts
+    /// only commands with few arguments.
+    // RENAME is_known is_authenticated
     pub(crate) is_known: bool,
     commands: VecDeque<Sent>,
-    /// So many of them were answered, and wait for `EXEC`.
+    /// Number of commands at the front of `commands` that were answered and are queued for `EXEC`.
     waiting: usize,
-    /// What the commands take that are kept.
+    /// Bytes charged for the stored commands.
     bytes: usize,
-    /// How many commands were answered in all.
+    /// Total number of answered commands.
     answered: usize,
 }
 
-/// A proxy has answered more than it was asked.
+/// The error when a leader acknowledges more commands than were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("more answers than commands")]
+#[error("received more replies than commands were sent")]
 pub struct TooManyAnswers;
 
 impl Default for Journal {
@@ -82,7 +86,7 @@ impl Default for Journal {
 }
 
 impl Journal {
-    /// That of a client whose certificate names a user, if it does.
+    /// Creates the journal of a new session. `user` is the user named by the client certificate.
     pub(crate) fn begin(user: Option<&str>) -> Self {
         let mut session = BytesMut::new();
         if let Some(user) = user {
@@ -95,7 +99,7 @@ impl Journal {
         }
     }
 
-    /// Commands of these lengths are about to be sent.
+    /// Records commands that are about to be sent. `lengths` splits `requests` into commands.
     pub(crate) fn send(
         &mut self,
         requests: &Bytes,
@@ -116,12 +120,13 @@ impl Journal {
         }
     }
 
-    /// A command is about to be sent that is not kept.
+    /// Records a streamed command, which is too large to store.
+    // RENAME send_long send_large
     pub(crate) fn send_long(&mut self, since: Version) {
         self.push(None, since);
     }
 
-    /// Not all of that command was sent: in its turn the client gets this error.
+    /// Replaces the last command, which was only partly sent, with the reply `error`.
     pub(crate) fn refuse_last(&mut self, error: &str) {
         if let Some(last) = self.commands.back_mut() {
             let mut refusal = BytesMut::new();
@@ -140,12 +145,12 @@ impl Journal {
         });
     }
 
-    /// The proxy has answered so many more; so many of those that it has answered last wait for
-    /// `EXEC`.
+    /// Records that `commands` more commands were answered, and that the last `waiting` of all
+    /// answered commands are queued for `EXEC`.
     ///
     /// # Errors
     ///
-    /// If there are not so many.
+    /// Fails if either count exceeds the commands in the journal.
     pub(crate) fn answered(
         &mut self,
         commands: usize,
@@ -164,19 +169,21 @@ impl Journal {
         Ok(())
     }
 
-    /// These commands restore the session from now on, if any do.
+    /// Sets the commands that restore the session. `None` means that it cannot be restored.
+    // RENAME describe set_session
     pub(crate) fn describe(&mut self, session: Option<Bytes>) {
-        // A copy of its own, so that it does not hold the buffer that it came in.
+        // Copy, so that the whole receive buffer is not kept alive.
         self.session = session.map(|session| Bytes::copy_from_slice(&session));
     }
 
-    /// Whether the session can be restored elsewhere.
+    /// Returns whether the session can be restored on another leader.
     pub(crate) fn is_movable(&self) -> bool {
         self.session.is_some()
     }
 
-    /// Returns whether the session needs no proxy until its next command: it waits for no reply or
-    /// message, and has only settings that can be restored later. For users that takes the pool's secret.
+    /// Returns whether the session needs no leader until its next command: it awaits no reply or
+    /// message, and has only settings that can be restored later. Restoring a user requires the
+    /// pool secret.
     pub(crate) fn is_dormant(&self, has_secret: bool) -> bool {
         let Some(mut rest) = self.session.as_deref().filter(|_| self.commands.is_empty()) else {
             return false;
@@ -196,7 +203,7 @@ impl Journal {
         rest.is_empty()
     }
 
-    /// Returns whether the client would lose nothing by reconnecting, besides its handshake.
+    /// Returns whether the client would lose only its handshake by reconnecting.
     pub(crate) fn is_stateless(&self) -> bool {
         let mut rest = self.session.as_deref().unwrap_or_default();
         while let Ok(Some((words, length))) = request::peek(rest) {
@@ -208,27 +215,28 @@ impl Journal {
         self.is_dormant(true)
     }
 
-    /// Returns a number that changes with each answer, and with the first command after it.
+    /// Returns a number that changes with each reply, and with the first command after it.
     pub(crate) fn progress(&self) -> u64 {
         (self.answered as u64).wrapping_mul(2) ^ u64::from(self.unanswered() > 0)
     }
 
-    /// How many commands were not answered.
+    /// Returns the number of unanswered commands.
     pub(crate) fn unanswered(&self) -> usize {
         self.commands.len() - self.waiting
     }
 
-    /// The number of the first command that was not answered, if there is one.
+    /// Returns the sequence number of the first unanswered command, if any.
     pub(crate) fn awaited(&self) -> Option<usize> {
         (self.unanswered() > 0).then_some(self.answered)
     }
 
-    /// Whether commands wait for `EXEC`.
+    /// Returns whether commands are queued for `EXEC`.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.waiting > 0
     }
 
-    /// The proxy is lost: it may have run what it did not answer.
+    /// Marks all unanswered commands as in doubt, because the lost leader may have run them.
+    // RENAME lose mark_in_doubt
     pub(crate) fn lose(&mut self) {
         let waiting = self.waiting;
         for sent in self.commands.range_mut(waiting..) {
@@ -236,7 +244,8 @@ impl Journal {
         }
     }
 
-    /// Nothing is left to be answered; how many of the commands a proxy may have run.
+    /// Discards the unanswered commands and returns how many of them were in doubt.
+    // RENAME give_up discard_unanswered
     pub(crate) fn give_up(&mut self) -> usize {
         let (waiting, in_doubt) = (self.waiting, self.in_doubt().count());
         for sent in self.commands.drain(waiting..) {
@@ -245,15 +254,15 @@ impl Journal {
         in_doubt
     }
 
-    /// What restores the session, and sends again what was not answered. What no proxy has begun is
-    /// sent as if for the first time, after the commit `now`.
+    /// Returns the bytes that restore the session and replay the unanswered commands. Commands that
+    /// no leader has started are sent as new commands, following the commit `now`.
     pub(crate) fn resume(&mut self, now: Version) -> Bytes {
         let mut all = BytesMut::from(self.session.as_deref().unwrap_or_default());
-        // Before a transaction: the proxy counts all that follows `MULTI` among its commands.
+        // Announce before `MULTI`: the leader counts everything after it as part of the transaction.
         self.announce(&mut all);
         let waiting = self.waiting;
         for sent in self.commands.range(..waiting) {
-            // One that is refused has `EXEC` refused too.
+            // A command that was not stored becomes an error, which also makes `EXEC` fail.
             append(&mut all, sent);
         }
         request::encode(&mut all, &FrontCommand::Begin.encode());
@@ -268,7 +277,8 @@ impl Journal {
         all.freeze()
     }
 
-    /// Announces the commands in doubt that follow another: that one must not see what they did.
+    /// Announces each in-doubt command that follows another one, so that the earlier command does
+    /// not observe its effects when replayed.
     fn announce(&self, all: &mut BytesMut) {
         let mut position = 0;
         for sent in self.in_doubt() {
@@ -281,14 +291,15 @@ impl Journal {
         }
     }
 
-    /// The commands that a lost proxy may have run. They come before the others without an answer.
+    /// Returns the commands that a lost leader may have run. They precede all other unanswered
+    /// commands.
     fn in_doubt(&self) -> impl Iterator<Item = &Sent> {
         let unanswered = self.commands.range(self.waiting..);
         unanswered.take_while(|sent| sent.is_in_doubt)
     }
 }
 
-/// The words of a request; `None` if it refers to a value.
+/// Splits a request into its arguments. Returns `None` if it contains a value reference.
 fn words(request: &Bytes) -> Option<Vec<Bytes>> {
     let (mut at, mut words) = (0, Vec::new());
     while at < request.len() {
@@ -303,7 +314,7 @@ fn words(request: &Bytes) -> Option<Vec<Bytes>> {
     Some(words)
 }
 
-/// Appends a command, or the error that stands for one that was not kept.
+/// Appends a command, or an error reply in its place if it was not stored.
 fn append(all: &mut BytesMut, sent: &Sent) {
     match &sent.request {
         Some(request) => all.extend_from_slice(request),
@@ -325,7 +336,7 @@ mod tests {
         Version { epoch, counter }
     }
 
-    /// A journal of inline commands that were sent one after the other.
+    /// Returns a journal in which the inline `commands` were sent in order.
     fn journal(commands: &[&str]) -> Journal {
         let mut journal = Journal::default();
         for (number, command) in (1..).zip(commands) {
@@ -335,7 +346,7 @@ mod tests {
         journal
     }
 
-    /// What is sent to the next proxy, a word each.
+    /// Returns the arguments sent to the next leader, separated by spaces.
     fn resumed(journal: &mut Journal) -> String {
         let all = journal.resume(at(9));
         let text = String::from_utf8(all.to_vec()).unwrap();
@@ -346,16 +357,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_answered_is_sent_again_with_the_last_commit_before() {
+    fn unanswered_commands_are_replayed_with_their_commit() {
         let mut journal = journal(&["a", "b", "c"]);
         journal.answered(1, 0).unwrap();
         assert_eq!(journal.unanswered(), 2);
-        assert_eq!(resumed(&mut journal), "IC.BEGIN b c", "it was not begun");
+        assert_eq!(
+            resumed(&mut journal),
+            "IC.BEGIN b c",
+            "no leader has started them"
+        );
         journal.lose();
         journal.send(&"d\r\n".into(), &[3], at(4), &Budget::new(0));
         let again = "IC.AHEAD 1 IC.BEGIN IC.AGAIN 1-9 b IC.AGAIN 1-9 c d";
         assert_eq!(resumed(&mut journal), again);
-        // Another proxy that has not begun it changes nothing.
+        // Losing another leader before it starts the commands changes nothing.
         assert_eq!(resumed(&mut journal), again);
         journal.answered(3, 0).unwrap();
         assert_eq!(resumed(&mut journal), "IC.BEGIN");
@@ -363,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_exec_is_sent_before_the_session_goes_on() {
+    fn queued_commands_are_replayed_before_begin() {
         let mut journal = journal(&["get", "multi", "set", "set2"]);
         journal.describe(Some("select\r\n".into()));
         journal.answered(3, 2).unwrap();
@@ -379,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_not_kept() {
+    fn oversized_commands_are_not_stored() {
         let mut journal = journal(&["a"]);
         let long = Bytes::from(vec![b'x'; MOST]);
         journal.send(&long, &[long.len()], at(2), &Budget::new(0));
@@ -396,14 +411,14 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_refers_to_a_value_is_announced_without_its_words() {
+    fn request_with_a_reference_has_no_words() {
         let of = |request: &'static str| words(&request.into());
         assert_eq!(of("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n").unwrap(), ["GET", "k"]);
         assert_eq!(of("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n@9 1-1\r\n\r\n"), None);
     }
 
     #[test]
-    fn commands_are_announced_before_the_transaction_that_they_are_of() {
+    fn commands_are_announced_before_their_multi() {
         let mut journal = journal(&["multi", "a", "b"]);
         journal.answered(1, 1).unwrap();
         journal.lose();
@@ -411,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_lost_proxy_was_sent_is_given_up_in_doubt() {
+    fn only_commands_sent_to_a_lost_leader_are_in_doubt() {
         let mut journal = journal(&["a", "b"]);
         journal.lose();
         journal.send(&"c\r\n".into(), &[3], at(4), &Budget::new(0));
@@ -419,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn more_answers_than_commands_are_an_error() {
+    fn excess_replies_are_an_error() {
         let mut journal = journal(&["a"]);
         assert_eq!(journal.answered(2, 0), Err(TooManyAnswers));
         assert_eq!(journal.answered(1, 2), Err(TooManyAnswers));
@@ -427,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_pipeline_is_kept_in_spare_memory_until_it_is_answered() {
+    fn long_pipeline_uses_spare_memory_until_answered() {
         let (mut journal, budget) = (Journal::default(), Budget::new(100 * MOST));
         let long = Bytes::from(vec![b'x'; 3 * MOST]);
         journal.send(&long, &[MOST; 3], at(1), &budget);

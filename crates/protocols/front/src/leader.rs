@@ -1,4 +1,4 @@
-//! Which proxy leads, as far as is known, and the way to it.
+//! Tracks the current leader and connects to it.
 
 use std::{
     sync::Arc,
@@ -14,29 +14,31 @@ use tracing::debug;
 
 use crate::search::Search;
 
-/// Between attempts to reach a proxy.
+/// Backoff between attempts to connect to the leader.
 pub(crate) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
-/// How long a proxy that leads no more may take to end its sessions in order. One that has resigned
-/// has sent its last word by then.
+/// Time that a previous leader gets to end its sessions cleanly. A leader that resigned has sent
+/// its last replies by then.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The proxy that leads, or none while that is not known. A replica changes it by the other end.
+/// A handle to the current leader, which may be unknown. A replica updates it through a watch
+/// channel.
 #[derive(Clone, Debug)]
 pub struct LeadingProxy {
     leads: watch::Receiver<Option<Proxy>>,
-    /// For a front that hears no replica.
+    /// Leader discovery for a standalone front, which has no replica to update it.
     search: Option<Arc<Search>>,
 }
 
-/// Whether the proxy that has a session leads.
+/// The status of the leader that serves a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderStatus {
     Leads,
-    /// Another run does.
+    /// A different leader has taken over.
+    // RENAME Succeeded Replaced
     Succeeded,
-    /// The front reaches none that does.
+    /// The front cannot reach any leader.
     Unknown,
 }
 
@@ -50,7 +52,8 @@ impl From<watch::Receiver<Option<Proxy>>> for LeadingProxy {
 }
 
 impl LeadingProxy {
-    /// The one that leads the pool of the proxy at `first`, which may lead or not.
+    /// Creates a handle that discovers the leader through `first`, which can be any proxy of the
+    /// pool. `reach` creates the client for an address.
     pub fn search(
         first: Address,
         reach: impl Fn(Address) -> Proxy + Send + Sync + 'static,
@@ -67,17 +70,17 @@ impl LeadingProxy {
         self.search.is_some()
     }
 
-    /// A connection to speak for a client that has connected from `peer`, to the proxy that leads,
-    /// once there is one that can be reached.
+    /// Opens a connection to the leader on behalf of the client at `peer`. Retries until a leader
+    /// is reachable.
     ///
     /// # Errors
     ///
-    /// What the proxy refuses the client for.
+    /// Fails if the leader rejects the client.
     pub(crate) async fn join(mut self, peer: &str) -> Result<(Proxy, Spoken), Error> {
         let (mut failures, mut next) = (0, None);
         loop {
             let Ok(Some(known)) = self.leads.wait_for(Option::is_some).await else {
-                // It will never be known.
+                // The sender was dropped, so no leader will ever be known.
                 return std::future::pending().await;
             };
             let proxy = next.take().unwrap_or_else(|| known.clone());
@@ -90,12 +93,12 @@ impl LeadingProxy {
                     return Ok((proxy, spoken));
                 }
                 Err(why @ (Error::Unreachable(_) | Error::Connection { .. })) => {
-                    debug!(proxy = proxy.address(), %why, "no proxy yet");
+                    debug!(proxy = proxy.address(), %why, "leader is unreachable; retrying");
                     next = search.map(Search::any);
                 }
                 Err(refused) => {
                     let leader = redirection(&refused).ok_or(refused)?;
-                    debug!(proxy = proxy.address(), %leader, "another proxy leads");
+                    debug!(proxy = proxy.address(), %leader, "redirected to the leader");
                     next = search.map(|search| search.named(leader));
                 }
             }
@@ -109,7 +112,7 @@ impl LeadingProxy {
         }
     }
 
-    /// The answer of a proxy, unless another leads before it comes.
+    /// Awaits a request to `proxy`. Fails if another proxy becomes the leader first.
     pub(crate) async fn ask<T>(
         &self,
         proxy: &Proxy,
@@ -118,12 +121,12 @@ impl LeadingProxy {
         tokio::select! {
             biased;
             answer = asking => answer,
-            () = self.clone().until_other(proxy) => Err(Error::Unreachable("another proxy leads".into())),
+            () = self.clone().until_other(proxy) => Err(Error::Unreachable("the leader changed".into())),
         }
     }
 
-    /// What has become of the run at `proxy` that has left a command unanswered `since` then. One that
-    /// froze closes no connection, so a front that hears no replica asks the pool.
+    /// Returns the status of the leader term `run` at `proxy`, which has not replied since `since`.
+    /// A frozen leader does not close its connections, so a standalone front probes the pool.
     pub(crate) async fn status(
         &self,
         proxy: &Proxy,
@@ -142,7 +145,8 @@ impl LeadingProxy {
         }
     }
 
-    /// Completes once another proxy has led for a moment.
+    /// Completes [`DRAIN_TIMEOUT`] after a proxy other than `than` becomes the leader.
+    // RENAME until_other until_replaced
     pub(crate) async fn until_other(mut self, than: &Proxy) {
         let is_other = |leads: &Option<Proxy>| {
             let leads = leads.as_ref().map(Proxy::address);

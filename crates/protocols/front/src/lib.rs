@@ -1,24 +1,24 @@
-//! A front: serves Redis clients for a proxy that is elsewhere.
+//! The front, which serves Redis clients on behalf of a leader in another process.
 //!
-//! For each client there is a connection to the proxy, over which its commands go as they come, and
-//! the replies come back. So each command is implemented once, and does the same through a front.
-//! Only long values take another way: the front codes and places them itself, exchanges their units
-//! with the nodes, and [refers](infinicache_wire::front) to them.
+//! Each client gets its own connection to the leader, which carries its commands and replies. So
+//! every command is implemented once and behaves the same through a front. Only large values bypass
+//! the leader: the front encodes them, transfers their units directly to and from the nodes, and
+//! exchanges [references](infinicache_wire::front) to them with the leader.
 //!
 //! ```text
 //! client ── SET key <1 GiB> ──▶ front ── SET key @write ──▶ proxy
 //!                                 └────── units ──▶ nodes
 //! ```
 //!
-//! In reading order:
+//! Modules, in reading order:
 //!
-//! - `server`: accepts clients; `caller`: who they are; `options`: how they are served;
-//! - `session`: joins one to the proxy; `leader`: which that is; `search`: how a front finds it;
-//!   `watchdog`: when a session gives it up;
-//! - `commands`: from the client to the proxy; `argument`: which arguments are values; `write`:
-//!   their way to the nodes;
-//! - `replies`: from the proxy to the client; `scanner`: finds references and marks among them;
-//! - `journal`: what a session needs to go on at another proxy; `counters`: how often that happened.
+//! - `server` accepts clients, `caller` identifies them, and `options` configures the front.
+//! - `session` connects a client to the leader. `leader` tracks the leader, `search` discovers it,
+//!   and `watchdog` detects an unresponsive one.
+//! - `commands` forwards commands. `argument` identifies the values among their arguments, and
+//!   `write` uploads those to the nodes.
+//! - `replies` forwards replies. `scanner` finds the references and marks among them.
+//! - `journal` records the state needed for a failover, and `counters` has the failover metrics.
 #![forbid(unsafe_code)]
 
 mod argument;

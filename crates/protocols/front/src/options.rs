@@ -1,4 +1,4 @@
-//! How clients are served.
+//! Configuration of a front.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,28 +7,28 @@ use infinicache_host::watch;
 
 use crate::counters::Counters;
 
-/// How clients are served.
+/// Configuration of a front.
 #[derive(Clone, Debug)]
 pub struct FrontOptions {
-    /// How many may be connected at once.
+    /// Maximum number of concurrent client connections.
     pub max_connections: usize,
-    /// How long they may be silent.
+    /// Timeouts for stalled and idle clients.
     pub timeouts: Timeouts,
-    /// How long the nodes may take to give any of a value.
+    /// Timeout for reading the next part of a value from the nodes.
     pub deadline: Duration,
     /// How long open connections may take to finish once shutdown begins.
     pub drain_timeout: Duration,
-    /// How long a client waits for a proxy that serves it.
+    /// How long a command waits for a leader before it fails.
     pub failover_wait: Duration,
-    /// Whether it knows the pool's secret, so that it can restore the sessions of all users.
+    /// True if the front has the pool secret, which lets it restore the session of any user.
     pub has_secret: bool,
-    /// Whether clients are accepted. While they are not, those that are connected are served on, and
-    /// others may be accepted from the same socket by who else listens there.
+    /// True while the front accepts new clients. When false, connected clients are still served,
+    /// and another server may accept from the same socket.
     pub accepts: watch::Receiver<bool>,
     /// The TLS port of the leader, to which TLS clients are redirected. If it is unknown, they are
     /// redirected to the port on which they connected.
     pub leader_tls_port: watch::Receiver<Option<u16>>,
-    /// What has happened to sessions whose proxy was lost.
+    /// Failover metrics.
     pub counters: Arc<Counters>,
     /// Counts the clients, and closes idle connections on request.
     pub shedder: Shedder,

@@ -1,8 +1,7 @@
-//! From the proxy to the client.
+//! Forwards replies from the leader to a client.
 //!
-//! What a proxy sends is held until it says that its commands have been answered: so a client is
-//! never left with a part of a reply that another proxy would repeat. A reply that is long is passed
-//! on as it comes.
+//! Replies are buffered until the leader marks their commands as answered, so that a client never
+//! receives part of a reply that the next leader would repeat. Large replies are streamed instead.
 
 use std::{io, mem, time::Duration};
 
@@ -28,38 +27,41 @@ use crate::{
     scanner::{Piece, Scanner},
 };
 
-/// How many bytes are received at once.
+/// Bytes of buffer space reserved for each read.
 const RECEIVE: usize = 64 << 10;
 
-/// Bytes of a reply that are held until it is whole.
+/// Maximum bytes of unmarked replies to buffer before streaming them.
 const HOLD: usize = 256 << 10;
 
-/// How a proxy has ended a session, or left it.
+/// The way in which a connection to the leader ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// The client has nothing more to expect.
+    /// The session is finished, and the client expects no more replies.
     Over,
-    /// What was not answered was not begun.
+    /// The leader left cleanly. It did not start any unanswered command.
     Away,
-    /// The front does not know what has become of that.
+    /// The connection was lost. The outcome of unanswered commands is unknown.
     Lost,
 }
 
-/// Passes replies on to one client.
+/// The leader-to-client half of a session.
 pub(crate) struct Replies<'a, W> {
     pub(crate) client: Writer<W>,
     pub(crate) journal: &'a Mutex<Journal>,
     pub(crate) counters: &'a Counters,
+    // RENAME is_known is_authenticated
     pub(crate) is_known: watch::Sender<bool>,
-    /// How long the nodes may take to give any of a value.
+    /// Timeout for reading the next part of a value from the nodes.
     pub(crate) deadline: Duration,
-    /// Whether the client has received a part of what is not whole yet.
+    /// True if the client has received part of an incomplete reply.
+    // RENAME is_cut is_mid_reply
     pub(crate) is_cut: bool,
 }
 
 impl<W: Output> Replies<'_, W> {
-    /// Passes on what has been `received`, and what comes until the proxy sends no more, or is
-    /// given up.
+    /// Forwards the replies in `received` and then those from `upstream`, until the leader ends the
+    /// session, the connection closes or `given_up` is cancelled.
+    // RENAME pass forward
     pub(crate) async fn pass<R: AsyncRead + Unpin>(
         &mut self,
         proxy: &Proxy,
@@ -122,14 +124,15 @@ impl<W: Output> Replies<'_, W> {
                 read = upstream.read_buf(&mut received) => read,
                 () = given_up.cancelled() => return Ok(Ended::Lost),
             };
-            // A proxy that is lost may reset the connection.
+            // A lost leader may reset the connection, so treat an error like end of stream.
             if !matches!(read, Ok(1..)) {
                 return Ok(Ended::Lost);
             }
         }
     }
 
-    /// Gives the client what was held.
+    /// Moves the buffered replies to `outbox`, replacing each reference with its value.
+    // RENAME give release
     async fn give(
         &mut self,
         proxy: &Proxy,
@@ -146,7 +149,7 @@ impl<W: Output> Replies<'_, W> {
         Ok(())
     }
 
-    /// Replies with errors in the place of a proxy.
+    /// Sends `error` to the client `times` times, without involving the leader.
     pub(crate) async fn refuse(&mut self, error: &str, times: usize) -> Result<(), SessionError> {
         let mut outbox = Outbox::default();
         for _ in 0..times {
@@ -156,7 +159,7 @@ impl<W: Output> Replies<'_, W> {
         Ok(())
     }
 
-    /// Replies with the value that a reference stands for.
+    /// Reads a referenced value from the nodes and streams it to the client.
     async fn value(
         &mut self,
         proxy: &Proxy,
@@ -189,7 +192,7 @@ impl<W: Output> Replies<'_, W> {
             if left == 0 {
                 break;
             }
-            // While one stripe is sent the next is fetched.
+            // Fetch the next stripe while this one is being sent.
             let (sent, fetched) =
                 tokio::join!(self.client.send(outbox), next(reader, self.deadline));
             sent?;
@@ -203,16 +206,17 @@ impl<W: Output> Replies<'_, W> {
     }
 }
 
-/// The next parts of a value; none at its end.
+/// Returns the next parts of a value, or an empty vector at its end.
 async fn next(reader: &mut Reader<Proxy>, deadline: Duration) -> Result<Vec<Bytes>, PoolError> {
     let coming = time::timeout(deadline, reader.next()).await;
     match coming {
         Ok(Ok(parts)) => Ok(parts.unwrap_or_default()),
-        // They may have moved since the reference was made: only the leader knows of a loss.
+        // The chunks may have moved since the reference was created. Only the leader can declare a
+        // value lost.
         Ok(Err(PoolError::Lost { .. })) => Err(PoolError::Unreachable(
-            "the value's chunks are not where the proxy said".into(),
+            "the value's chunks are not at the location reported by the leader".into(),
         )),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(PoolError::TimedOut("the value did not come".into())),
+        Err(_) => Err(PoolError::TimedOut("no data received for the value".into())),
     }
 }

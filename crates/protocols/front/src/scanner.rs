@@ -1,47 +1,48 @@
 //! Finds references and marks in a stream of replies.
 //!
-//! Each line of RESP tells by its first byte what it is, and whether bytes follow it that are no
-//! lines. So replies need not be understood to be passed on.
+//! The first byte of a RESP line gives its type and says whether a binary payload follows. So
+//! replies can be forwarded without being fully parsed.
 
 use bytes::{Buf, Bytes, BytesMut};
 use infinicache_wire::front::{Mark, NoMark};
 
-/// Longest description of a session.
+/// Maximum size of the commands that restore a session, in bytes.
+// RENAME MOST_SESSION MAX_SESSION_BYTES
 const MOST_SESSION: usize = 1 << 20;
 
-/// What an error begins with that says that the outcome of a command is unknown.
+/// Prefix of the error for a command whose outcome is unknown.
 const IN_DOUBT: &[u8] = b"-INDOUBT ";
 
-/// Where in the stream it is.
+/// An incremental scanner for the leader's reply stream.
 #[derive(Debug, Default)]
 pub(crate) struct Scanner {
-    /// Bytes of a string that are to come, and its line end.
+    /// Remaining bytes of the current bulk string, including its CRLF.
     string: u64,
-    /// Whether the rest of a line is to come that says nothing.
+    /// True while skipping the rest of a line that needs no parsing.
     is_in_line: bool,
-    /// How many commands had an unknown outcome.
+    /// Number of `INDOUBT` errors seen.
     pub(crate) in_doubt: u64,
 }
 
 /// A part of the stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// It is for the client.
+    /// Bytes to forward to the client.
     Replies(Bytes),
-    /// It stands for a value.
+    /// A reference to a value on the nodes.
     Reference(Bytes),
-    /// The proxy says something of what was before.
+    /// A control message from the leader.
     Mark(Mark),
-    /// The commands that restore the session, and whether the client wants no replies.
+    /// The commands that restore the session, and whether the client has turned replies off.
     Session(Bytes, bool),
 }
 
 impl Scanner {
-    /// Takes the next piece off what was received; `None` if it takes more to know.
+    /// Removes the next piece from `received`. Returns `None` if more input is needed.
     ///
     /// # Errors
     ///
-    /// If the proxy says what makes no sense.
+    /// Fails if the leader sent an invalid mark.
     pub(crate) fn next(&mut self, received: &mut BytesMut) -> Result<Option<Piece>, NoMark> {
         let mut end = 0;
         while end < received.len() {
@@ -71,7 +72,7 @@ impl Scanner {
                     end += line + 1;
                 }
                 (b'$' | b'=' | b'!', Some(line)) => {
-                    // Null has no bytes, and no line end besides that of its head.
+                    // A null has no payload and no second CRLF.
                     let length = str::from_utf8(rest[1..line].trim_ascii_end());
                     let length = length.ok().and_then(|length| length.parse::<u64>().ok());
                     self.string = length.map_or(0, |length| length.saturating_add(2));
@@ -84,7 +85,7 @@ impl Scanner {
     }
 }
 
-/// Takes what the line says that ends at `end`, with what belongs to it.
+/// Consumes the `@` line whose newline is at `end`, with its payload if it has one.
 fn take(received: &mut BytesMut, end: usize) -> Result<Option<Piece>, NoMark> {
     let text = received[1..end].trim_ascii_end();
     let length = text.len();
@@ -118,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of a stream that comes in pieces of some lengths.
+    /// Scans `stream` in pieces of the given `lengths`. Returns the reply bytes and other pieces.
     fn scan(stream: &[u8], lengths: &[usize]) -> (Vec<u8>, Vec<Piece>) {
         let (mut scanner, mut received) = (Scanner::default(), BytesMut::new());
         let (mut replies, mut others) = (Vec::new(), Vec::new());
@@ -153,7 +154,7 @@ mod tests {
         ]
     }
 
-    /// What is no reply, and how it looks.
+    /// Generates a reference, mark or session, with its encoding.
     fn other() -> impl Strategy<Value = (Piece, Vec<u8>)> {
         let line = |text: &str| format!("@{text}\r\n").into_bytes();
         prop_oneof![
@@ -174,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn references_and_marks_are_found_wherever_the_stream_is_cut(
+        fn references_and_marks_survive_any_split(
             parts in vec(prop_oneof![3 => reply().prop_map(Ok), 1 => other().prop_map(Err)], 0..20),
             lengths in vec(1..50usize, 1..9),
         ) {
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_doubt_are_counted_and_values_that_look_so_are_not() {
+    fn in_doubt_errors_are_counted_outside_values_only() {
         let (mut scanner, text) = (
             Scanner::default(),
             "-INDOUBT x\r\n$10\r\n-INDOUBT x\r\n-ERR\r\n",
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_an_error() {
+    fn invalid_marks_are_an_error() {
         for text in ["@what\r\n", "@session 99999999999\r\n"] {
             assert_eq!(Scanner::default().next(&mut text.into()), Err(NoMark));
         }

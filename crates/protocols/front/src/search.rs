@@ -1,4 +1,4 @@
-//! How a front finds the proxy that leads: any of the pool tells.
+//! Leader discovery for a standalone front. Any proxy of the pool redirects to the leader.
 
 use std::{
     fmt,
@@ -13,25 +13,25 @@ use infinicache_host::{clock, watch};
 use infinicache_remote::{Address, Proxy, redirection};
 use tokio::{sync::Mutex, time};
 
-/// How long the pool may take to say which run leads, and for how long all sessions go by that.
+/// Timeout of a leader probe, and how long all sessions reuse its result.
 const PROBE: Duration = Duration::from_secs(1);
 
-/// The way to a proxy.
+/// A function that creates the client for a proxy address.
 type Reach = Box<dyn Fn(Address) -> Proxy + Send + Sync>;
 
-/// What a front knows that is given one address.
+/// Discovery state of a front that is configured with a single address.
 pub(crate) struct Search {
-    /// Where there is a proxy of the pool, which may lead or not.
+    /// The configured address, which can be any proxy of the pool.
     first: Address,
     reach: Reach,
-    /// The one that was seen to lead last.
+    /// The last known leader.
     leads: watch::Sender<Option<Proxy>>,
-    /// The run that answered the last probe, if one did, and when the probe ended.
+    /// The leader term that replied to the last probe, if any, and when that probe ended.
     probed: Mutex<Option<(Option<Bytes>, Instant)>>,
 }
 
 impl Search {
-    /// Begins with `first`; what it finds is seen by the other end.
+    /// Starts with `first` as the assumed leader. The receiver observes each leader found.
     pub(crate) fn begin(
         first: Address,
         reach: impl Fn(Address) -> Proxy + Send + Sync + 'static,
@@ -49,18 +49,19 @@ impl Search {
         )
     }
 
-    /// Any proxy of the pool.
+    /// Returns a client for the configured address.
     pub(crate) fn any(&self) -> Proxy {
         (self.reach)(self.first.clone())
     }
 
-    /// The one that another has named.
+    /// Returns a client for the address in a redirect.
     pub(crate) fn named(&self, address: SocketAddr) -> Proxy {
         (self.reach)(self.first.beside(address))
     }
 
-    /// The run that leads, as a probe shows that has ended after `since`; none if no run answers. A
-    /// session asks whose `run` at the proxy `silent` has left a command unanswered.
+    /// Returns the current leader term, or `None` if no leader replies. Called when the term `run`
+    /// at the proxy `silent` has not answered a command. Reuses a recent probe that ended after
+    /// `since`.
     pub(crate) async fn probe(
         &self,
         silent: &Proxy,
@@ -81,7 +82,7 @@ impl Search {
             .ok()
             .and_then(Result::ok)
             .map(|((proxy, leading), _)| {
-                // One run may have two addresses, and a change of address moves all sessions.
+                // One leader may have two addresses, and changing the address moves all sessions.
                 let known = self.leads.borrow();
                 if leading != run && known.as_ref().map(Proxy::address) == Some(silent.address()) {
                     self.found(&proxy);
@@ -92,7 +93,7 @@ impl Search {
         leading
     }
 
-    /// The proxy that leads, by the word of this one, and its run.
+    /// Asks `proxy` for the leader and its term, following at most one redirect.
     async fn ask(&self, mut proxy: Proxy, peer: &str) -> Result<(Proxy, Bytes), Error> {
         let mut spoken = proxy.speak_for(peer).await;
         if let Some(leader) = spoken.as_ref().err().and_then(redirection) {
@@ -102,7 +103,7 @@ impl Search {
         Ok((proxy, spoken?.run))
     }
 
-    /// This one leads: sessions elsewhere are to move there.
+    /// Records `proxy` as the leader, which moves all sessions to it.
     pub(crate) fn found(&self, proxy: &Proxy) {
         self.leads.send_if_modified(|leads| {
             let is_new = leads.as_ref().map(Proxy::address) != Some(proxy.address());

@@ -1,4 +1,4 @@
-//! Accepts clients, and serves each by a task of its own.
+//! Accepts clients and serves each one in its own task.
 
 use std::sync::Arc;
 
@@ -19,8 +19,9 @@ use crate::{
     caller::Caller, error::SessionError, leader::LeadingProxy, options::FrontOptions, session,
 };
 
-/// Serves clients of the proxy that leads until `shutdown` completes, and then lets those finish that
-/// are connected. Both are boxed, so that the front is compiled with this crate alone.
+/// Serves clients on behalf of the leader until `shutdown` completes, then drains open connections.
+///
+/// Both futures are boxed so that the front is compiled in this crate, not in each caller.
 pub fn serve(
     entrances: Vec<Entrance>,
     leader: LeadingProxy,
@@ -66,7 +67,7 @@ async fn serve_until(
     }
 }
 
-/// What every connection is served with.
+/// State shared by all connections.
 #[derive(Clone)]
 struct Front {
     leader: LeadingProxy,
@@ -74,14 +75,14 @@ struct Front {
     slots: Arc<Semaphore>,
     options: Arc<FrontOptions>,
     connections: TaskTracker,
-    /// Connections shall end between two commands.
+    /// Cancelled to close connections after their current command.
     draining: CancellationToken,
-    /// Connections shall end now.
+    /// Cancelled to close connections immediately.
     abandoned: CancellationToken,
 }
 
 impl Front {
-    /// Accepts clients for ever.
+    /// Accepts clients forever.
     async fn accept(&self, entrance: &Entrance) {
         loop {
             let (stream, peer) = while_true(&self.options.accepts, || entrance.accept()).await;
@@ -92,7 +93,7 @@ impl Front {
                 debug!(%peer, "connection refused");
                 continue;
             };
-            // Not the port, which closes while clients are served.
+            // Do not capture the listener: it must close while connections are still draining.
             let (front, tls) = (self.clone(), entrance.tls.clone());
             let span = info_span!("connection", %peer);
             let connection = async move {
@@ -105,6 +106,7 @@ impl Front {
         }
     }
 
+    // RENAME one serve_client
     async fn one(&self, stream: Stream, tls: Option<&TlsServer>) -> Result<(), SessionError> {
         stream.set_nodelay(true)?;
         let (peer, local) = infinicache_socket::addresses(&stream)?;

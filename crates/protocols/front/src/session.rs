@@ -1,4 +1,4 @@
-//! One client, joined to the proxy that leads; and to the next one when that is lost.
+//! Connects one client to the leader, and resumes its session on the next leader after a failover.
 
 use std::{future::pending, pin::pin, time::Duration};
 
@@ -21,11 +21,11 @@ use crate::{
     write::Uploader,
 };
 
-/// The reply to a command that no proxy has begun.
-const LOADING: &str = "LOADING there is no proxy that could run the command";
+/// The reply to a command that no leader has started.
+const LOADING: &str = "LOADING no leader is available to run the command";
 
-/// Serves a client, until either side wants no more, or `draining` is cancelled and all that it has
-/// asked for is answered.
+/// Serves a client until either side closes the session, or until `draining` is cancelled and all
+/// pending commands are answered.
 pub(crate) async fn serve<R: Input, W: Output>(
     mut connection: Connection<R, W>,
     client: &Caller,
@@ -37,7 +37,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
         return Ok(());
     };
     let journal = Mutex::new(Journal::begin(client.user.as_deref()));
-    let (tell, is_known) = watch::channel(false);
+    let (authenticated_sender, is_known) = watch::channel(false);
     let mut session = Session {
         commands: Commands::new(
             client,
@@ -55,7 +55,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
             client: writer,
             journal: &journal,
             counters: &options.counters,
-            is_known: tell,
+            is_known: authenticated_sender,
             deadline: options.deadline,
             is_cut: false,
         },
@@ -73,13 +73,13 @@ pub(crate) async fn serve<R: Input, W: Output>(
     ended
 }
 
-/// A session, whichever proxy serves it.
+/// A client session, which can outlive several leaders.
 struct Session<'a, R, W> {
     commands: Commands<'a, R, W>,
     replies: Replies<'a, W>,
     journal: &'a Mutex<Journal>,
     options: &'a FrontOptions,
-    /// For how long its commands had waited without a leader when it left the last proxy.
+    /// How long commands had already waited without a leader when the last connection ended.
     waited: Duration,
     slot: ClientSlot,
 }
@@ -91,7 +91,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         leader: &LeadingProxy,
         draining: &CancellationToken,
     ) -> Result<(), SessionError> {
-        // The run of the proxy that was lost, and how.
+        // The previous leader's term, and how the connection to it ended.
         let mut before = None;
         loop {
             let waiting = before.as_ref().map(|_| self.options.counters.wait());
@@ -102,7 +102,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             let run = spoken.run.clone();
             if let Some((lost, ended)) = &before {
                 if *ended == Ended::Lost && *lost == run {
-                    // The proxy lives. It wanted to close the connection, or may yet run what it was sent.
+                    // The leader is still alive. Either it closed the connection deliberately, or it
+                    // may still run the unanswered commands, so replaying them is unsafe.
                     return Ok(());
                 }
                 self.count_move();
@@ -116,12 +117,12 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 Ended::Lost => lock(self.journal).lose(),
             }
             if self.replies.is_cut {
-                return Err(SessionError::Bound("a part of a reply had been sent"));
+                return Err(SessionError::Bound("part of a reply was already sent"));
             }
             if !lock(self.journal).is_movable() {
                 return Err(SessionError::Bound("the session cannot be restored"));
             }
-            // The cache may be falling asleep, and an idle client must not wake it again.
+            // The cache may be starting to hibernate, and an idle client must not wake it again.
             let is_dormant =
                 ended == Ended::Away && lock(self.journal).is_dormant(self.options.has_secret);
             if is_dormant && leader.is_external() && !self.commands.has_some() {
@@ -140,7 +141,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         self.options.counters.repeated.inc_by(unanswered);
     }
 
-    /// A connection to the proxy that leads, once there is one; none if the client does not wait.
+    /// Waits for a connection to the leader, failing commands that wait too long. Returns `None` if
+    /// the client disconnects, is rejected, or is idle during a drain.
     async fn join(
         &mut self,
         peer: &str,
@@ -179,14 +181,15 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         }
     }
 
-    /// There was no proxy for too long: what the client has asked for is refused.
+    /// Fails all pending commands, because no leader became available in time.
+    // RENAME give_up fail_pending
     async fn give_up(&mut self) -> Result<(), SessionError> {
         let (unanswered, in_doubt, is_bound) = {
             let mut journal = lock(self.journal);
             let unanswered = journal.unanswered();
             let in_doubt = journal.give_up();
-            // What comes next would be taken for another command of the transaction; or for a reply
-            // that the client does not want.
+            // Close the connection if the next command would be mistaken for part of the
+            // transaction, or if the client has turned replies off.
             let is_bound = journal.is_in_transaction() || journal.is_silent;
             (unanswered, in_doubt, is_bound)
         };
@@ -195,13 +198,13 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         counters.in_doubt.inc_by(in_doubt as u64);
         counters.refused.inc_by(not_begun as u64);
         if is_bound {
-            return Err(SessionError::Bound("there was no other in time"));
+            return Err(SessionError::Bound("no new leader was available in time"));
         }
         self.replies.refuse(IN_DOUBT, in_doubt).await?;
         self.replies.refuse(LOADING, not_begun).await
     }
 
-    /// Passes commands and replies on until the proxy has ended the session, or is lost.
+    /// Forwards commands and replies until the leader ends the session or is lost.
     async fn exchange(
         &mut self,
         proxy: &Proxy,

@@ -1,4 +1,4 @@
-//! A session gives up a proxy that neither answers nor closes the connection.
+//! Detects a leader that neither replies nor closes the connection.
 
 use std::time::Duration;
 
@@ -14,21 +14,23 @@ use crate::{
     leader::{LeaderStatus, LeadingProxy},
 };
 
-/// How often a session looks whether its proxy has answered.
+/// Interval at which a session checks for progress.
+// RENAME LOOK CHECK_INTERVAL
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Watches the commands of one session. A proxy that leads may take as long as it needs.
+/// A watchdog for one session's commands. There is no timeout while the proxy is still the leader.
 pub(crate) struct Watchdog<'a> {
     pub(crate) leader: &'a LeadingProxy,
     pub(crate) journal: &'a Mutex<Journal>,
-    /// Where the client has connected from.
+    /// The client's remote address.
     pub(crate) peer: &'a str,
     pub(crate) failover_wait: Duration,
 }
 
 impl Watchdog<'_> {
-    /// Completes once a command waits for `run` in vain: another run leads, or none was known to for
-    /// all of `failover_wait`. For how long the command has waited without a leader.
+    /// Completes when a command is stuck on the term `run`: either another leader has taken over,
+    /// or no leader was known for `failover_wait`. Returns the time spent without a leader.
+    // RENAME until_given_up until_stuck
     pub(crate) async fn until_given_up(&self, proxy: &Proxy, run: &Bytes) -> Duration {
         let (mut before, mut since) = (None, clock::now());
         loop {

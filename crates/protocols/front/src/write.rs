@@ -1,8 +1,8 @@
-//! A write of a front, which goes on when the proxy that opened it is lost.
+//! Uploads large values in a way that survives the loss of the leader that opened the write.
 //!
-//! Its units go to the nodes directly, so it needs the proxy only for room and for other members.
-//! Without one it sends on into what room the nodes can spare. The next proxy adopts it when the
-//! command comes that refers to it.
+//! Units go directly to the nodes, so a write needs the leader only to reserve capacity and to
+//! replace members. Without a leader it continues into the nodes' spare capacity. The next leader
+//! adopts the write when it receives the command that refers to it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,23 +19,23 @@ use tokio::time;
 
 use crate::leader::{BACKOFF, LeadingProxy};
 
-/// Sends the long values of one client.
+/// The uploader for one client's large values.
 pub(crate) struct Uploader<'a> {
     pub(crate) leader: &'a LeadingProxy,
-    /// Where the client has connected from.
+    /// The client's remote address.
     pub(crate) peer: &'a str,
-    /// For how long a value waits for a proxy.
+    /// How long opening a write waits for a leader.
     pub(crate) failover_wait: Duration,
 }
 
-/// A value that is with the nodes. Dropping it gives it up.
+/// A value that was uploaded to the nodes but is not committed. Dropping it aborts the write.
 pub(crate) struct UploadedValue {
     write: FrontWrite,
     upload: Upload<FrontWrite>,
 }
 
 impl Uploader<'_> {
-    /// Sends a value to the nodes that `proxy` names, or the next one if that is lost.
+    /// Uploads a value to the nodes chosen by `proxy`, or by the next leader if `proxy` is lost.
     pub(crate) async fn send(
         &self,
         proxy: &Proxy,
@@ -81,7 +81,7 @@ impl Uploader<'_> {
 }
 
 impl UploadedValue {
-    /// What stands for it in a command.
+    /// Returns the reference that replaces the value in a command.
     pub(crate) fn reference(&self) -> String {
         let Opened {
             write, reference, ..
@@ -90,19 +90,19 @@ impl UploadedValue {
         format!("@{} {reference}\r\n\r\n", self.upload.size())
     }
 
-    /// Leaves it to the proxy that gets that command.
+    /// Hands the write over to the leader that receives the command.
     pub(crate) fn leave(self, sent: &mut SentValues) {
         self.write.proxy.leave(self.upload, sent);
     }
 }
 
-/// Whether a proxy fails like this that is gone, or leads no more.
+/// Returns whether `error` suggests that the proxy is down or is no longer the leader.
 fn may_be_lost(error: &Error) -> bool {
     let is_silent = matches!(error, Error::Connection { .. } | Error::Unreachable(_));
     is_silent || matches!(error, Error::NoWrite) || redirection(error).is_some()
 }
 
-/// The pool, as one write sees it that is open already.
+/// A [`Pool`] for a single write that is already open.
 #[derive(Clone)]
 struct FrontWrite {
     proxy: Proxy,
@@ -124,7 +124,7 @@ impl Pool for FrontWrite {
             .ask(&self.proxy, self.proxy.reserve(write, bytes))
             .await
         {
-            // The proxy that commits it makes room for all of it.
+            // The leader that commits the write will free capacity for all of it.
             Err(error) if may_be_lost(&error) => Ok(u64::MAX),
             reserved => reserved,
         }

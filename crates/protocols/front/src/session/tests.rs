@@ -1,4 +1,4 @@
-//! A client whose proxy is lost, and another one that goes on with it.
+//! Tests of session failover against fake leaders.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -15,13 +15,13 @@ use tokio::{
 use super::*;
 use crate::counters::Counters;
 
-/// How long anything may take that is expected to happen.
+/// Timeout for anything that is expected to happen.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Where fronts dial.
+/// A listener that stands in for the leader.
 struct FakeProxy(TcpListener);
 
-/// One connection of a front.
+/// The leader's end of a connection from a front.
 struct Served(TcpStream);
 
 impl FakeProxy {
@@ -33,7 +33,7 @@ impl FakeProxy {
         self.0.local_addr().unwrap()
     }
 
-    /// The next connection, on which a front begins to speak for the client.
+    /// Accepts the next connection and completes its handshake as the term `run`.
     async fn accept(&self, run: &str) -> Served {
         let (stream, _) = timeout(SOON, self.0.accept()).await.unwrap().unwrap();
         let mut served = Served(stream);
@@ -42,7 +42,7 @@ impl FakeProxy {
         served
     }
 
-    /// The same for the next connection that is no probe: that may end at any time, and begins no session.
+    /// Accepts connections until one starts a session. Skips probes, which may close at any time.
     async fn session_of(&self, run: &str) -> Served {
         loop {
             let (mut stream, _) = timeout(SOON, self.0.accept()).await.unwrap().unwrap();
@@ -56,7 +56,8 @@ impl FakeProxy {
 }
 
 impl Served {
-    /// Reads until the front has sent what ends like this; all words that it sent.
+    /// Reads until the input ends with `end`. Returns all arguments received.
+    // RENAME hears read_until
     async fn hears(&mut self, end: &str) -> String {
         let (mut heard, end) = (Vec::new(), format!("{end}\r\n"));
         while !heard.ends_with(end.as_bytes()) {
@@ -71,6 +72,7 @@ impl Served {
         words.collect::<Vec<_>>().join(" ").trim_end().to_owned()
     }
 
+    // RENAME says send
     async fn says(&mut self, text: &str) {
         self.0.write_all(text.as_bytes()).await.unwrap();
     }
@@ -101,18 +103,18 @@ struct Client {
 }
 
 impl Client {
-    /// Connects through a front to a proxy, for which it waits so long.
+    /// Connects to `proxy` through a front.
     fn connect(proxy: SocketAddr, failover_wait: Duration) -> Self {
         Self::connect_as(None, proxy, failover_wait)
     }
 
-    /// The same with a certificate that names a user, if it does.
+    /// Connects to `proxy` through a front, with an optional certificate user.
     fn connect_as(user: Option<String>, proxy: SocketAddr, failover_wait: Duration) -> Self {
         let leader = watch::channel(Some(reach(address(proxy)))).1;
         Self::connect_by(leader.into(), user, failover_wait)
     }
 
-    /// The same through a front that knows of leaders in its own way.
+    /// Connects through a front that tracks the leader with `leader`.
     fn connect_by(leader: LeadingProxy, user: Option<String>, failover_wait: Duration) -> Self {
         let (socket, served) = duplex(1 << 20);
         let options = FrontOptions {
@@ -143,11 +145,13 @@ impl Client {
         }
     }
 
+    // RENAME asks send
     async fn asks(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
     }
 
-    /// The next bytes are these.
+    /// Asserts that the next bytes are `expected`.
+    // RENAME hears assert_reply
     async fn hears(&mut self, expected: &str) {
         let mut heard = vec![0; expected.len()];
         let reading = timeout(SOON, self.socket.read_exact(&mut heard)).await;
@@ -155,7 +159,7 @@ impl Client {
         assert_eq!(String::from_utf8(heard).unwrap(), expected);
     }
 
-    /// The rest until the front closes the connection, and why it did.
+    /// Reads until the front closes the connection. Returns those bytes and the session's result.
     async fn ended(mut self) -> (String, Result<(), SessionError>) {
         let mut rest = String::new();
         let reading = timeout(SOON, self.socket.read_to_string(&mut rest)).await;
@@ -166,7 +170,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn what_a_proxy_did_not_answer_the_next_one_is_sent_with_the_last_commit_before() {
+async fn unanswered_commands_are_replayed_to_the_next_leader() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
@@ -176,7 +180,7 @@ async fn what_a_proxy_did_not_answer_the_next_one_is_sent_with_the_last_commit_b
     first.hears("IC.BEGIN").await;
     client.asks("SET a 1\r\nGET b\r\nGET c\r\n").await;
     first.hears("c").await;
-    // The second answer is not whole, nor marked.
+    // The second reply is incomplete and unmarked.
     first.says("+OK\r\n@+1\r\n$3\r\nol").await;
     client.hears("+OK\r\n").await;
     drop(first);
@@ -196,14 +200,14 @@ async fn what_a_proxy_did_not_answer_the_next_one_is_sent_with_the_last_commit_b
 }
 
 #[tokio::test]
-async fn what_a_proxy_says_that_it_has_not_begun_is_sent_as_if_for_the_first_time() {
+async fn unstarted_commands_are_resent_as_new() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
     client.asks("INCR a\r\n").await;
     first.hears("a").await;
     first.says("@away\r\n").await;
-    // It may be the same, which has found that it leads after all.
+    // The same term may return if it turns out to still be the leader.
     let mut second = proxy.accept("one").await;
     assert_eq!(second.hears("a").await, "IC.BEGIN INCR a");
     second.says(":1\r\n@+1\r\n").await;
@@ -212,7 +216,7 @@ async fn what_a_proxy_says_that_it_has_not_begun_is_sent_as_if_for_the_first_tim
 }
 
 #[tokio::test]
-async fn the_proxy_hears_whom_the_certificate_of_a_client_names() {
+async fn certificate_user_is_sent_to_the_leader() {
     let proxy = FakeProxy::start().await;
     let _client = Client::connect_as(Some("ann".into()), proxy.address(), SOON);
     let mut served = proxy.accept("one").await;
@@ -223,7 +227,7 @@ async fn the_proxy_hears_whom_the_certificate_of_a_client_names() {
 }
 
 #[tokio::test]
-async fn a_connection_that_a_living_proxy_has_closed_is_closed_here() {
+async fn close_by_a_live_leader_closes_the_client() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
@@ -235,7 +239,7 @@ async fn a_connection_that_a_living_proxy_has_closed_is_closed_here() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_a_part_of_a_reply_gets_no_other() {
+async fn failover_during_a_partial_reply_ends_the_session() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
@@ -250,7 +254,7 @@ async fn a_client_that_has_a_part_of_a_reply_gets_no_other() {
 }
 
 #[tokio::test]
-async fn a_command_waits_for_a_proxy_only_so_long_and_the_client_goes_on() {
+async fn failover_timeout_fails_commands_but_keeps_the_session() {
     let proxy = FakeProxy::start().await;
     let address = proxy.address();
     let mut client = Client::connect(address, Duration::from_millis(200));
@@ -272,7 +276,7 @@ async fn a_command_waits_for_a_proxy_only_so_long_and_the_client_goes_on() {
 }
 
 #[tokio::test]
-async fn a_session_that_cannot_be_restored_ends() {
+async fn unrestorable_session_ends() {
     let proxy = FakeProxy::start().await;
     let client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
@@ -284,7 +288,7 @@ async fn a_session_that_cannot_be_restored_ends() {
 }
 
 #[tokio::test]
-async fn a_command_waits_for_a_silent_proxy_only_so_long_once_no_leader_is_known() {
+async fn command_times_out_when_no_leader_is_known() {
     let proxy = FakeProxy::start().await;
     let (leads, leader) = watch::channel(Some(reach(address(proxy.address()))));
     let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
@@ -296,7 +300,7 @@ async fn a_command_waits_for_a_silent_proxy_only_so_long_once_no_leader_is_known
 }
 
 #[tokio::test]
-async fn a_front_by_itself_leaves_a_silent_proxy_once_another_run_answers() {
+async fn standalone_front_leaves_an_unresponsive_leader() {
     let proxy = FakeProxy::start().await;
     let leader = LeadingProxy::search(address(proxy.address()), reach);
     let mut client = Client::connect_by(leader, None, SOON);
@@ -310,13 +314,13 @@ async fn a_front_by_itself_leaves_a_silent_proxy_once_another_run_answers() {
 }
 
 #[tokio::test]
-async fn no_command_that_restores_a_session_is_passed_on_for_a_client() {
+async fn clients_cannot_send_restore_commands() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut served = proxy.accept("one").await;
     served.hears("IC.BEGIN").await;
     for name in infinicache_wire::front::FrontCommand::RESTORING {
         client.asks(&format!("{name} default\r\n")).await;
-        assert!(served.hears("of fronts").await.starts_with("IC.REFUSE "));
+        assert!(served.hears("for fronts").await.starts_with("IC.REFUSE "));
     }
 }
