@@ -1,12 +1,12 @@
-//! The `bit` library: numbers as 32 bits.
+//! The `bit` library: bitwise operations on 32-bit integers.
 
 use mlua::{Lua, MultiValue, Result, Table};
 
 use crate::{fallible, stop::Stop};
 
-/// A number as its lowest 32 bits.
+/// Converts a number to its lowest 32 bits.
 fn bits(number: f64) -> i32 {
-    // It wraps around, and a fraction is rounded.
+    // Rounds to the nearest integer and wraps on overflow.
     number.round_ties_even().rem_euclid(4_294_967_296.0) as u32 as i32
 }
 

@@ -1,7 +1,7 @@
 //! Compiles source text in a way that can be interrupted.
 //!
 //! The compiler takes quadratic time for some programs, such as a long chain of `or`. So it is
-//! given the text in small pieces, and asks whether to continue before each.
+//! given the text in small pieces, with a check for interruption before each.
 
 use mlua::{Function, Lua, LuaString, Result};
 

@@ -1,4 +1,4 @@
-//! Replies as Lua values, and Lua values as replies, by the rules of Redis.
+//! Converts between replies and Lua values, following Redis's rules.
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Result, Table, Value};
@@ -6,17 +6,20 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{limits, stop::Stop};
 
-/// How deep the tables may be that a script answers with.
+/// Maximum nesting depth of the tables that a script returns.
+// RENAME DEEPEST MAX_DEPTH
 const DEEPEST: usize = 100;
 
-/// Bytes that may leave a script at once, as JSON, its answer or the arguments of a
-/// command. A table may name one long string a million times.
+/// Maximum size in bytes of one output of a script: its reply, a serialized value, or a command's
+/// arguments. The memory limit is not enough, because a table can refer to one string many times.
+// RENAME LONGEST MAX_OUTPUT_BYTES
 const LONGEST: usize = 64 << 20;
 
-/// What a string or a number takes besides its bytes.
+/// Bytes charged for each value in addition to its contents.
 const ITEM_COST: usize = 64;
 
-/// How much may still leave a script. Taking from it also fails once the script must end.
+/// The remaining size allowed for one output. Charging it also fails once the script is stopped.
+// RENAME Room OutputBudget
 pub(crate) struct Room {
     bytes: usize,
     stop: Stop,
@@ -28,21 +31,22 @@ impl Room {
         Self { bytes, stop }
     }
 
-    /// Takes so many bytes, and what a value costs besides.
+    /// Charges a new value of `bytes` bytes, plus the fixed cost per value.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<()> {
         self.extend(bytes.saturating_add(ITEM_COST))
     }
 
-    /// Takes more bytes for a value that is already counted.
+    /// Charges more bytes for a value that is already counted.
     pub(crate) fn extend(&mut self, bytes: usize) -> Result<()> {
         self.stop.check()?;
         let left = self.bytes.checked_sub(bytes);
-        self.bytes = left.ok_or_else(|| mlua::Error::runtime("a script gives 64 MiB at most"))?;
+        self.bytes =
+            left.ok_or_else(|| mlua::Error::runtime("script output exceeds the 64 MiB limit"))?;
         Ok(())
     }
 }
 
-/// A reply as the script sees it: null is `false`, an error a table with `err`.
+/// Converts a reply to a Lua value. Null becomes `false`, and an error becomes a table with `err`.
 pub(crate) fn to_lua(lua: &Lua, reply: &BytesFrame) -> Result<Value> {
     let field = |name: &str, text: &[u8]| {
         let table = lua.create_table()?;
@@ -65,12 +69,12 @@ pub(crate) fn to_lua(lua: &Lua, reply: &BytesFrame) -> Result<Value> {
     }
 }
 
-/// What a script answers with. Numbers lose their fraction, and a table ends at its first `nil`.
+/// Converts a script's result to a reply. Numbers are truncated; a table ends at its first `nil`.
 pub(crate) fn from_lua(value: &Value, stop: &Stop) -> Result<BytesFrame> {
     reply(value, DEEPEST, &mut Room::new(stop.clone()))
 }
 
-/// The arguments of a command that a script calls.
+/// Converts the arguments of a command that a script calls.
 pub(crate) fn arguments(args: &Table, stop: &Stop) -> Result<Vec<Bytes>> {
     let mut room = Room::new(stop.clone());
     let args = args.sequence_values::<LuaString>();
@@ -127,7 +131,7 @@ fn of_table(table: &Table, deeper: usize, room: &mut Room) -> Result<BytesFrame>
     }
 }
 
-/// An error reply of a text that may be any bytes.
+/// Builds an error reply from arbitrary bytes, replacing line breaks and invalid UTF-8.
 pub(crate) fn error(text: &[u8]) -> BytesFrame {
     let text = String::from_utf8_lossy(&one_line(text)).into_owned();
     BytesFrame::Error(text.into())

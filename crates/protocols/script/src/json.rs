@@ -1,7 +1,7 @@
-//! The `cjson` library: values as JSON and back, as Redis has them.
+//! The `cjson` library, which encodes and decodes JSON as Redis does.
 //!
-//! Strings are bytes, whatever they mean. A table whose keys are the numbers from 1 on is an array,
-//! and one without keys an object; `null` is `cjson.null`.
+//! Strings are raw bytes. A table with positive integer keys is an array, and an empty table is an
+//! object. JSON `null` is `cjson.null`.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -29,7 +29,7 @@ fn encode(lua: &Lua, value: &Value, settings: JsonSettings) -> Result<LuaString>
     lua.create_string(writer.text)
 }
 
-/// A text that is being written.
+/// A JSON encoder with its output buffer.
 struct JsonWriter {
     text: Vec<u8>,
     room: Room,
@@ -71,7 +71,7 @@ impl JsonWriter {
         limits::with_level_stack(|| self.put(value, depth))
     }
 
-    /// How many places a table has, if it becomes an array.
+    /// Returns the array length of a table, or `None` if it must be encoded as an object.
     fn length(&mut self, table: &Table) -> Result<Option<i64>> {
         let (mut highest, mut count) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
@@ -178,7 +178,7 @@ fn decode(lua: &Lua, text: &LuaString, settings: JsonSettings) -> Result<Value> 
     }
 }
 
-/// What a text is made of.
+/// A JSON token.
 enum Token {
     /// A brace, a bracket, a colon or a comma.
     Mark(u8),
@@ -191,7 +191,7 @@ struct JsonReader<'a> {
     stop: Stop,
     text: &'a [u8],
     at: usize,
-    /// Where the last token began, and what it was to be.
+    /// Start offset of the last token. `wanted` describes the token that was expected there.
     begun: usize,
     wanted: &'static str,
     settings: JsonSettings,
@@ -232,7 +232,7 @@ impl JsonReader<'_> {
         })
     }
 
-    /// The value that begins with a token; `depth` is that of a table, if it is one.
+    /// Parses the value that starts with `token`. `depth` is its nesting depth if it is a table.
     fn value(&mut self, token: Token, depth: usize) -> Result<Value> {
         match token {
             Token::Value(value) => Ok(value),
@@ -357,7 +357,7 @@ impl JsonReader<'_> {
     }
 }
 
-/// The letter that `\uXXXX` stands for, or two of these, and how long they are.
+/// Decodes a `\uXXXX` escape or a surrogate pair. Returns the character and the bytes consumed.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -373,7 +373,7 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
     Some((letter, 12))
 }
 
-/// The library, with settings of its own.
+/// Creates a `cjson` table with its own settings.
 pub(crate) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("_NAME", "cjson")?;
@@ -390,9 +390,9 @@ pub(crate) fn library(lua: &Lua) -> Result<Table> {
         let own = settings.clone();
         let set = move |lua: &Lua, args: MultiValue| {
             let mut settings = own.get();
-            let told = settings.set(places, lua, &args)?;
+            let current = settings.set(places, lua, &args)?;
             own.set(settings);
-            Ok(told)
+            Ok(current)
         };
         library.raw_set(name, fallible::function(lua, set)?)?;
     }

@@ -1,14 +1,15 @@
-//! What can be set of `cjson`, by a function for each: `cjson.encode_max_depth(10)` sets it, and
-//! without an argument tells what it is.
+//! Settings of `cjson`. Each has a function: `cjson.encode_max_depth(10)` sets the value, and a
+//! call without arguments returns it.
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 
 use self::Setting::{Number, Word};
 
-/// How deep tables may be, whatever is set: there is so much stack.
+/// Hard limit on nesting depth, regardless of the settings. It bounds stack usage.
+// RENAME DEEPEST MAX_DEPTH
 const DEEPEST: i32 = 1_000;
 
-/// What becomes of `nan` and the infinite numbers, which JSON does not know.
+/// The encoding of NaN and infinities, which JSON does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InvalidNumbers {
     Refused,
@@ -16,20 +17,20 @@ pub(crate) enum InvalidNumbers {
     Null,
 }
 
-/// How values become JSON, and the other way round.
+/// Encoding and decoding options of one `cjson` table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JsonSettings {
-    /// Whether an array with too many gaps becomes an object; it is refused otherwise.
+    /// Nonzero if an excessively sparse array is encoded as an object instead of being rejected.
     converts_sparse: i32,
-    /// An array may be so many times as long as it has values; 0 is as long as it likes.
+    /// Maximum ratio of an array's length to its number of values. 0 means no limit.
     sparse_ratio: i32,
-    /// Up to this length it may be so anyway.
+    /// Arrays up to this length are never considered sparse.
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
-    /// How many digits numbers have.
+    /// Significant digits of encoded numbers.
     precision: i32,
-    /// Changes nothing here.
+    /// Accepted for compatibility; has no effect.
     keeps_buffer: i32,
     encodes_invalid: i32,
     decodes_invalid: i32,
@@ -51,20 +52,21 @@ impl Default for JsonSettings {
     }
 }
 
-/// What a function can set, with what it can be.
+/// A mutable setting with its allowed values.
 pub(crate) enum Setting<'a> {
-    /// From the first number to the second.
+    /// An integer with its inclusive minimum and maximum.
     Number(&'a mut i32, i32, i32),
-    /// One of these words, of which the first two are `false` and `true` as well.
+    /// An index into a list of words. `false` and `true` select the first two.
     Word(&'a mut i32, &'static [&'static str]),
 }
 
 const SWITCH: &[&str] = &["off", "on"];
 
-/// The settings of a function, in the order of its arguments.
+/// A function that returns the settings of one Lua function, in argument order.
+// RENAME Places SettingsAccessor
 pub(crate) type Places = fn(&mut JsonSettings) -> Vec<Setting<'_>>;
 
-/// The functions.
+/// The configuration functions of `cjson`, by name.
 pub(crate) const FUNCTIONS: [(&str, Places); 7] = [
     ("encode_sparse_array", |it| {
         vec![
@@ -94,7 +96,7 @@ pub(crate) const FUNCTIONS: [(&str, Places); 7] = [
 ];
 
 impl JsonSettings {
-    /// Sets what `args` tell of the settings of a function, and gives what these are then.
+    /// Applies the non-nil `args` to the settings that `places` selects, and returns their values.
     pub(crate) fn set(
         &mut self,
         places: Places,
@@ -110,7 +112,7 @@ impl JsonSettings {
         set.map(|(setting, arg)| setting.set(lua, arg)).collect()
     }
 
-    /// Whether an array of this length with so many values in it has too many gaps.
+    /// Returns whether an array of `length` with `values` elements is excessively sparse.
     pub(crate) fn is_sparse(&self, length: i64, values: i64) -> bool {
         let ratio = i64::from(self.sparse_ratio);
         ratio > 0 && length > values.saturating_mul(ratio) && length > self.sparse_safe.into()
@@ -150,12 +152,12 @@ impl Setting<'_> {
         match self {
             Number(number, least, most) => {
                 if !arg.is_nil() {
-                    let told = lua.coerce_number(arg.clone())?;
-                    let told = told.ok_or(Error::runtime("number expected"))? as i64;
-                    let told = i32::try_from(told).ok();
-                    let told = told.filter(|told| (least..=most).contains(told));
+                    let given = lua.coerce_number(arg.clone())?;
+                    let given = given.ok_or(Error::runtime("number expected"))? as i64;
+                    let given = i32::try_from(given).ok();
+                    let given = given.filter(|given| (least..=most).contains(given));
                     let why = || format!("expected integer between {least} and {most}");
-                    *number = told.ok_or_else(|| Error::runtime(why()))?;
+                    *number = given.ok_or_else(|| Error::runtime(why()))?;
                 }
                 Ok(Value::Integer((*number).into()))
             }
@@ -175,7 +177,8 @@ impl Setting<'_> {
     }
 }
 
-/// Which of the words it is.
+/// Returns the index of `arg` in `words`.
+// RENAME place word_index
 fn place(words: &[&str], arg: &LuaString) -> Result<i32> {
     let place = (0..).zip(words).find(|(_, word)| *arg == **word);
     let place = place.ok_or_else(|| {

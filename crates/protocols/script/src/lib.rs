@@ -1,18 +1,18 @@
 //! Runs the Lua scripts of Redis clients, as `EVAL` does.
 //!
-//! It knows no store: each `redis.call` of a script is a question to its caller. Every run has an
-//! interpreter of its own, so that a script leaves nothing behind; what that may take of memory is
-//! bounded, and a run ends when its [`Stop`] says so.
+//! This crate knows nothing about the cache: each `redis.call` is passed to a callback. Every run
+//! gets a new interpreter, so scripts share no state. Its memory is limited, and a [`Stop`]
+//! interrupts it.
 //!
-//! - [`Script`]: the text, and the digest by which clients call it again; `shebang`: its first line;
-//! - `sandbox`: one run, and what a script sees; `compile`: the compiler; `limits`: the memory, stack
-//!   and time of a run;
-//! - `strings` and `pattern`: string searches that can be interrupted. `standard.lua` installs them
-//!   and guards the rest of Lua's standard library;
-//! - `json`, `message_pack`, `structs` and `bits`: the libraries that Redis adds; `json_settings`,
-//!   `number`: what `json` goes by;
-//! - `fallible`, `arguments` and `position`: how library functions read arguments and report errors;
-//! - `convert`: replies as Lua values, and the other way round.
+//! - [`Script`] holds the source and its digest. `shebang` parses the first line.
+//! - `sandbox` runs a script and builds its environment. `compile` compiles it, and `limits` bounds
+//!   its memory, stack and time.
+//! - `strings` and `pattern` implement interruptible string searches. `standard.lua` installs them
+//!   and guards the rest of Lua's standard library.
+//! - `json`, `message_pack`, `structs` and `bits` are the libraries that Redis adds.
+//!   `json_settings` and `number` support `json`.
+//! - `fallible`, `arguments` and `position` read arguments and report errors for library functions.
+//! - `convert` converts between replies and Lua values.
 #![forbid(unsafe_code)]
 
 mod arguments;

@@ -1,17 +1,19 @@
-//! The `cmsgpack` library: values as MessagePack and back.
+//! The `cmsgpack` library, which encodes and decodes MessagePack.
 
 use bytes::{Buf, BufMut};
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
 use crate::{convert::Room, fallible, limits, stop::Stop};
 
-/// Tables within tables from here on are written as `nil`, as by Redis.
+/// Tables nested deeper than this are encoded as `nil`, as in Redis.
+// RENAME DEEPEST_PACKED MAX_PACK_DEPTH
 const DEEPEST_PACKED: usize = 16;
 
-/// How deep the tables may be that are read.
+/// Maximum nesting depth when decoding.
+// RENAME DEEPEST_READ MAX_UNPACK_DEPTH
 const DEEPEST_READ: usize = 1_000;
 
-/// Writes the first `count` values of a table one after the other.
+/// Encodes the first `count` values of a table in sequence.
 fn pack(lua: &Lua, (values, count): (Table, usize)) -> Result<LuaString> {
     if count == 0 {
         return Err(Error::runtime("MessagePack pack needs input."));
@@ -93,7 +95,7 @@ fn put_integer(packed: &mut Vec<u8>, number: i64) {
     }
 }
 
-/// A length of 2 bytes after `kind`, or one of 4 after the next kind.
+/// Writes the type `kind` and a 16-bit length, or `kind + 1` and a 32-bit length.
 fn put_length(packed: &mut Vec<u8>, kind: u8, length: usize) {
     match u16::try_from(length) {
         Ok(length) => {
@@ -107,7 +109,7 @@ fn put_length(packed: &mut Vec<u8>, kind: u8, length: usize) {
     }
 }
 
-/// A table whose keys are the numbers from 1 on is an array.
+/// Writes a table as an array if its keys are 1 to n, and as a map otherwise.
 fn put_table(packed: &mut Vec<u8>, table: &Table, depth: usize, room: &mut Room) -> Result<()> {
     let (mut count, mut highest) = (0, Some(0));
     for pair in table.pairs::<Value, Value>() {
@@ -141,8 +143,8 @@ fn put_table(packed: &mut Vec<u8>, table: &Table, depth: usize, room: &mut Room)
     Ok(())
 }
 
-/// At most `limit` values of a text from an offset on, how many they are, and the offset after them,
-/// which is -1 at the end.
+/// Decodes at most `limit` values starting at `offset`. Returns the values, their count and the
+/// next offset, which is -1 at the end of the input.
 fn unpack(
     lua: &Lua,
     (text, limit, offset): (LuaString, Option<i64>, Option<i64>),
@@ -184,7 +186,7 @@ fn read(lua: &Lua, stop: &Stop, rest: &mut &[u8], deeper: usize) -> Result<Value
         0xd0 => rest.try_get_i8().map_err(cut)?.into(),
         0xd1 => rest.try_get_i16().map_err(cut)?.into(),
         0xd2 => rest.try_get_i32().map_err(cut)?.into(),
-        // Redis takes what no signed number can be for a negative one.
+        // Like Redis, decode unsigned values above `i64::MAX` as negative.
         0xcf | 0xd3 => rest.try_get_i64().map_err(cut)? as f64,
         0xc0 => return Ok(Value::Nil),
         0xc2 | 0xc3 => return Ok(Value::Boolean(kind == 0xc3)),
@@ -235,7 +237,7 @@ fn read_table(
     Ok(Value::Table(table))
 }
 
-/// Its functions, which take and give many values as a table.
+/// Creates the library. Its functions pass multiple values as a table, which the prelude unpacks.
 pub(crate) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", fallible::function(lua, pack)?)?;

@@ -1,10 +1,12 @@
-//! Numbers as C reads and writes them, which is how `cjson` does.
+//! Parses and formats numbers as the C library does, to match `cjson`.
 
-/// A number of so many digits, as `printf` has it for `%.14g`.
+/// Formats a number with `digits` significant digits, like `printf("%.*g")`.
 pub(crate) fn write(number: f64, digits: i32) -> String {
     let scientific = format!("{number:.*e}", digits as usize - 1);
-    let (mantissa, exponent) = scientific.split_once('e').expect("it has an exponent");
-    let exponent: i32 = exponent.parse().expect("a small number");
+    let (mantissa, exponent) = scientific
+        .split_once('e')
+        .expect("scientific notation has an exponent");
+    let exponent: i32 = exponent.parse().expect("the exponent fits in an i32");
     let short = |digits: &str| match digits.split_once('.') {
         Some(_) => digits
             .trim_end_matches('0')
@@ -20,7 +22,7 @@ pub(crate) fn write(number: f64, digits: i32) -> String {
     format!("{}e{sign}{:02}", short(mantissa), exponent.abs())
 }
 
-/// The number at the beginning of a text, as `strtod` finds it, and how long it is.
+/// Parses the number at the start of `text`, like `strtod`. Returns its length and value.
 pub(crate) fn read(text: &[u8]) -> Option<(usize, f64)> {
     let sign = text.iter().take(1).filter(|it| b"+-".contains(it)).count();
     let (length, number) = read_unsigned(&text[sign..])?;
@@ -28,7 +30,7 @@ pub(crate) fn read(text: &[u8]) -> Option<(usize, f64)> {
     Some((sign + length, number))
 }
 
-/// Whether a text begins with a number that C knows and JSON does not.
+/// Returns whether `text` starts with a number that is valid in C but not in JSON.
 pub(crate) fn is_invalid(text: &[u8]) -> bool {
     match text.strip_prefix(b"-").unwrap_or(text) {
         _ if text.starts_with(b"+") => true,
@@ -69,15 +71,15 @@ fn read_hexadecimal(text: &[u8]) -> Option<(usize, f64)> {
         number = number * 16.0 + f64::from(digit);
         power = power.saturating_sub(if is_fraction { 4 } else { 0 });
     }
-    let (more, told) = exponent(&text[length..], b'p');
-    let power = power.saturating_add(told).clamp(-5_000, 5_000);
-    // In two steps: the power alone may be too small for a number.
+    let (more, explicit_power) = exponent(&text[length..], b'p');
+    let power = power.saturating_add(explicit_power).clamp(-5_000, 5_000);
+    // Scale in two steps, because the full power of two alone may underflow.
     let half = power / 2;
     let number = number * 2_f64.powi(half) * 2_f64.powi(power - half);
     Some((length + more, number))
 }
 
-/// How long digits are with a point among them; `None` if there is no digit.
+/// Returns the length of the leading digits and optional point, or `None` if there is no digit.
 fn mantissa(text: &[u8], is_digit: impl Fn(u8) -> bool) -> Option<usize> {
     let digits = |text: &[u8]| text.iter().take_while(|it| is_digit(**it)).count();
     let whole = digits(text);
@@ -88,7 +90,7 @@ fn mantissa(text: &[u8], is_digit: impl Fn(u8) -> bool) -> Option<usize> {
     (whole + fraction > 0).then_some(whole + 1 + fraction)
 }
 
-/// How long an exponent is behind its letter, and what it is; nothing, if it has no digits.
+/// Parses an exponent that starts with `letter`. Returns its length and value, or zeros if absent.
 fn exponent(text: &[u8], letter: u8) -> (usize, i32) {
     let [first, rest @ ..] = text else {
         return (0, 0);
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_much_is_read_as_is_a_number() {
+    fn longest_numeric_prefix_is_parsed() {
         for (text, length, number) in [
             ("12", 2, 12.0),
             ("-1.5e3x", 6, -1_500.0),
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_as_short_as_their_digits_allow() {
+    fn numbers_are_formatted_like_printf_g() {
         for (number, digits, text) in [
             (0.1, 14, "0.1"),
             (1e14, 14, "1e+14"),

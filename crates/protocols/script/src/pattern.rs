@@ -10,13 +10,13 @@ use mlua::{Error, Result};
 
 use crate::stop::Stop;
 
-/// Most captures in a pattern, as in C.
+/// Maximum number of captures in a pattern, as in C.
 const MAX_CAPTURES: usize = 32;
 
-/// Most alternatives that are pending at once. Each pattern item adds at most one.
+/// Maximum number of pending alternatives. Each pattern item adds at most one.
 const MAX_ALTERNATIVES: usize = 200_000;
 
-/// What a pair of parentheses has matched.
+/// The part of the subject that a pair of parentheses matched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Capture {
     /// A range of the subject.
@@ -34,7 +34,7 @@ struct Cursor {
     item: usize,
 }
 
-/// What to try, or to undo, when the rest of the pattern does not match.
+/// A step to try or undo when the rest of the pattern does not match.
 enum Alternative {
     /// Resumes at `next`, and then at each lower offset down to `least` (`?`, `*` and `+`).
     Shorter { next: Cursor, least: usize },

@@ -8,7 +8,7 @@ pub(crate) const SCRIPT: &str = "user_script";
 /// The chunk name of the sandbox's own Lua code.
 pub(crate) const PRELUDE: &str = "prelude";
 
-/// Most stack levels that are searched. Each tail call is a level, so there can be millions.
+/// Maximum number of stack levels to search. Each tail call is a level, so there can be millions.
 const MAX_LEVELS: usize = 64;
 
 /// Application data of an interpreter whose script has one line. That line is known even after a
@@ -31,8 +31,8 @@ fn single_line(lua: &Lua) -> Option<usize> {
     lua.app_data_ref::<SingleLine>().map(|_| 1)
 }
 
-/// Words an error of a library function as if the script had called a C function: with the position
-/// of the call, and with the name that the function has there.
+/// Formats a library function's error as if the script had called a C function: with the position
+/// of the call and the name used at the call site.
 ///
 /// The stack must be a host function, `pcall`, functions of the prelude, and then their caller.
 /// `default_name` replaces the function's name in `message` if a tail call has hidden the caller.

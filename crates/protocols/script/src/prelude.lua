@@ -1,6 +1,6 @@
--- What a script of a Redis client sees, and nothing that reaches further.
+-- Builds the sandboxed environment of a client's script.
 --
--- The host gives what Lua has not; the answer is a function that runs a script.
+-- Takes the table of host functions, and returns a function that runs a script.
 local host, install_standard_library = ...
 
 local error, getmetatable, select, setmetatable, tostring, type, xpcall =
@@ -8,7 +8,7 @@ local error, getmetatable, select, setmetatable, tostring, type, xpcall =
 local byte, format, pcall, setfenv = string.byte, string.format, pcall, setfenv
 local major, minor, patch = host.version:match('(%d+)%.(%d+)%.(%d+)')
 
--- The locals above stay the C functions.
+-- The locals above keep referring to the original C functions.
 local results = install_standard_library(host)
 
 local redis = {
@@ -21,7 +21,7 @@ local function failure(text)
   return { err = text }
 end
 
--- Asks the host something about a command: what is replied to it, or whether it may be called.
+-- Runs a command through the host if `is_call` is true, and checks its ACL permission otherwise.
 local function ask(is_call, ...)
   local count = select('#', ...)
   if count == 0 then
@@ -50,7 +50,7 @@ function redis.pcall(...) return ask(true, ...) end
 function redis.call(...) return unless_failed(ask(true, ...)) end
 function redis.acl_check_cmd(...) return unless_failed(ask(false, ...)) == 1 end
 
--- A reply of one line, of which the script gives the text.
+-- Returns a function that wraps its string argument in a status or error reply.
 local function line(field)
   return function(...)
     local text = ...
@@ -63,7 +63,7 @@ end
 redis.status_reply = line('ok')
 redis.error_reply = function(...)
   local reply = line('err')(...)
-  -- As in Redis, which takes the first word of an error for its code.
+  -- As in Redis, the first word of an error is its code.
   if byte(reply.err) == 45 then
     reply.err = reply.err:sub(2)
   elseif not reply.err:find(' ', 1, true) then
@@ -85,7 +85,7 @@ function redis.setresp(version)
   end
 end
 
--- There are no replicas of a script's own.
+-- Replication, debugging and logging calls are accepted for compatibility and have no effect.
 function redis.replicate_commands() return true end
 function redis.set_repl() end
 function redis.breakpoint() return false end
@@ -100,7 +100,7 @@ local function library(functions)
   return all
 end
 
--- The host takes and gives many values as a table.
+-- The host functions take and return multiple values as a table.
 local message_pack, structs, unpack = host.message_pack, host.structs, unpack
 local function values(found, count) return unpack(found, 1, count) end
 local function place_and_values(found, count, place) return place, unpack(found, 1, count) end
@@ -122,7 +122,7 @@ local struct = {
   size = function(format) return results(pcall(structs.size, format)) end,
 }
 
--- Each has settings of its own.
+-- Each cjson instance has its own settings.
 local function cjson()
   local made = library(results(pcall(host.cjson)))
   made.new = cjson
@@ -157,7 +157,7 @@ local globals = setmetatable({}, {
 })
 seen._G = globals
 
--- Text only: a binary chunk could do anything.
+-- Accept source text only: a binary chunk could escape the sandbox.
 function seen.loadstring(text, name)
   if type(text) ~= 'string' or byte(text) == 27 then
     error('only text can be loaded', 2)

@@ -1,4 +1,4 @@
-//! One run of a script, in an interpreter of its own.
+//! Runs a script in a new, sandboxed interpreter.
 
 use std::{
     sync::OnceLock,
@@ -24,8 +24,8 @@ use crate::{
     strings, structs,
 };
 
-/// The version of Redis whose commands and texts all clients find, and scripts among them; they
-/// decide by it what they may send.
+/// The Redis version reported to clients and scripts. They use it to decide which commands are
+/// supported.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// Builds the environment that a script sees.
@@ -61,19 +61,20 @@ impl OwnChunk {
     }
 }
 
-/// What a script asks of who runs it.
+/// A request from a running script to its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME Question HostRequest
 pub enum Question {
-    /// The reply to a command.
+    /// Runs a command and returns its reply.
     Call(Vec<Bytes>),
-    /// Whether its client may run a command: 1 or 0.
+    /// Checks whether the client may run a command. The reply is 1 or 0.
     MayCall(Vec<Bytes>),
 }
 
-/// Runs a script, and returns what its client is replied. Each `redis.call` is a question to `ask`,
-/// whose answer the script sees.
+/// Runs a script and returns the reply for its client. Each `redis.call` invokes `ask`, and the
+/// script receives its result.
 ///
-/// It takes its thread until the script ends.
+/// Blocks the calling thread until the script ends.
 pub fn run(
     script: &Script,
     keys: &[Bytes],
@@ -95,7 +96,7 @@ pub fn run(
 ///
 /// # Errors
 ///
-/// The error that its client gets if not.
+/// Returns the error reply for the client if the shebang is invalid or compilation fails.
 pub fn check(script: &Script) -> std::result::Result<(), String> {
     script.flags()?;
     let deadline = Instant::now() + CHECK_TIMEOUT;
@@ -122,7 +123,8 @@ fn compile_script(lua: &Lua, script: &Script, check: impl Fn() -> Result<()>) ->
     compile(lua, shebang::code(&script.text), name.as_bytes(), check)
 }
 
-/// The error that a client gets whose script cannot be compiled.
+/// Formats the error reply for a script that does not compile.
+// RENAME uncompiled compile_error
 fn uncompiled(why: &str) -> String {
     format!("ERR Error compiling script (new function): {why}")
 }
@@ -176,7 +178,7 @@ fn evaluate(
     })
 }
 
-/// Bytes as a Lua string.
+/// Bytes that convert to a Lua string.
 struct Text<'a>(&'a [u8]);
 
 impl mlua::IntoLua for Text<'_> {
@@ -185,7 +187,7 @@ impl mlua::IntoLua for Text<'_> {
     }
 }
 
-/// Returns what the prelude needs, except `ask`.
+/// Returns the host functions for the prelude, except `ask`.
 fn host(lua: &Lua) -> Result<Table> {
     let host = lua.create_table()?;
     host.raw_set("version", REDIS_VERSION)?;
@@ -221,13 +223,13 @@ fn load_string(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
     }
 }
 
-/// What is replied if a script ends with an error.
+/// Builds the reply for a script that raised an error.
 fn failure(script: &Script, failed: &Value, stop: &Stop) -> BytesFrame {
     if let Some(why) = stop.why() {
         return convert::error(why.as_bytes());
     }
     let Value::Table(failed) = failed else {
-        // Out of memory: there was none to explain it with.
+        // The error handler ran out of memory before it could build its table.
         let why = failed.to_string().unwrap_or_default();
         return convert::error(format!("ERR {why}").as_bytes());
     };
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn lua_values_are_replied_as_redis_does() {
+    fn lua_values_convert_to_replies_as_in_redis() {
         use BytesFrame::{Array, Integer, Null, SimpleString};
         for (script, reply) in [
             ("return 3.99", Integer(3)),
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_nothing_that_a_client_may_or_may_not_do() {
+    fn acl_check_of_an_invalid_command_is_an_error() {
         let why = refused("return redis.acl_check_cmd('NOSUCH')");
         assert!(
             why.starts_with("ERR there is no such command script: "),
@@ -365,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_reaches_nothing_but_what_it_is_given() {
+    fn scripts_cannot_escape_the_sandbox() {
         for name in [
             "io", "debug", "require", "package", "dofile", "loadfile", "print", "load",
         ] {
@@ -384,14 +386,14 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_the_script_and_its_line() {
+    fn errors_name_the_script_and_line() {
         let digest = |text: &'static str| Script::new(text.into()).digest;
         let script = "\nredis.call('FAIL')";
-        let told = format!(
+        let expected = format!(
             "WRONG it failed script: {}, on @user_script:2.",
             digest(script)
         );
-        assert_eq!(refused(script), told);
+        assert_eq!(refused(script), expected);
         assert_eq!(refused("return redis.pcall('FAIL')"), "WRONG it failed");
         assert!(
             refused("return (")
@@ -400,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_cannot_take_all_memory_nor_go_on_for_ever() {
+    fn memory_is_limited_and_loops_can_be_stopped() {
         assert!(
             refused("local t = {} while true do t[#t+1] = string.rep('x', 1e6) .. #t end")
                 .contains("memory")
@@ -425,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_a_script_is_bounded() {
+    fn script_output_is_bounded() {
         let many = "local text, t = string.rep('x', 1e6), {} for i = 1, 1e5 do t[i] = text end ";
         for script in [
             "return t",
@@ -435,20 +437,20 @@ mod tests {
             "return struct.pack(('s'):rep(100), unpack(t, 1, 100))",
         ] {
             let why = refused(&format!("{many}{script}"));
-            assert!(why.contains("64 MiB at most"), "{script}: {why}");
+            assert!(why.contains("64 MiB limit"), "{script}: {why}");
         }
         refused("local t = {} for _ = 1, 90 do t = {t, t} end return t");
     }
 
     #[test]
-    fn an_answer_ends_with_an_error_where_it_is_deeper_than_a_client_bears() {
+    fn reply_nesting_is_limited() {
         for script in [
             "local t = {} for _ = 1, 1000 do t = {t} end return t",
             "local t = {} t[1] = t return t",
         ] {
             let (mut answer, mut depth) = (eval(script), 0);
             while let BytesFrame::Array(mut items) = answer {
-                answer = items.pop().expect("each holds one");
+                answer = items.pop().expect("each level has one item");
                 depth += 1;
             }
             assert_eq!(depth, 100);

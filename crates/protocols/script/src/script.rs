@@ -1,4 +1,4 @@
-//! A script, and its name.
+//! A script and its SHA-1 digest.
 
 use std::fmt::{self, Debug, Display, Formatter};
 
@@ -7,38 +7,38 @@ use sha1::Sha1;
 
 use crate::shebang::{self, Flags};
 
-/// The SHA-1 digest of a script's text, as 40 hexadecimal digits: clients call it by that.
+/// The SHA-1 digest of a script's source as 40 hexadecimal digits, as used by `EVALSHA`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Digest([u8; 40]);
 
 /// A script that has not been compiled.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// The text, as the client sent it.
+    /// The source, as the client sent it.
     pub text: Bytes,
-    /// Its name.
+    /// The digest of `text`.
     pub digest: Digest,
 }
 
 impl Script {
-    /// The script of a text.
+    /// Creates a script from its source and computes its digest.
     pub fn new(text: Bytes) -> Self {
         let digest = Digest::of(&text);
         Self { text, digest }
     }
 
-    /// What its first line says of it, if that is no code.
+    /// Returns the flags in the shebang line, or `None` if there is no shebang.
     ///
     /// # Errors
     ///
-    /// The error that its client gets if the line cannot be read.
+    /// Returns the error reply for the client if the shebang is invalid.
     pub fn flags(&self) -> Result<Option<Flags>, String> {
         shebang::flags(&self.text)
     }
 }
 
 impl Digest {
-    /// The digest of any bytes.
+    /// Computes the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let digest = <Sha1 as sha1::Digest>::digest(bytes);
@@ -50,7 +50,7 @@ impl Digest {
         Self(text)
     }
 
-    /// The digest that a client names, in any case; `None` if it is none.
+    /// Parses 40 hexadecimal digits in either case. Returns `None` for any other input.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let digits = <[u8; 40]>::try_from(text)
             .ok()?
@@ -61,9 +61,9 @@ impl Digest {
             .then_some(Self(digits))
     }
 
-    /// Its digits.
+    /// Returns the digest as lowercase hexadecimal digits.
     pub fn as_str(&self) -> &str {
-        str::from_utf8(&self.0).expect("hexadecimal digits are text")
+        str::from_utf8(&self.0).expect("hexadecimal digits are valid UTF-8")
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_is_called_by_the_digest_of_its_text() {
+    fn digest_is_the_sha1_of_the_source() {
         let digest = Script::new("return 1".into()).digest;
         assert_eq!(digest.as_str(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(

@@ -1,24 +1,24 @@
-//! The first line of a script, which may say how it is to be run:
+//! Parses the optional shebang line of a script:
 //!
 //! ```text
 //! #!lua flags=no-writes,allow-oom
 //! ```
 
-/// What a script says of itself.
+/// The flags that a script declares in its shebang.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// It calls no command that writes.
+    /// The script calls no write commands.
     pub no_writes: bool,
-    /// It may write though there is no memory left.
+    /// The script may write even when the cache is out of memory.
     pub allow_oom: bool,
 }
 
 const BEGIN: &[u8] = b"#!";
 
-/// Flags of Redis that ask for nothing here: each cache answers for all keys.
+/// Redis flags that are accepted but have no effect, because one cache serves all keys.
 const WITHOUT_EFFECT: [&str; 3] = ["allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// The flags of a script, if its first line has any to say; or the error for its client.
+/// Parses a script's flags. Returns `None` without a shebang, and an error reply for an invalid one.
 pub(crate) fn flags(text: &[u8]) -> Result<Option<Flags>, String> {
     if !text.starts_with(BEGIN) {
         return Ok(None);
@@ -47,7 +47,7 @@ pub(crate) fn flags(text: &[u8]) -> Result<Option<Flags>, String> {
     Ok(Some(flags))
 }
 
-/// What is to be compiled: without that line, but with its end, so that lines keep their numbers.
+/// Returns the source without its shebang. The newline is kept to preserve line numbers.
 pub(crate) fn code(text: &[u8]) -> &[u8] {
     let end = text.iter().position(|&byte| byte == b'\n');
     match end {
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_line_says_how_a_script_is_to_be_run() {
+    fn shebang_flags_are_parsed() {
         let of = |text: &str| flags(text.as_bytes());
         let some = |no_writes, allow_oom| {
             Ok(Some(Flags {

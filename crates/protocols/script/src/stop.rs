@@ -1,20 +1,20 @@
-//! Ends a script from outside.
+//! Interrupts a script from another thread.
 
 use std::sync::{Arc, OnceLock};
 
 use mlua::Lua;
 
-/// Ends a run of a script, which may take any time. Clones are handles to the same.
+/// A handle that interrupts a running script. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<OnceLock<&'static str>>);
 
 impl Stop {
-    /// Ends the script with this error, at its next call or within a few instructions.
+    /// Stops the script with the error `why`, at its next call or within a few instructions.
     pub fn now(&self, why: &'static str) {
         let _ = self.0.set(why);
     }
 
-    /// Why it is to end, if it is.
+    /// Returns the error passed to [`Self::now`], if the script was stopped.
     pub fn why(&self) -> Option<&'static str> {
         self.0.get().copied()
     }

@@ -159,7 +159,7 @@ fn gmatch_arguments(lua: &Lua, args: MultiValue) -> Result<(LuaString, LuaString
     Ok((args.string(1)?, args.string(2)?))
 }
 
-/// Returns the subject and the pattern of `string.gsub` as strings, and the most replacements.
+/// Returns the subject and pattern of `string.gsub` as strings, and the replacement limit.
 fn gsub_arguments(lua: &Lua, args: MultiValue) -> Result<(LuaString, LuaString, i32)> {
     let args = Arguments::new(lua, "gsub", args);
     let (subject, pattern) = (args.string(1)?, args.string(2)?);

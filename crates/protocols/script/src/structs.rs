@@ -1,26 +1,27 @@
-//! The `struct` library: values as a C compiler lays them out, and back.
+//! The `struct` library, which packs and unpacks values in C struct layout.
 //!
 //! ```text
-//! > <               big endian, little endian, which is the default
-//! !n                items are at multiples of their size, or of n if that is less
-//! b B h H i I l L T  integers of 1, 2, 4 and 8 bytes, the small letters signed; in In  of n bytes
-//! f d               floats of 4 and 8 bytes
-//! cn                n bytes of a string; c0  all of it, and back as many as the number before says
-//! s                 a string with a zero after it
-//! x                 a byte that is skipped
+//! > <                big endian, little endian (the default)
+//! !n                 align each item to its size, or to n if that is smaller
+//! b B h H i I l L T  integers of 1, 2, 4 and 8 bytes, lowercase is signed; in and In have n bytes
+//! f d                floats of 4 and 8 bytes
+//! cn                 n bytes of a string; c0 packs all, and unpacks the length read just before
+//! s                  a zero-terminated string
+//! x                  a padding byte
 //! ```
 
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
 use crate::{convert::Room, fallible, stop::Stop};
 
-/// Most bytes of an integer.
+/// Maximum size of an integer, in bytes.
+// RENAME LONGEST_INTEGER MAX_INTEGER_BYTES
 const LONGEST_INTEGER: usize = 32;
 
 /// The alignment of `!` without a number.
 const ALIGNMENT: usize = 8;
 
-/// What is left of a format, and what it has said so far of how items are laid out.
+/// A format string parser with the current byte order and alignment.
 struct Format<'a> {
     rest: &'a [u8],
     stop: Stop,
@@ -28,7 +29,7 @@ struct Format<'a> {
     alignment: usize,
 }
 
-/// An item of a format: its letter, its size, and how many bytes are skipped before it.
+/// An item of a format: its letter, its size and the padding before it.
 struct FormatItem {
     letter: u8,
     size: usize,
@@ -46,7 +47,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// The next item, which comes after `at` bytes.
+    /// Parses the next item. `at` is the current offset in the data, which determines the padding.
     fn next(&mut self, at: usize) -> Result<Option<FormatItem>> {
         while let [letter, rest @ ..] = self.rest {
             self.stop.check()?;
@@ -90,7 +91,7 @@ impl<'a> Format<'a> {
         Ok(None)
     }
 
-    /// The digits that follow, or what they are for if there are none.
+    /// Parses the number that follows, or returns `default` if there is none.
     fn number(&mut self, default: usize) -> Result<usize> {
         let digits = self.rest.iter().take_while(|it| it.is_ascii_digit());
         let (digits, rest) = self.rest.split_at(digits.count());
@@ -103,7 +104,7 @@ impl<'a> Format<'a> {
         number.map_or_else(|| refuse("integral size overflow"), |it| Ok(it as usize))
     }
 
-    /// Bytes in the order of the format; they are given with the least first.
+    /// Converts `bytes` between little endian and the format's byte order.
     fn ordered(&self, bytes: &mut [u8]) {
         if self.is_big_endian {
             bytes.reverse();
@@ -115,7 +116,7 @@ fn refuse<T>(why: impl ToString) -> Result<T> {
     Err(Error::runtime(why.to_string()))
 }
 
-/// The values of a table one after the other, as `format` has them.
+/// Packs the values of a table according to `format`.
 fn pack(lua: &Lua, (format, values): (LuaString, Table)) -> Result<LuaString> {
     let format = format.as_bytes();
     let (mut format, mut packed) = (Format::new(lua, &format), Vec::new());
@@ -170,7 +171,8 @@ fn pack(lua: &Lua, (format, values): (LuaString, Table)) -> Result<LuaString> {
     lua.create_string(packed)
 }
 
-/// The values in a string from a place on, how many they are, and the place after them.
+/// Unpacks `data` from the 1-based position `place`. Returns a table of the values followed by the
+/// next position, and the length of that table.
 fn unpack(
     lua: &Lua,
     (format, data, place): (LuaString, LuaString, Option<i64>),
@@ -198,7 +200,7 @@ fn unpack(
         let value = match item.letter {
             b'x' => continue,
             b'c' if item.size == 0 => {
-                // The number before it is no result.
+                // The previous value is the length, and is removed from the results.
                 let length = match count {
                     0 => None,
                     _ => lua.coerce_number(values.raw_get(count)?)?,
@@ -237,7 +239,7 @@ fn unpack(
     Ok((values, count))
 }
 
-/// The number that bytes stand for, the least of which comes first.
+/// Decodes little-endian `bytes` as the numeric type `letter`.
 fn number(letter: u8, mut bytes: Vec<u8>) -> f64 {
     if let (b'f', Ok(bytes)) = (letter, bytes[..].try_into()) {
         return f32::from_le_bytes(bytes).into();
@@ -252,7 +254,7 @@ fn number(letter: u8, mut bytes: Vec<u8>) -> f64 {
     }
 }
 
-/// The bytes of all items together.
+/// Returns the packed size of `format` in bytes.
 fn size(lua: &Lua, format: LuaString) -> Result<usize> {
     let format = format.as_bytes();
     let (mut format, mut size) = (Format::new(lua, &format), 0);
@@ -265,7 +267,7 @@ fn size(lua: &Lua, format: LuaString) -> Result<usize> {
     Ok(size)
 }
 
-/// Its functions, which take and give many values as a table.
+/// Creates the library. Its functions pass multiple values as a table, which the prelude unpacks.
 pub(crate) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", fallible::function(lua, pack)?)?;

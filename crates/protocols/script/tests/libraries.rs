@@ -1,4 +1,4 @@
-//! The libraries that pack values give what those of a real Redis give.
+//! Compares `cjson`, `cmsgpack` and `struct` with those of a real Redis.
 
 use std::{
     cell::RefCell,
@@ -12,7 +12,7 @@ use infinicache_script::{Script, Stop, run};
 use proptest::{prelude::*, test_runner::TestRunner};
 use redis_protocol::resp2::{decode::decode_bytes_mut, types::BytesFrame};
 
-/// A Redis of our own, ended with this value.
+/// A Redis server process that is killed on drop.
 struct Redis {
     process: Child,
     socket: TcpStream,
@@ -62,7 +62,7 @@ impl Drop for Redis {
     }
 }
 
-/// Runs a script with many arguments, here and there.
+/// Runs a script with generated arguments in the sandbox and in Redis, and compares the replies.
 fn compare(script: &str, args: impl Strategy<Value = Vec<Vec<u8>>>) {
     let redis = RefCell::new(Redis::start());
     let ours = Script::new(script.to_owned().into());
@@ -75,7 +75,7 @@ fn compare(script: &str, args: impl Strategy<Value = Vec<Vec<u8>>>) {
     compared.unwrap();
 }
 
-/// Values as Lua has them.
+/// Generates Lua value literals.
 fn values() -> impl Strategy<Value = String> {
     let number = prop_oneof![any::<i8>().prop_map(i64::from), -(1_i64 << 53)..1 << 53];
     let escaped = |text: Vec<u8>| {
@@ -102,21 +102,21 @@ fn values() -> impl Strategy<Value = String> {
     })
 }
 
-/// A table that is no array for want of its first values.
+/// Generates a table with a single integer key, which usually is not an array.
 fn value_at() -> impl Strategy<Value = String> {
     (-3..4).prop_map(|place| format!("{{[{place}]=1}}"))
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn values_become_the_same_message_pack() {
+fn cmsgpack_pack_matches_redis() {
     let values = values().prop_map(|values| vec![format!("return {values}").into_bytes()]);
     compare("return cmsgpack.pack(loadstring(ARGV[1])())", values);
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn values_become_the_same_json() {
+fn cjson_encode_matches_redis() {
     let values = values().prop_map(|values| vec![format!("return {values}").into_bytes()]);
     compare(
         "local is_written, text = pcall(cjson.encode, loadstring(ARGV[1])()) \
@@ -127,7 +127,7 @@ fn values_become_the_same_json() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn any_text_is_the_same_json_or_none() {
+fn cjson_decode_matches_redis() {
     let token = r#"[{}\[\]:, ]|true|null|-?[0-9]{1,3}(\.[0-9]{1,20})?(e-?[0-9]{1,2})?|[+-]?(nan|Inf|infinity|0x[0-9a-f]{0,3}(\.8)?(p-?[0-9])?|[.e0-9+-]{1,5})|"([a-z/ ]|\\[bntr/u"\\]|\\u00[0-9a-f]{2}|\\ud83d\\ude0[0-9])*""#;
     let texts = prop::collection::vec(token, 1..6).prop_map(|tokens| tokens.concat());
     let texts = prop_oneof![
@@ -146,7 +146,7 @@ fn any_text_is_the_same_json_or_none() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn json_is_written_and_read_as_it_is_set() {
+fn cjson_settings_match_redis() {
     let settings = "[01] [0-3] (1?[0-9]) [1-6] ([1-9]|1[0-4]) (off|on|null) (off|on) [1-6]";
     let invalid = prop::sample::select(vec!["0/0", "1/0", "-1/0", "{[12]=1}", "1"]);
     let args = (values(), invalid, settings).prop_map(|(values, invalid, settings)| {
@@ -157,23 +157,23 @@ fn json_is_written_and_read_as_it_is_set() {
             .collect()
     });
     let script = "local json = cjson.new() \
-        local told = {json.encode_sparse_array(ARGV[2] == '1', ARGV[3], ARGV[4])} \
-        told[4] = json.encode_max_depth(ARGV[5]) \
-        told[5] = json.encode_number_precision(ARGV[6]) \
-        told[6] = json.encode_invalid_numbers(ARGV[7]) \
-        told[7] = json.decode_invalid_numbers(ARGV[8]) \
-        told[8] = json.decode_max_depth(ARGV[9]) \
-        for place = 1, #told do told[place] = tostring(told[place]) end \
+        local settings = {json.encode_sparse_array(ARGV[2] == '1', ARGV[3], ARGV[4])} \
+        settings[4] = json.encode_max_depth(ARGV[5]) \
+        settings[5] = json.encode_number_precision(ARGV[6]) \
+        settings[6] = json.encode_invalid_numbers(ARGV[7]) \
+        settings[7] = json.decode_invalid_numbers(ARGV[8]) \
+        settings[8] = json.decode_max_depth(ARGV[9]) \
+        for place = 1, #settings do settings[place] = tostring(settings[place]) end \
         local is_written, text = pcall(json.encode, loadstring(ARGV[1])()) \
-        if not is_written then return {told, text} end \
+        if not is_written then return {settings, text} end \
         local is_read, value = pcall(json.decode, text) \
-        return {told, text, is_read and 'read' or value}";
+        return {settings, text, is_read and 'read' or value}";
     compare(script, args);
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn any_bytes_are_the_same_message_pack_or_none() {
+fn cmsgpack_unpack_matches_redis() {
     let kinds = prop_oneof![any::<u8>(), 0x80..0xe0_u8, Just(1)];
     let bytes = prop::collection::vec(kinds, 1..20).prop_map(|bytes| vec![bytes]);
     // The order of a map that has a table as a key depends on that table's address.
@@ -192,7 +192,7 @@ fn any_bytes_are_the_same_message_pack_or_none() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn values_are_laid_out_in_the_same_way() {
+fn struct_pack_matches_redis() {
     let item = "[bBhHlLTxfds ]|[iI][1-8]|[iI]|c[0-3]|c|[<>]|!|![1248]|![03]|i99";
     let format = prop::collection::vec(item, 0..8).prop_map(|items| items.concat().into_bytes());
     let number = (-1_000_000_000..1_000_000_000_i64).prop_map(|it| it.to_string().into_bytes());
@@ -212,16 +212,16 @@ fn values_are_laid_out_in_the_same_way() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn any_bytes_are_the_same_values_or_none() {
+fn struct_unpack_matches_redis() {
     let item = "[bBhHlLTxfds]|[iI][1-8]|c[0-3]|[<>]|![1248]";
-    // A fraction is no length: what C takes it for is not defined.
+    // Skip floats as lengths: their conversion is undefined in C.
     let is_defined = |items: &Vec<String>| {
         let values = items.iter().filter(|item| !item.contains(['<', '>', '!']));
         let values = values.map(String::as_str).collect::<String>();
         !values.contains("fc0") && !values.contains("dc0")
     };
     let format = prop::collection::vec(item, 0..8)
-        .prop_filter("a fraction for a length", is_defined)
+        .prop_filter("a float as a length", is_defined)
         .prop_map(|items| items.concat().into_bytes());
     let bytes = prop::collection::vec(prop_oneof![0..4_u8, any::<u8>()], 0..40);
     let args = (format, bytes, "[0-9]")

@@ -301,7 +301,7 @@ fn results_outside_the_interpreter_are_bounded() {
         "local s, t = ('x'):rep(1e6), {} for i = 1, 1e4 do t[i] = {FIELD = s} end return t";
     for field in ["ok", "err"] {
         let error = error_of(&shared.replace("FIELD", field));
-        assert!(error.contains("64 MiB at most"), "{error}");
+        assert!(error.contains("64 MiB limit"), "{error}");
     }
     let error = error_of("local s = ('x'):rep(1e5) return (s:gsub('x', s))");
     assert!(error.contains("not enough memory"), "{error}");
