@@ -1,9 +1,9 @@
-# Shorthands for what CONTRIBUTING.md and docs/development.md describe. `just` lists them.
+# Shortcuts for the commands in CONTRIBUTING.md and docs/development.md. Run `just` to list them.
 
 _default:
     @just --list --unsorted
 
-# Everything that a change has to pass
+# Run all checks that a change must pass
 check:
     .ci/run
 
@@ -35,11 +35,11 @@ check-install *CARGO_ARGUMENTS:
 deny:
     cargo deny --workspace check
 
-# COUNT seeds of each world in the simulation
+# Simulate COUNT seeds of each scenario
 seeds COUNT="1000":
-    TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds nothing
+    TEST_TIMEOUT=0 SIMULATION_COUNT={{COUNT}} cargo test -p infinicache-sim --profile simulation --test seeds -- --skip same_seed
 
-# Replaces the proxies of an earlier commit by those of this tree, under load; it takes root
+# Upgrade the proxies from COMMIT to this tree under load; needs root
 rolling-update COMMIT:
     rm -rf target/before && mkdir -p target/before && git archive {{COMMIT}} | tar -x -C target/before
     cd target/before && cargo build --release --locked

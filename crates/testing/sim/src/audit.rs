@@ -1,4 +1,4 @@
-//! Whether all is well: asked again and again while things go wrong, and looked into at the end.
+//! Health checks that run between faults, and the final audit of a simulation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,23 +25,26 @@ use crate::{
     world::{Run, WAKES, World},
 };
 
-/// How long a question may take.
+/// Timeout of one health check.
+// RENAME PATIENCE CHECK_TIMEOUT
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How often it is looked, a second apart, whether members hold nothing else: for longer than an
-/// open write or a remote read is waited for.
+/// Number of checks for leftover chunks, one second apart. They must outlast the timeouts of an
+/// open write and of a remote read.
+// RENAME MOST_LOOKS MAX_LEFTOVER_CHECKS
 const MOST_LOOKS: usize = 120;
 
-/// How long a proxy that is one too many may take to end.
+/// Time within which a surplus proxy must exit.
+// RENAME ONE_TOO_MANY SURPLUS_PROXY_TIMEOUT
 const ONE_TOO_MANY: Duration = Duration::from_secs(20);
 
-/// How long a proxy that was held up takes until its nodes know that it leads.
+/// Time for a paused proxy to confirm its leadership with its nodes.
 const LEADING: Duration = Duration::from_secs(3);
 
-/// How long a member may be silent that is well.
+/// Maximum time since the last message of a healthy member, in milliseconds.
 const SILENCE_MS: u64 = 2_500;
 
-/// Why the pool is not as it should be, as far as its newest proxy knows.
+/// Returns why the pool is unhealthy according to its leader, or `None` if it is healthy.
 pub(crate) async fn unsettled(world: &World) -> Option<String> {
     let Some(run) = leader(world).await else {
         return Some("there is no proxy".into());
@@ -52,25 +55,26 @@ pub(crate) async fn unsettled(world: &World) -> Option<String> {
     match timeout(PATIENCE, look(world, &run)).await {
         Ok(Ok(())) => None,
         Ok(Err(why)) => Some(why),
-        Err(_) => Some("the proxy does not answer".into()),
+        Err(_) => Some("the proxy does not respond".into()),
     }
 }
 
-/// The proxy that knows what there is: of several the one that says that it leads.
+/// Returns the newest proxy or, with replicas, the one that reports being the leader.
 pub(crate) async fn leader(world: &World) -> Option<Run> {
     if !world.has_replicas() {
         return world.newest();
     }
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     for run in runs.into_iter().filter(|it| !it.process.is_frozen()) {
-        let figures = pages::figures(run.admin()).await.unwrap_or_default();
-        if figures.get("infinicache_replica_role{role=\"leader\"}") == Some(&1) {
+        let metrics = pages::figures(run.admin()).await.unwrap_or_default();
+        if metrics.get("infinicache_replica_role{role=\"leader\"}") == Some(&1) {
             return Some(run);
         }
     }
     None
 }
 
+// RENAME look check_leader
 async fn look(world: &World, run: &Run) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let (status, page) = pages::get(run.admin(), "/readyz").await.map_err(text)?;
@@ -81,13 +85,14 @@ async fn look(world: &World, run: &Run) -> Result<(), String> {
     let mut redis = Redis::connect(run.redis()).await.map_err(text)?;
     let view = view(&mut redis).await?;
     let mut members = 0;
-    let well: BTreeSet<InstanceId> = {
+    let healthy: BTreeSet<InstanceId> = {
         let state = world.state();
-        let well = state
+        let healthy = state
             .instances
             .values()
             .filter(|it| !it.process.is_frozen());
-        well.filter_map(|it| it.inside.get().map(LocalLink::instance))
+        healthy
+            .filter_map(|it| it.inside.get().map(LocalLink::instance))
             .collect()
     };
     for node in &view.nodes {
@@ -95,17 +100,17 @@ async fn look(world: &World, run: &Run) -> Result<(), String> {
             continue;
         }
         members += 1;
-        let is_well = node.state == NodeState::Active
+        let is_healthy = node.state == NodeState::Active
             && node.heard_ms.is_some_and(|it| it < SILENCE_MS)
-            && node.instance.is_some_and(|it| well.contains(&it));
-        if !is_well {
+            && node.instance.is_some_and(|it| healthy.contains(&it));
+        if !is_healthy {
             return Err(format!(
-                "node {} is {:?}, heard {:?}",
+                "node {} is {:?}, last seen {:?} ms ago",
                 node.name, node.state, node.heard_ms
             ));
         }
     }
-    // After the view: a member that is lost by then has left its objects degraded.
+    // Read the metrics after the view, so that any member lost by then shows as degraded objects.
     let figures = pages::figures(run.admin()).await.map_err(text)?;
     let figure = |name: &str| figures.get(&format!("infinicache_proxy_{name}")).copied();
     for zero in ["objects_degraded", "tombstones", "view_change_pending"] {
@@ -115,7 +120,10 @@ async fn look(world: &World, run: &Run) -> Result<(), String> {
         }
     }
     if figure("view_members") != Some(members) {
-        return Err(format!("{:?} members of {members}", figure("view_members")));
+        return Err(format!(
+            "the view has {:?} members, expected {members}",
+            figure("view_members")
+        ));
     }
     Ok(())
 }
@@ -129,13 +137,14 @@ async fn view(redis: &mut Redis) -> Result<PoolStatus, String> {
     }
 }
 
-/// Reads every key once more, and compares what nodes hold with what they should.
+/// Reads every key once more, then compares the chunks on the nodes with the catalog.
+// RENAME look_at_everything final_audit
 pub(crate) async fn look_at_everything(world: &Arc<World>) {
     let reader = clients::reader();
     let reading = world.clone();
     let read = reader.spawn(async move { read_everything(&reading).await });
-    read.await.expect("nobody ends the reader");
-    // What has expired meanwhile takes its time to go, and what clients left open longer.
+    read.await.expect("the reader is never killed");
+    // Expired values take time to be removed, and writes that clients left open take longer.
     let mut found = Vec::new();
     for _ in 0..MOST_LOOKS {
         let looking = world.clone();
@@ -156,7 +165,7 @@ async fn read_everything(world: &World) {
     let mut connection = None;
     for key in 0..KEYS + FILLERS {
         let mut is_read = false;
-        // A link may be found broken only when it is used.
+        // A broken link may be detected only when it is used.
         for _ in 0..20 {
             let answer = clients::ask(world, 9, &mut connection, Invocation::Get { key }).await;
             is_read = matches!(answer, Completion::Value(_) | Completion::Absent);
@@ -166,15 +175,16 @@ async fn read_everything(world: &World) {
             sleep(Duration::from_secs(1)).await;
         }
         if !is_read {
-            world.violation(format!("key {key} cannot be read although all is well"));
+            world.violation(format!("key {key} cannot be read from a healthy pool"));
         }
     }
 }
 
-/// A second proxy that is started by mistake takes nothing away from one that leads.
+/// Checks that a second proxy, started by mistake, does not take over from a healthy leader.
+// RENAME start_one_too_many check_surplus_proxy
 pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     let reader = clients::reader();
-    // The proxy may not have noticed broken connections yet; or it leads since a moment ago.
+    // Check twice: the proxy may not have noticed broken connections, or may have just taken over.
     for _ in 0..2 {
         sleep(LEADING).await;
         let looking = world.clone();
@@ -185,7 +195,7 @@ pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     }
     let Some(first) = world.newest() else { return };
     let figures = reader.spawn(async move { pages::figures(first.admin()).await });
-    // Without members a second proxy cannot tell who leads.
+    // Without members, a second proxy cannot find out that there is a leader.
     let has_members = figures.await.is_ok_and(|it| {
         it.is_ok_and(|figures| {
             figures
@@ -201,12 +211,12 @@ pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     while world.state().runs.contains_key(&second) && Instant::now() < end {
         sleep(Duration::from_millis(200)).await;
         if world.history().is_led_by(second) {
-            return world.violation("a second proxy leads beside one that is well".into());
+            return world.violation("a second proxy took over from a healthy leader".into());
         }
     }
 }
 
-/// Where nodes hold another number of chunks than the metadata lists.
+/// Returns a violation for each node whose chunk count differs from the catalog.
 async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let run = leader(world).await.ok_or("there is no proxy")?;
     let text = |error: std::io::Error| error.to_string();
@@ -225,7 +235,7 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
                 if !located.parked && holders.len() < located.members.len() {
                     let members = &located.members;
                     return Err(format!(
-                        "key {key} lacks a chunk, or two are in one place: {members:?}"
+                        "key {key} is missing a chunk or has two on one member: {members:?}"
                     ));
                 }
                 for member in located.members.into_iter().flatten() {
@@ -245,7 +255,7 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
             .nodes
             .iter()
             .find(|it| it.name == crate::world::name_of(instance.name));
-        // One that is no member is nothing to this pool: it goes, or is emptied when it is woken.
+        // Skip non-members: they either exit or are emptied when woken.
         let Some(member) = node.and_then(|it| it.member) else {
             continue;
         };

@@ -1,5 +1,5 @@
-//! The backing store: requests are late, fail, lose their answers, and take effect after their
-//! sender has given up, or ended.
+//! A simulated backing store. Requests can be delayed, fail, lose their responses, or take effect
+//! after their sender has timed out or exited.
 
 use std::{
     collections::BTreeMap,
@@ -25,10 +25,10 @@ use crate::{
     log::Log,
 };
 
-/// How long a proxy waits for an answer.
+/// Timeout of a request to the store.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Objects in the memory of no proxy. Clones are handles to the same.
+/// An object store that outlives all proxies. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedBucket {
     process: Process,
@@ -39,27 +39,28 @@ pub(crate) struct SimulatedBucket {
 #[derive(Debug, Default)]
 pub(crate) struct BucketState {
     objects: BTreeMap<String, Bytes>,
-    /// How many of a hundred requests go wrong in each way.
+    /// Probability of each kind of request fault, in percent.
     pub(crate) faults: u64,
-    /// The most objects that fit, if that is limited.
+    /// Maximum number of objects, if limited.
     capacity: Option<usize>,
-    /// Whether it was ever full. Only then may a blob be deleted that the log names.
+    /// True if the store was ever full. Only then may a blob be deleted while the log refers to it.
     was_full: bool,
 }
 
 impl BucketState {
-    /// Leaves space for `more` objects than there are; with a negative number, deleting so many frees none.
+    /// Limits the capacity to `more` objects above the current count. If `more` is negative, that
+    /// many deletes free no space.
     pub(crate) fn fill(&mut self, more: isize) {
         self.capacity = Some(self.objects.len().saturating_add_signed(more));
         self.was_full = true;
     }
 
-    /// Makes its space unlimited again.
+    /// Removes the capacity limit.
     pub(crate) fn enlarge(&mut self) {
         self.capacity = None;
     }
 
-    /// What a proxy would find that opened the log now.
+    /// Returns the index that a proxy would get by replaying the log now.
     fn index(&self) -> BTreeMap<Bytes, IndexEntry> {
         let checkpoint = self
             .objects
@@ -104,10 +105,10 @@ impl SimulatedBucket {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, BucketState> {
-        self.state.lock().expect("plain data")
+        self.state.lock().expect("lock is not poisoned")
     }
 
-    /// The id of the value that a key has here, and when it expires, in milliseconds since 1970.
+    /// Returns the ID of a key's stored value, and its expiry in Unix milliseconds.
     pub(crate) fn value(&self, key: u8) -> Option<(u64, Option<u64>)> {
         let state = self.state();
         let entry = *state.index().get(name(key).as_bytes())?;
@@ -115,6 +116,7 @@ impl SimulatedBucket {
         Some((id, Some(entry.expiry.at_ms).filter(|at| *at > 0)))
     }
 
+    // RENAME ask request
     async fn ask<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T + Send + 'static,
@@ -131,7 +133,7 @@ impl SimulatedBucket {
         }
     }
 
-    /// A request, or an answer, is under way; it may not arrive.
+    /// Simulates the transit of a request or response. Returns `None` if it is lost.
     async fn travel(&self) -> Option<()> {
         let faults = self.state().faults;
         let longest: Millis = if chance(faults) { 6_000 } else { 20 };
@@ -154,7 +156,7 @@ impl Bucket for SimulatedBucket {
     }
 
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
-        // S3 answers so while another request is about to create the name, and may fail to.
+        // S3 reports a conflict while another request is creating the object, even if that fails.
         let (name, is_contended) = (name.to_owned(), chance(self.state().faults));
         let capacity = self.state().capacity;
         self.ask(move |objects| {
@@ -198,7 +200,7 @@ impl Bucket for SimulatedBucket {
             self.log
                 .history()
                 .violations
-                .push(format!("the log names a blob for {key:?} that was deleted"));
+                .push(format!("the log refers to a deleted blob for {key:?}"));
         }
         deleted
     }

@@ -1,4 +1,4 @@
-//! Clients: each asks one thing after the other, of the proxy that it is connected to.
+//! Simulated clients. Each sends one command at a time to the proxy that it is connected to.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,29 +20,31 @@ use crate::{
     world::{Run, World, client_address},
 };
 
-/// The most keys at which clients meet.
+/// Maximum number of keys that the clients contend on.
 pub(crate) const KEYS: u8 = 3;
-/// Keys after those, whose values take room where it is scarce.
+/// Number of additional keys, whose values create memory pressure.
 pub(crate) const FILLERS: u8 = 12;
 const CLIENTS: u32 = 4;
 
-/// Stands for whichever run of the proxy answers.
+/// A proxy ID that matches whichever proxy runs the command.
 const ANY: u32 = u32::MAX;
 
-/// How long a client waits.
+/// Timeout for connecting and for each command.
+// RENAME PATIENCE CLIENT_TIMEOUT
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// After how many milliseconds expires what never does: a hundred years.
+/// The TTL that stands in for no expiry, in milliseconds: a hundred years.
 const NEVER: u64 = 3_200_000_000_000;
 
-/// What a client speaks with.
+/// The protocol that a client uses.
+// RENAME Speaks Transport
 enum Speaks {
     Redis(Redis),
-    /// The library.
+    /// The Rust client library.
     Library(Box<Client>),
 }
 
-/// Starts all clients, and who fills what is scarce.
+/// Starts all clients, plus one that fills the cache if nodes have little memory.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut clients: Vec<_> = (0..CLIENTS)
         .map(|id| process(id).spawn(live(world.clone(), id)))
@@ -57,12 +59,13 @@ fn process(id: u32) -> Process {
     Process::new(format!("client {id}"), client_address(id), 0)
 }
 
-/// A client beside the others.
+/// Returns the process of an extra client, used for checks and directed commands.
 pub(crate) fn reader() -> Process {
     process(CLIENTS + 1)
 }
 
-/// Asks at random while things go wrong.
+/// Sends random commands until the fault phase ends.
+// RENAME live run_client
 async fn live(world: Arc<World>, id: u32) {
     let mut connection = None;
     while now() < world.trouble() {
@@ -118,7 +121,8 @@ async fn fill(world: Arc<World>, id: u32) {
     }
 }
 
-/// Asks one thing of a run of the proxy, beside whatever else goes on.
+/// Sends one command to `run` on a new connection, concurrently with the caller.
+// RENAME ask_of spawn_command
 pub(crate) fn ask_of(world: &Arc<World>, run: &Run, command: Invocation) -> JoinHandle<Completion> {
     let (world, run) = (world.clone(), run.clone());
     reader().spawn(async move {
@@ -131,22 +135,22 @@ pub(crate) fn ask_of(world: &Arc<World>, run: &Run, command: Invocation) -> Join
     })
 }
 
-/// A connection of a client, and to which run of the proxy.
+/// A client connection and the ID of its proxy.
 pub(crate) struct Connected(Speaks, u32);
 
 fn connected(world: &World, speaks: Speaks, to: &Run) -> Connected {
-    // Of several proxies any may do what one is asked.
+    // With replicas, the command may run on any proxy.
     let run = if world.has_replicas() { ANY } else { to.id };
     Connected(speaks, run)
 }
 
-/// A connection of the library.
+/// Connects to `run` with the Rust client library.
 pub(crate) async fn library(world: &World, run: &Run) -> Option<Connected> {
     let client = Client::connect([run.redis().to_string()]).await.ok()?;
     Some(connected(world, Speaks::Library(Box::new(client)), run))
 }
 
-/// Asks one thing and tells the history what came of it.
+/// Sends one command and records its outcome in the history.
 pub(crate) async fn ask(
     world: &World,
     id: u32,
@@ -157,7 +161,7 @@ pub(crate) async fn ask(
         return Completion::Failed;
     };
     let operation = world.history().ask(command, *run, now());
-    // The operation that writes a value makes it differ from every other.
+    // Derive the value from the operation ID, so that every value is unique.
     let command = match command {
         Invocation::Set {
             key,
@@ -173,7 +177,7 @@ pub(crate) async fn ask(
         command => command,
     };
     world.history().name(operation, command);
-    info!("client {id} asks proxy {run} {operation}: {command:?}");
+    info!("client {id} sends operation {operation} to proxy {run}: {command:?}");
     let asking = async {
         match speaks {
             Speaks::Redis(redis) if world.swarm.renamed > 0 && chance(world.swarm.renamed) => {
@@ -189,9 +193,9 @@ pub(crate) async fn ask(
         world.violation(text);
         Completion::Unknown
     });
-    info!("client {id} is answered {operation}: {answer:?}");
-    // A client without an answer cannot take the next for that of another command; and one that
-    // was refused looks for another proxy.
+    info!("client {id} completes operation {operation}: {answer:?}");
+    // Without a reply the connection is out of sync and must be dropped. After an error, the client
+    // usually tries another proxy.
     let is_lost = answer == Completion::Unknown;
     if is_lost || (matches!(answer, Completion::Failed | Completion::Unsure) && chance(70)) {
         *connection = None;
@@ -263,12 +267,12 @@ async fn over_redis(redis: &mut Redis, command: Invocation) -> Result<Completion
         (BytesFrame::SimpleString(_), Invocation::Set { .. }) => Completion::Done,
         (BytesFrame::Integer(0), _) => Completion::Absent,
         (BytesFrame::Integer(1), _) => Completion::Done,
-        (reply, _) => return Err(format!("{command:?} was answered {reply:?}")),
+        (reply, _) => return Err(format!("unexpected reply to {command:?}: {reply:?}")),
     })
 }
 
-/// Sets a value under a key that no other client uses, from which the one that is meant gets it. For
-/// that one it is as if the value had been set there, unless it is gone before.
+/// Sets a value under a private key, then renames or copies it to the target key. For the target
+/// this is equivalent to a `SET`, unless the value is removed in between.
 async fn over_another_key(
     world: &World,
     redis: &mut Redis,
@@ -305,11 +309,15 @@ async fn over_another_key(
     let answer = match redis.ask(words).await {
         Ok(BytesFrame::SimpleString(_) | BytesFrame::Integer(1)) => Completion::Done,
         Ok(BytesFrame::Integer(0)) if is_renamed => Completion::Refused,
-        // Either key may be why.
+        // The source may be missing, or the target may exist.
         Ok(BytesFrame::Integer(0)) => Completion::Failed,
         Ok(BytesFrame::Error(text)) if text.contains("no such key") => Completion::Failed,
         Ok(BytesFrame::Error(text)) => refusal(&text, Completion::Unsure),
-        Ok(reply) => return Err(format!("{command:?} by {words:?} was answered {reply:?}")),
+        Ok(reply) => {
+            return Err(format!(
+                "unexpected reply to {command:?} as {words:?}: {reply:?}"
+            ));
+        }
         Err(_) => Completion::Unknown,
     };
     if answer == Completion::Done
@@ -317,7 +325,7 @@ async fn over_another_key(
         && let Ok(BytesFrame::BulkString(_)) = redis.ask(&[b"GET", other]).await
     {
         return Err(format!(
-            "{command:?}: the value is under its old name still"
+            "{command:?}: the old key still exists after RENAME"
         ));
     }
     Ok(answer)
@@ -359,14 +367,15 @@ async fn over_library(library: &Client, command: Invocation) -> Result<Completio
             ErrorKind::NotFound => Completion::Absent,
             ErrorKind::PreconditionFailed => Completion::Refused,
             ErrorKind::OutcomeUnknown => Completion::Unknown,
-            // The library promises that nothing has changed.
+            // The library guarantees that nothing has changed.
             _ => Completion::Failed,
         },
     })
 }
 
-/// What an error reply means: that nothing was changed, if it says so.
+/// Returns `Failed` if the error guarantees that nothing changed, and `otherwise` if not.
 fn refusal(text: &str, otherwise: Completion) -> Completion {
+    // These fragments must match the proxy's error texts, or the checker becomes more lenient.
     let says_so = [
         "asking its nodes what they hold",
         "to know whether this proxy leads",
@@ -380,12 +389,12 @@ fn refusal(text: &str, otherwise: Completion) -> Completion {
     }
 }
 
-/// The id of the value that an operation writes: it decides the length.
+/// Returns the ID of the value that an operation writes. Its low two bits are the size class.
 fn value_id(operation: u64, size: Size) -> u64 {
     operation << 2 | size as u64
 }
 
-/// A value: it tells its id at every byte.
+/// Generates the value with this ID. Its length and contents depend on the ID.
 fn bytes_of(id: u64) -> Vec<u8> {
     let mixed = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
     let length = match id & 3 {
@@ -402,13 +411,13 @@ fn bytes_of(id: u64) -> Vec<u8> {
     bytes
 }
 
-/// The id of a value.
+/// Returns the ID of a value, or an error if no client wrote these bytes.
 fn id_of(value: &[u8]) -> Result<u64, String> {
     let id = value.first_chunk().map(|id| u64::from_le_bytes(*id));
     match id {
         Some(id) if id < 1 << 40 && bytes_of(id) == value => Ok(id),
         id => Err(format!(
-            "{} bytes that nobody wrote, as of {id:?}",
+            "read {} bytes that no client wrote, with ID {id:?}",
             value.len()
         )),
     }

@@ -1,16 +1,18 @@
-//! Directed worlds: histories in which a rule that is left out does harm.
+//! Directed scenarios: scripted histories that cause a violation if a protocol rule is disabled.
 //!
-//! Random worlds find what no author thought of, but come by a certain history seldom. Here a teller
-//! sets who asks what, and what fails at which step of the programs; the seed draws all else.
+//! Random scenarios find unanticipated bugs, but rarely produce one particular history. Here a
+//! script chooses the commands and the protocol step at which each fault happens. The seed decides
+//! everything else.
 //!
-//! - `stage`: what the tellers have in common;
-//! - `changes`: clients change keys, and runs of the proxy follow each other;
-//! - `departures`: chunks move, as nodes go or are lost;
-//! - `direct_links`: units and what the proxy says of them come in any order;
-//! - `internal_objects`: values in parts, and flush markers;
-//! - `silence`: nodes are not heard, and come back;
-//! - `store`: values go to the backing store, and come back;
-//! - `takeovers`: two runs of the proxy at once; `replicas`: proxies that know of each other.
+//! - `stage`: helpers shared by the scripts.
+//! - `changes`: keys change across leader restarts.
+//! - `departures`: chunks move because nodes leave or are lost.
+//! - `direct_links`: a client's units race with the leader's messages.
+//! - `internal_objects`: values written in parts, and flush markers.
+//! - `silence`: nodes become unresponsive and return.
+//! - `store`: values are parked in the backing store and restored.
+//! - `takeovers`: two proxies run concurrently without knowing of each other.
+//! - `replicas`: several proxies run as replicas.
 
 mod changes;
 mod departures;
@@ -30,7 +32,7 @@ use crate::{
     world::World,
 };
 
-/// What it is made of.
+/// Returns the pool configuration for a directed scenario.
 pub(crate) fn swarm(directed: Directed) -> Swarm {
     let small = |shape| Swarm::directed(shape, Size::Small);
     match directed {
@@ -84,7 +86,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
     }
 }
 
-/// Lets it happen.
+/// Runs the script of a directed scenario.
 pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
     match directed {
         Directed::Changes => changes::changes(world).await,

@@ -1,33 +1,33 @@
-//! Random draws, all of the seed.
+//! Random choices, all derived from the seed.
 
 use infinicache_host::simulation::range;
 
-/// Whether something happens that does so `percent` times of a hundred.
+/// Returns true with a probability of `percent` percent.
 pub(crate) fn chance(percent: u64) -> bool {
     range(0, 100) < percent
 }
 
-/// One of them, if there are any.
+/// Returns a random element, or `None` if the slice is empty.
 pub(crate) fn pick<T: Clone>(from: &[T]) -> Option<T> {
     (!from.is_empty()).then(|| one_of(from))
 }
 
-/// One of them; there has to be one.
+/// Returns a random element. Panics if the slice is empty.
 pub(crate) fn one_of<T: Clone>(from: &[T]) -> T {
     from[range(0, from.len() as u64) as usize].clone()
 }
 
-/// Things of which some are more likely than others, and some do not happen.
+/// A weighted random choice.
 #[derive(Clone, Debug)]
 pub(crate) struct Weighted<T>(Vec<(T, u64)>);
 
 impl<T: Copy> Weighted<T> {
-    /// These, as likely as they say.
+    /// Creates a choice with exactly these weights.
     pub(crate) fn new(usual: &[(T, u64)]) -> Self {
         Self(usual.to_vec())
     }
 
-    /// Leaves some out, and makes others more likely than usual.
+    /// Creates a choice that randomly drops some options and boosts others.
     pub(crate) fn draw(usual: &[(T, u64)]) -> Self {
         let drawn = usual
             .iter()
@@ -39,7 +39,7 @@ impl<T: Copy> Weighted<T> {
         Self(drawn)
     }
 
-    /// One of them.
+    /// Returns a random option.
     pub(crate) fn pick(&self) -> T {
         let all: u64 = self.0.iter().map(|(_, weight)| weight).sum();
         let mut at = range(0, all);
@@ -49,6 +49,6 @@ impl<T: Copy> Weighted<T> {
                 None => return *it,
             }
         }
-        unreachable!("the weights sum up to more")
+        unreachable!("the draw is below the sum of the weights")
     }
 }

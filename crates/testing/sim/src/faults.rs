@@ -1,9 +1,9 @@
-//! What goes wrong: processes that die, freeze and are replaced, links that break.
+//! Fault injection: kills, freezes and replaces processes, and breaks links.
 //!
-//! Within the tolerance, no more than p instances are lost or frozen at once, and
-//! the next only when every value is whole again; then nothing may be lost. Often
-//! the next ones are before that. Beyond the tolerance any number is. Then values
-//! may be lost, but nothing may be wrong.
+//! With [`Faults::Within`], at most p instances are lost or frozen at a time, and the next fault
+//! waits until every value is fully redundant again. No value may be lost. With [`Faults::Often`],
+//! the next fault does not wait for repair. With [`Faults::Beyond`], any number of instances can
+//! fail. In the last two modes values may be lost, but no reply may be wrong.
 
 use std::{
     ops::Range,
@@ -31,24 +31,26 @@ use crate::{
     world::{Instance, Run, World, instance_address, run_address, service},
 };
 
-/// After how long a run has usually found out what there is.
+/// Time after which a new proxy has usually finished recovery.
 const RECOVERED: Millis = 6_000;
 
-/// How long all may take to be well again.
+/// Time within which the pool must be healthy after the last fault.
 const RECOVERY: Duration = Duration::from_secs(150);
 
 async fn pause(from: Millis, to: Millis) {
     sleep(Duration::from_millis(range(from, to))).await;
 }
 
-/// Why the pool is not well; looked at by a process that has sockets.
+/// Returns why the pool is unhealthy, if it is. Runs in a client process, because it needs sockets.
+// RENAME look health_problem
 pub(crate) async fn look(world: &Arc<World>) -> Option<String> {
     let looking = world.clone();
     let looked = clients::reader().spawn(async move { unsettled(&looking).await });
     looked.await.unwrap_or_else(|error| Some(error.to_string()))
 }
 
-/// Lets things go wrong for a while.
+/// Starts the proxies and injects random faults until the fault phase ends.
+// RENAME strike inject
 pub(crate) async fn strike(world: &Arc<World>) {
     platform::start(world);
     (0..world.replicas).for_each(|_| drop(start_run(world)));
@@ -65,7 +67,7 @@ pub(crate) async fn strike(world: &Arc<World>) {
     }
 }
 
-/// Lets all be well.
+/// Ends all faults and waits until the pool is healthy. A timeout is a violation.
 pub(crate) async fn settle(world: &Arc<World>) {
     heal(world);
     let mut why = None;
@@ -89,7 +91,7 @@ fn sever_links(world: &World) {
             return;
         };
         info!("connection {id} between {} and {} breaks", ends[0], ends[1]);
-        // A connection that seems to be up for long is as good as a frozen peer.
+        // A broken connection that goes unnoticed for long is equivalent to a frozen peer.
         let notices = [0; 2].map(|_| {
             if world.faults != Faults::Within && chance(25) {
                 Duration::from_millis(range(50, 6_000))
@@ -101,6 +103,7 @@ fn sever_links(world: &World) {
     }
 }
 
+// RENAME strike_run inject_proxy_fault
 fn strike_run(world: &Arc<World>) {
     let victim = if world.has_replicas() && chance(30) {
         pick(&world.state().runs.values().cloned().collect::<Vec<_>>())
@@ -108,13 +111,13 @@ fn strike_run(world: &Arc<World>) {
         world.leader()
     };
     let Some(victim) = victim else { return };
-    // Little happens where no run gets far.
-    let patience = if world.swarm.theme == Theme::Takeovers {
+    // Usually let a proxy finish recovery, or the simulation exercises little else.
+    let spare_percent = if world.swarm.theme == Theme::Takeovers {
         30
     } else {
         80
     };
-    if now() < victim.started + RECOVERED && chance(patience) {
+    if now() < victim.started + RECOVERED && chance(spare_percent) {
         return;
     }
     let fault = world.swarm.run_faults.pick();
@@ -123,7 +126,7 @@ fn strike_run(world: &Arc<World>) {
         RunFault::SwitchedOff => platform::switch_run_off(world, &victim),
         RunFault::Terminated => {
             info!(run = victim.id, "a proxy gets SIGTERM");
-            // It is started again once it has ended.
+            // It is restarted when it exits.
             return victim.term.cancel();
         }
         RunFault::Frozen => {
@@ -158,7 +161,7 @@ fn strike_run(world: &Arc<World>) {
     task::spawn(async move {
         sleep(Duration::from_millis(successor)).await;
         let runs = later.state().runs.len();
-        // As in `split`.
+        // See `split`: a second proxy can detect the first only through members.
         let is_noticed = runs == 0 || successor::finds_members(&later);
         if !later.is_calm() && runs < MOST_RUNS && is_noticed {
             start_run(&later);
@@ -166,9 +169,9 @@ fn strike_run(world: &Arc<World>) {
     });
 }
 
-/// Other proxies do not hear one of them for a while, though nodes do.
+/// Temporarily partitions a proxy from the other replicas, but not from the nodes.
 fn cut_off_from_peers(world: &Arc<World>, run: &Run) {
-    info!(run = run.id, "a proxy is cut off from the others");
+    info!(run = run.id, "proxy partitioned from its peers");
     let others: Vec<u32> = world.state().runs.keys().copied().collect();
     let (from, to) = if chance(50) {
         (200, 3_000)
@@ -185,14 +188,14 @@ fn cut_off_from_peers(world: &Arc<World>, run: &Run) {
     }
 }
 
-/// A second run starts beside the one that leads, and the nodes are split between them for a while.
+/// Starts a second proxy and temporarily splits the nodes between it and the leader.
 ///
-/// A pool without members has no witness that it is led: runs that are cut off from each other's
-/// nodes from the start fill a pool each.
+/// This needs a pool with members. Without them nothing records that there is a leader, and two
+/// proxies that are partitioned from the start would each fill a separate pool.
 fn split(world: &Arc<World>) {
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     let [first] = &runs[..] else { return };
-    // One that goes, and finds no node for its chunks, is a loss beside those that are cut off.
+    // A departing node with nowhere to evacuate to would be a loss on top of the partition.
     let is_losing = world
         .state()
         .instances
@@ -210,14 +213,14 @@ fn split(world: &Arc<World>) {
     separate(world, (0..world.swarm.names).filter_map(cut), 200..9_000);
 }
 
-/// Runs do not reach these names for a while.
+/// Temporarily partitions each (proxy ID, node index) pair in `cuts`.
 pub(crate) fn separate(
     world: &Arc<World>,
     cuts: impl Iterator<Item = (u32, usize)>,
     during: Range<Millis>,
 ) {
     for (cut, name) in cuts {
-        info!("proxy {cut} is cut off from name {name}");
+        info!("proxy {cut} is partitioned from node {name}");
         let instances = {
             let mut state = world.state();
             state.cuts.push((cut, name));
@@ -236,7 +239,8 @@ pub(crate) fn separate(
     });
 }
 
-/// All reach each other again.
+/// Heals all partitions.
+// RENAME reunite heal_partitions
 pub(crate) fn reunite(world: &World) {
     world.state().cuts.clear();
     network::reunite();
@@ -250,7 +254,7 @@ fn thaw_after(process: Process, millis: Millis) {
     });
 }
 
-/// Something is wrong with a node for as long as that.
+/// Counts a node as impaired until `end` completes.
 fn impair(world: &Arc<World>, end: impl Future<Output = ()> + Send + 'static) {
     world.state().impaired += 1;
     let world = world.clone();
@@ -260,11 +264,12 @@ fn impair(world: &Arc<World>, end: impl Future<Output = ()> + Send + 'static) {
     });
 }
 
+// RENAME strike_nodes inject_node_faults
 async fn strike_nodes(world: &Arc<World>) {
     let is_impaired = world.state().impaired > 0;
     let count = match world.faults {
         Faults::Within if is_impaired || look(world).await.is_some() => return,
-        // The others are the majority.
+        // Leave a majority responsive.
         Faults::Within if world.swarm.theme == Theme::SilentNodes => range(
             1,
             (world.swarm.names - world.swarm.disks).div_ceil(2) as u64,
@@ -286,7 +291,7 @@ async fn strike_nodes(world: &Arc<World>) {
             NodeFault::Frozen => freeze(world, node),
             NodeFault::CutOff => cut_off(world, &node),
             NodeFault::Terminated => terminate(world, node),
-            // Two instances of a name could each be of another run's pool: see `split`.
+            // Two instances of one node could join the pools of different proxies: see `split`.
             NodeFault::Replaced if !world.history().was_led() => {}
             NodeFault::Replaced => replace(world, name, node),
         }
@@ -295,7 +300,7 @@ async fn strike_nodes(world: &Arc<World>) {
 
 fn cut_off(world: &Arc<World>, node: &Instance) {
     let Some(run) = world.newest() else { return };
-    info!(instance = node.id, run = run.id, "a node is cut off");
+    info!(instance = node.id, run = run.id, "node partitioned");
     let ends = [run_address(run.id), instance_address(node.id)];
     network::part(ends[0], ends[1]);
     impair(world, async move {
@@ -325,8 +330,8 @@ fn terminate(world: &Arc<World>, node: Instance) {
     });
 }
 
-/// The platform lets all nodes go. The proxy, which has no members now, freezes for longer than a
-/// lease, and another takes its place.
+/// Terminates all nodes. The proxy, which now has no members, then freezes for longer than a lease
+/// while another one starts.
 async fn idle(world: &Arc<World>) {
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     let [run] = &runs[..] else { return };
@@ -352,9 +357,9 @@ fn replace(world: &Arc<World>, name: usize, old: Instance) {
     });
 }
 
-/// Thaws every process, and leaves one proxy.
+/// Stops all faults and thaws every process. Without replicas, keeps only the newest proxy.
 fn heal(world: &Arc<World>) {
-    info!("all is well from here on");
+    info!("fault phase ended");
     world.is_calm.store(true, Relaxed);
     stall_often(Stalls::default());
     world.state().cuts.clear();
@@ -384,7 +389,7 @@ fn heal(world: &Arc<World>) {
                 None => {
                     start_run(&later);
                 }
-                // One that was fenced by one that is gone is started again, as an operator would.
+                // Restart a proxy that was fenced by one that has since exited, as an operator would.
                 Some(run) if !later.has_replicas() && later.is_fenced(&run) => {
                     end_run(&later, &run);
                 }

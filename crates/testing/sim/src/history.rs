@@ -1,12 +1,11 @@
-//! What clients asked and were answered, and whether a sound cache can have done so.
+//! Records the clients' commands and replies, and checks them for linearizability.
 //!
-//! For each key there is a set of states that explain all answers so far. What is
-//! asked may take effect at any moment until it is answered; what was never
-//! answered may do so late, or never. An answer that no state explains is a
-//! violation.
+//! For each key, the checker keeps the set of states that explain all replies so far. A command may
+//! take effect at any time before its reply. A command without a reply may take effect late or
+//! never. A reply that no state explains is a violation.
 //!
-//! A value that was evicted, lost for a counted reason, or is being deleted may be
-//! seen or not, until something newer was acknowledged: it is *faint*.
+//! A value that was evicted, was reported lost or is being deleted is *faint*: reads may return it
+//! or miss, until a newer change is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,29 +14,29 @@ use infinicache_host::simulation::elapsed;
 /// Virtual milliseconds since the start.
 pub(crate) type Millis = u64;
 
-/// Milliseconds since the beginning.
+/// Returns the virtual milliseconds since the start of the simulation.
 pub(crate) fn now() -> Millis {
     elapsed().map_or(0, |it| it.as_millis() as u64)
 }
 
-/// The name of a key.
+/// Returns the name of the key with this index.
 pub(crate) fn name(key: u8) -> String {
     format!("k{key}")
 }
 
-/// The key of a name.
+/// Parses a key name into its index.
 pub(crate) fn key_of(name: &str) -> Option<u8> {
     name.strip_prefix('k')?.parse().ok()
 }
 
-/// Something that was asked.
+/// The ID of an operation, which is one execution of a command.
 pub(crate) type Operation = u64;
 
-/// How far clocks may be from each other when something expires.
+/// Allowed difference between clocks when checking an expiry.
 pub(crate) const CLOCK_TOLERANCE: Millis = 2_000;
 
-/// So many ways how everything may have been are followed: each command without an answer doubles
-/// them.
+/// Maximum number of states tracked per key. Each command without a reply can double them.
+// RENAME MOST_STATES MAX_STATES
 const MOST_STATES: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,13 +48,13 @@ pub(crate) enum Invocation {
         key: u8,
         value: u64,
         if_absent: bool,
-        /// It expires in so many milliseconds; 0 is never.
+        /// TTL in milliseconds, or 0 for no expiry.
         after: Millis,
     },
     Delete {
         key: u8,
     },
-    /// In so many milliseconds; 0 is never.
+    /// Sets the TTL to `after` milliseconds, or removes the expiry if it is 0.
     Expire {
         key: u8,
         after: Millis,
@@ -76,17 +75,18 @@ impl Invocation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Completion {
     Value(u64),
-    /// No value, or no value that the command could be about.
+    /// The key has no value.
     Absent,
-    /// Done.
+    /// The change was acknowledged.
     Done,
-    /// A condition did not hold.
+    /// The command's condition did not hold.
     Refused,
-    /// Nothing was changed.
+    /// The command failed without changing anything.
     Failed,
-    /// The answer left it open: it has happened, or has not, once something later is acknowledged.
+    /// The command failed and may have taken effect, but cannot do so after a later change is
+    /// acknowledged.
     Unsure,
-    /// There was no answer.
+    /// There was no reply.
     Unknown,
 }
 
@@ -94,22 +94,23 @@ pub(crate) enum Completion {
 struct Value {
     id: u64,
     is_faint: bool,
-    /// Who made it faint by deleting it.
+    /// The unacknowledged delete that made the value faint.
     deleter: Option<Operation>,
-    /// Between which times it expires.
+    /// Earliest and latest possible expiry time.
     expires: (u64, u64),
-    /// Who changed that, if it is not acknowledged yet.
+    /// The unacknowledged operation that changed the expiry.
     expirer: Option<Operation>,
 }
 
 impl Value {
-    /// Whether it may expire at a time.
+    /// Returns whether `at` is a possible expiry time.
     fn may_expire(&self, at: Millis) -> bool {
         let (from, to) = self.expires;
         at.saturating_add(CLOCK_TOLERANCE) >= from && at <= to.saturating_add(CLOCK_TOLERANCE)
     }
 
-    /// Whether it explains whatever the other does: it may go whenever that may, and stay as long.
+    /// Returns whether this value explains every reply that `other` does: it can disappear as early
+    /// and remain as long.
     fn covers(&self, other: &Self) -> bool {
         let may_go = self.is_faint && self.deleter.is_none();
         let is_as_faint = (self.is_faint, self.deleter) == (other.is_faint, other.deleter);
@@ -121,18 +122,18 @@ impl Value {
     }
 }
 
-/// A way how everything may have been so far.
+/// One possible state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyState {
     value: Option<Value>,
-    /// What took effect and is yet to be answered.
+    /// Operations that took effect and await their reply, with the reply that each must get.
     answers: BTreeMap<Operation, Completion>,
-    /// What took effect and will never be answered.
+    /// Operations that took effect and will never get a reply.
     used: BTreeSet<Operation>,
 }
 
 impl KeyState {
-    /// Whether it explains whatever the other does.
+    /// Returns whether this state explains every reply that `other` does.
     fn covers(&self, other: &Self) -> bool {
         let covers_value = match (&self.value, &other.value) {
             (Some(one), Some(other)) => one.covers(other),
@@ -143,19 +144,21 @@ impl KeyState {
 }
 
 #[derive(Clone, Copy, Debug)]
+// RENAME Asked PendingOperation
 struct Asked {
     command: Invocation,
-    /// Of which run of the proxy.
+    /// ID of the proxy that received the command.
     run: u32,
     at: Millis,
-    /// Its outcome will never be known.
+    /// True if the outcome will never be known.
     is_open: bool,
-    /// Since when its run has been done with it, if its outcome is not known.
+    /// For an unknown outcome, the time at which the proxy stopped working on the command.
     unsure_since: Option<Millis>,
 }
 
 impl Asked {
-    /// Whether its change, of which this is the answer, comes after all that another can do.
+    /// Returns whether this operation, completing with `answer`, is a change that is ordered after
+    /// any possible effect of `other`.
     fn closes(&self, answer: Completion, other: &Self) -> bool {
         let is_change = match self.command {
             Invocation::Set { .. } => answer == Completion::Done,
@@ -185,7 +188,7 @@ impl Default for Key {
     }
 }
 
-/// The run of the proxy that answers, and no other.
+/// The only proxy that may serve requests.
 #[derive(Clone, Copy, Debug)]
 struct Leader {
     run: u32,
@@ -193,23 +196,23 @@ struct Leader {
     since: Millis,
 }
 
-/// Everything that clients saw, and what the proxies counted.
+/// Everything that the clients observed and the proxies reported.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     keys: BTreeMap<u8, Key>,
-    /// The run of the proxy that leads.
+    /// The current leader.
     leader: Option<Leader>,
-    /// Runs that may not know yet whether they lead, and their epochs: each does once it answers.
+    /// Epochs of the proxies whose leadership is unconfirmed. Each becomes leader when it replies.
     candidates: BTreeMap<u32, u64>,
-    /// Which runs of the proxy have ended, and when.
+    /// Exit time of each proxy that has exited.
     ended: BTreeMap<u32, Millis>,
-    /// Which run was asked to write each value, and when it was done with that, if that is known.
+    /// For each value, the proxy that was sent the write and the completion time, if known.
     written: BTreeMap<u64, (u32, Option<Millis>)>,
-    /// When the last change of each key was asked for that was acknowledged.
+    /// Start time of the last acknowledged change of each key.
     changed: BTreeMap<u8, Millis>,
     pub(crate) asked: Operation,
     pub(crate) violations: Vec<String>,
-    /// Why values may have vanished: counted by the proxies.
+    /// Number of values that the proxies reported lost.
     pub(crate) losses: u64,
     pub(crate) undecided: u64,
     pub(crate) unsafe_view_changes: u64,
@@ -234,7 +237,8 @@ impl History {
         self.asked
     }
 
-    /// What is asked turns out to be this.
+    /// Replaces the command of a pending operation, once its value is known.
+    // RENAME name set_command
     pub(crate) fn name(&mut self, operation: Operation, command: Invocation) {
         let key = self.keys.entry(command.key()).or_default();
         if let Some(asked) = key.pending.get_mut(&operation) {
@@ -265,7 +269,9 @@ impl History {
         }
         if asked.is_some_and(|asked| self.is_answered_beside_leader(&asked, answer)) {
             let leader = self.leader;
-            let text = format!("{command:?} (asked as {operation}) is answered beside {leader:?}");
+            let text = format!(
+                "{command:?} (operation {operation}) was served by a stale leader, not by {leader:?}"
+            );
             self.violations.push(text);
         }
         let key = self.keys.entry(command.key()).or_default();
@@ -275,19 +281,20 @@ impl History {
         );
         if !key.answer(operation, answer, at, &self.ended) {
             self.violations.push(format!(
-                "{command:?} (asked as {operation}) cannot be answered {answer:?} by {before}"
+                "{command:?} (operation {operation}) is not linearizable: got {answer:?} in states {before}"
             ));
             // One violation is enough: start over.
             *key = Key::default();
         }
     }
 
-    /// Keys that were not followed to the end.
+    /// Returns the number of keys that exceeded the state limit and are no longer checked.
     pub(crate) fn unclear(&self) -> u64 {
         self.keys.values().filter(|key| key.is_unclear()).count() as u64
     }
 
-    /// Notes what a change leaves behind.
+    /// Records the completion time of a write and the start time of an acknowledged change.
+    // RENAME note_change record_change
     fn note_change(&mut self, asked: &Asked, answer: Completion, at: Millis) {
         use Completion::{Absent, Done, Unknown};
         let key = asked.command.key();
@@ -306,8 +313,8 @@ impl History {
         }
     }
 
-    /// Whether a value may be found by a later run, and expire then: it was neither replaced nor
-    /// deleted by a change that was acknowledged.
+    /// Returns whether a new leader may recover `value` with the expiry `expires`. It must not have
+    /// been replaced or deleted by an acknowledged change.
     pub(crate) fn may_be_found(&self, key: u8, value: u64, expires: Millis) -> bool {
         let written = self.written.get(&value);
         let done = written.and_then(|(run, done)| done.or(self.ended.get(run).copied()));
@@ -322,7 +329,7 @@ impl History {
         key.may_change() || values.peek().is_none() || values.any(|it| it.may_expire(expires))
     }
 
-    /// Whether a key has a value whatever comes next, for which one was acknowledged.
+    /// Returns whether a key must have a value, regardless of the pending commands.
     pub(crate) fn must_have(&self, key: u8) -> bool {
         let lasts = |it: Value| !it.is_faint && it.expires.0 == u64::MAX;
         self.keys.get(&key).is_some_and(|key| {
@@ -330,8 +337,8 @@ impl History {
         })
     }
 
-    /// A run of the proxy is ready to answer. It leads from now on, unless it has no members yet, or
-    /// was held up while a later one took over.
+    /// Records that a proxy finished recovery. It becomes the leader, unless it has no members yet
+    /// or a newer leader took over while it was paused.
     pub(crate) fn opened(&mut self, run: u32, epoch: u64, has_members: bool, since: Millis) {
         if has_members && self.leader().is_none_or(|it| it.epoch < epoch) {
             self.leader = Some(Leader { run, epoch, since });
@@ -340,27 +347,28 @@ impl History {
         }
     }
 
-    /// One that has ended leaves the pool to whom its nodes follow, or to any run if none is left.
+    /// Returns the leader, unless it has exited. In that case any proxy may take over.
     fn leader(&self) -> Option<Leader> {
         self.leader.filter(|it| !self.ended.contains_key(&it.run))
     }
 
-    /// Whether a run of the proxy leads.
+    /// Returns whether `run` is the leader.
     pub(crate) fn is_led_by(&self, run: u32) -> bool {
         self.leader.is_some_and(|it| it.run == run)
     }
 
-    /// Whether a run of the proxy has found out what there is.
+    /// Returns whether `run` has finished recovery.
     pub(crate) fn is_open(&self, run: u32) -> bool {
         self.is_led_by(run) || self.candidates.contains_key(&run)
     }
 
-    /// Whether any run of the proxy has answered.
+    /// Returns whether there has ever been a leader.
     pub(crate) fn was_led(&self) -> bool {
         self.leader.is_some()
     }
 
-    /// Whether a run answers what was asked after another had taken over.
+    /// Returns whether a proxy served a command that was sent after another proxy took over.
+    // RENAME is_answered_beside_leader is_served_by_stale_leader
     fn is_answered_beside_leader(&mut self, asked: &Asked, answer: Completion) -> bool {
         use Completion::{Absent, Done, Refused, Value};
         if !matches!(answer, Value(_) | Absent | Done | Refused) {
@@ -375,7 +383,7 @@ impl History {
         leader.is_some_and(|it| is_known && it.run != asked.run && it.since < asked.at)
     }
 
-    /// A run of the proxy does nothing any more.
+    /// Records that a proxy has exited.
     pub(crate) fn end(&mut self, run: u32, at: Millis) {
         self.ended.entry(run).or_insert(at);
         for key in self.keys.values_mut() {
@@ -386,7 +394,7 @@ impl History {
         }
     }
 
-    /// The value of a key, if it is this one, may be gone without having been deleted.
+    /// Allows a key's value to disappear without a delete. If `id` is given, only that value may.
     pub(crate) fn may_vanish(&mut self, key: u8, id: Option<u64>, at: Millis) {
         let key = self.keys.entry(key).or_default();
         key.take_effect(at);
@@ -400,7 +408,7 @@ impl History {
         }
     }
 
-    /// So may all values.
+    /// Allows all values to disappear without a delete.
     pub(crate) fn all_may_vanish(&mut self, at: Millis) {
         let keys: Vec<u8> = self.keys.keys().copied().collect();
         for key in keys {
@@ -467,12 +475,12 @@ impl Key {
         !self.states.is_empty()
     }
 
-    /// Whether so much may have happened that it is not followed any more.
+    /// Returns whether the key exceeded the state limit and is no longer checked.
     fn is_unclear(&self) -> bool {
         self.states.len() > MOST_STATES
     }
 
-    /// Whether its value may be about to go, or to expire at another time.
+    /// Returns whether a pending command may remove the value or change its expiry.
     fn may_change(&self) -> bool {
         let mut pending = self.pending.values();
         let is_harmless = |it: &Asked| match it.command {
@@ -483,7 +491,7 @@ impl Key {
         self.is_unclear() || !pending.all(is_harmless)
     }
 
-    /// Lets what is pending take effect in every order in which it can.
+    /// Adds the states reached by applying the pending commands in every possible order.
     fn take_effect(&mut self, now: Millis) {
         let mut index = 0;
         while index < self.states.len() && !self.is_unclear() {
@@ -504,7 +512,8 @@ impl Key {
         }
     }
 
-    /// Whether a command was done with before another was asked that has changed the key.
+    /// Returns whether `asked` can no longer take effect in `state`, because a change that started
+    /// after it ended has been applied.
     fn is_over(&self, asked: &Asked, state: &KeyState) -> bool {
         let mut answers = state.answers.iter();
         answers.any(|(operation, answer)| {
@@ -513,7 +522,7 @@ impl Key {
         })
     }
 
-    /// What was unsure when something later was asked cannot come back once that is acknowledged.
+    /// Drops the unsure commands that ended before the acknowledged change `by` started.
     fn close(&mut self, by: Asked, answer: Completion) {
         let before = self.pending.len();
         self.pending.retain(|_, asked| !by.closes(answer, asked));
@@ -537,7 +546,7 @@ impl Key {
 }
 
 impl KeyState {
-    /// The states that an operation may lead to.
+    /// Returns the states that an operation can lead to.
     fn after(&self, operation: Operation, asked: &Asked, now: Millis) -> Vec<Self> {
         let may_be_present = self
             .value
@@ -603,7 +612,7 @@ impl KeyState {
                 if let Some(value) = self.value.filter(|_| may_be_present) {
                     let (from, _) = value.expires;
                     let value = Value {
-                        // The time counts from when the proxy takes it up.
+                        // The TTL starts when the proxy processes the command.
                         expires: (from.min(expiry(asked.at, after)), u64::MAX),
                         expirer: acknowledged_later,
                         ..value
@@ -618,7 +627,7 @@ impl KeyState {
         next
     }
 
-    /// What was answered cannot be taken back.
+    /// Makes the effects of an acknowledged operation final.
     fn acknowledge(&mut self, operation: Operation, asked: &Asked, at: Millis) {
         self.value.take_if(|it| it.deleter == Some(operation));
         if let Invocation::Expire { after, .. } | Invocation::Set { after, .. } = asked.command
@@ -630,7 +639,7 @@ impl KeyState {
     }
 }
 
-/// When something expires that has so long from a time on; 0 is for ever.
+/// Returns the expiry time for a TTL of `after` that starts at `from`. A TTL of 0 never expires.
 fn expiry(from: Millis, after: Millis) -> Millis {
     if after == 0 { u64::MAX } else { from + after }
 }
@@ -651,7 +660,7 @@ mod tests {
         }
     }
 
-    /// Whether a sequence of answers, each to what was asked just before, can be.
+    /// Returns whether a sequential history of commands and replies is valid.
     fn is_sound(steps: &[(Invocation, Completion)]) -> bool {
         let mut history = History::default();
         for (at, &(command, answer)) in (0..).zip(steps) {
@@ -662,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_gives_the_last_value() {
+    fn read_returns_the_last_value() {
         use Completion::{Absent, Done, Value};
         assert!(is_sound(&[(GET, Absent), (set(1), Done), (GET, Value(1))]));
         assert!(!is_sound(&[(set(1), Done), (GET, Absent)]));
@@ -679,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_takes_effect_late_or_never_but_once() {
+    fn unanswered_command_applies_at_most_once() {
         use Completion::{Absent, Done, Unknown, Value};
         assert!(is_sound(&[
             (set(1), Unknown),
@@ -700,7 +709,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_ended_run_was_asked_does_not_come_back_after_a_later_change() {
+    fn write_to_a_dead_proxy_cannot_follow_a_later_change() {
         for (ends, is_sound) in [(true, false), (false, true)] {
             let mut history = History::default();
             let lost = history.ask(set(1), 1, 0);
@@ -717,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_may_take_effect_in_any_order() {
+    fn concurrent_commands_apply_in_any_order() {
         for seen in [1, 2] {
             let mut history = History::default();
             let first = history.ask(set(1), 1, 0);

@@ -1,22 +1,21 @@
-//! A deterministic simulation of whole pools: the real proxy, its successors, the real nodes and
-//! real clients, in virtual time on one thread.
+//! Deterministic simulation of whole pools. It runs the real proxies, nodes and clients in virtual
+//! time on one thread.
 //!
-//! What the programs take from their machine, [`infinicache_host`] and `infinicache_socket` give
-//! them, is simulated; everything above that is what users run. A run is a function of its seed.
-//! Clients ask at random while processes die, freeze and are replaced, and the network parts;
-//! every answer is held against what a sound cache can have said.
+//! Only [`infinicache_host`] and `infinicache_socket` are simulated; everything above them is
+//! production code. A run is a function of its seed. Clients send random commands while processes
+//! are killed, frozen and replaced and the network is partitioned. Every reply is checked for
+//! linearizability.
 //!
-//! - [`world`](self): processes, and the platform that starts them;
-//! - `witness`: what says which of several proxies leads an empty pool;
-//! - `bucket`: the backing store;
-//! - `swarm`: what a seed leaves out, and what it has often;
-//! - `clients`: who asks, and what;
-//! - `faults`: what goes wrong;
-//! - `directed`: worlds whose history a teller sets, where that is what matters;
-//! - `history`: what was said, and whether it can be;
-//! - `successor`: what a run would find that started at any moment;
-//! - `audit`: at the end every value is whole, and nodes hold nothing else;
-//! - `log`: what the programs log, which is the log of the simulation.
+//! - `scenario` describes what to simulate, and `rules` lists the protocol rules.
+//! - `world` holds the processes, and `platform` starts them as Kubernetes would.
+//! - `witness` and `bucket` simulate the witness and the backing store.
+//! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
+//! - `clients` sends commands, and `faults` injects faults.
+//! - `directed` has scripted scenarios for specific histories.
+//! - `history` checks the replies.
+//! - `successor` checks what a new leader would recover at any moment.
+//! - `audit` checks at the end that all values are complete and no chunks have leaked.
+//! - `log` captures and interprets the programs' log events.
 #![forbid(unsafe_code)]
 
 mod audit;
@@ -49,37 +48,37 @@ pub use self::{
     scenario::{Directed, Faults, Scenario},
 };
 
-/// What came of a run.
+/// The result of one simulation run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Why it cannot have been a sound cache; empty if it can.
+    /// Consistency violations and panics. Empty if the run passed.
     pub violations: Vec<String>,
-    /// What was logged.
+    /// Log lines, if [`Scenario::log`] is set.
     pub log: Vec<String>,
     /// Virtual milliseconds.
     pub elapsed: Millis,
-    /// Commands that were asked.
+    /// Number of commands sent.
     pub asked: u64,
-    /// Changes that were acknowledged.
+    /// Number of acknowledged changes.
     pub acknowledged: u64,
-    /// Reads that gave a value.
+    /// Number of reads that returned a value.
     pub hits: u64,
-    /// Keys about which clients left so much open that they were not followed to the end.
+    /// Number of keys with too many unknown outcomes to be checked to the end.
     pub unclear: u64,
-    /// Values that the proxies say they lost.
+    /// Number of values that the proxies reported lost.
     pub losses: u64,
-    /// Runs of the proxy that could not tell what there is.
+    /// Number of recoveries without a quorum.
     pub undecided: u64,
-    /// Views that too few members stored.
+    /// Number of views stored by too few members.
     pub unsafe_view_changes: u64,
-    /// What went wrong after that: nothing is promised from then on.
+    /// Number of violations ignored because an unsafe view change voids the guarantees.
     pub excused: u64,
-    /// How often the programs came by each fail point.
+    /// Number of times each fail point was reached.
     pub reached: BTreeMap<&'static str, u64>,
 }
 
 impl Outcome {
-    /// Adds what another run counted.
+    /// Adds the counters of another run to this one.
     pub fn count(&mut self, other: &Self) {
         self.elapsed += other.elapsed;
         self.asked += other.asked;
@@ -111,7 +110,7 @@ fn play(scenario: &Scenario) -> Outcome {
             let swarm = match scenario.directed {
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
                 None => Swarm::draw(scenario.faults),
-                Some(told) => directed::swarm(told),
+                Some(script) => directed::swarm(script),
             };
             let swarm = if scenario.has_classes {
                 swarm.with_classes()
@@ -121,11 +120,11 @@ fn play(scenario: &Scenario) -> Outcome {
                 swarm
             };
             let log = Log::new(scenario, swarm.parity);
-            // Where there is but one, tracing asks the thread that comes by a line first, which may
-            // be another.
-            let _beside = tracing::Dispatch::new(log.clone());
+            // With only one dispatcher, tracing caches a call site's interest from the first thread
+            // to reach it, which may not be this one. A second dispatcher prevents that.
+            let _second_dispatcher = tracing::Dispatch::new(log.clone());
             let _subscriber = tracing::subscriber::set_default(log.clone());
-            tracing::info!(?swarm, "the world begins");
+            tracing::info!(?swarm, "simulation started");
             let world = World::new(scenario, swarm, log.clone());
             match scenario.directed {
                 None => {
@@ -134,8 +133,8 @@ fn play(scenario: &Scenario) -> Outcome {
                     faults::settle(&world).await;
                     clients.iter().for_each(JoinHandle::abort);
                 }
-                Some(told) => {
-                    directed::play(told, &world).await;
+                Some(script) => {
+                    directed::play(script, &world).await;
                     if world.is_sound() {
                         faults::settle(&world).await;
                     }
@@ -156,12 +155,13 @@ fn play(scenario: &Scenario) -> Outcome {
 
     let mut history = log.history().clone();
     if scenario.faults == Faults::Within && history.losses > 0 {
-        let text = format!("{} lost within the tolerance", history.losses);
+        let text = format!("{} values lost within the fault tolerance", history.losses);
         history.violations.push(text);
     }
-    // A view that too few have stored may be forgotten: nothing is promised from then on.
+    // A view that too few members stored may be forgotten, which voids the guarantees. These
+    // fragments must match the violation texts in `history`.
     let is_explained =
-        |it: &String| it.contains("cannot be answered") || it.contains("is answered beside");
+        |it: &String| it.contains("is not linearizable") || it.contains("served by a stale leader");
     let is_excused = scenario.faults != Faults::Within
         && history.unsafe_view_changes > 0
         && history.violations.iter().all(is_explained);

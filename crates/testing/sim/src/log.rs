@@ -1,4 +1,4 @@
-//! What the programs log is the log of the simulation, and tells why values may have gone.
+//! Captures the programs' log events, and derives from them which values may have disappeared.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ use crate::{
     scenario::{Faults, Scenario},
 };
 
-/// Writes down what is logged. Clones are handles to the same.
+/// A tracing subscriber that records log events. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Log(Arc<Inner>);
 
@@ -33,16 +33,16 @@ struct Inner {
     spans: AtomicU64,
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
-    /// The names of proxies that know of a later one.
+    /// Process names of the proxies that know of a newer leader.
     fenced: Mutex<BTreeSet<String>>,
-    /// Runs of the proxy that lost all members in silence, and have had none since.
+    /// Proxies whose members all became unresponsive, and that have had no members since.
     memberless: Mutex<BTreeSet<u32>>,
-    /// Those that have read the log of the backing store.
+    /// Proxies that have replayed the backing store's log.
     log_readers: Mutex<BTreeSet<u32>>,
 }
 
 impl Log {
-    /// Of a pool that can lose `parity` members.
+    /// Creates the log for a pool that tolerates the loss of `parity` members.
     pub(crate) fn new(scenario: &Scenario, parity: usize) -> Self {
         Self(Arc::new(Inner {
             is_kept: scenario.log,
@@ -62,21 +62,21 @@ impl Log {
     }
 
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lines.lock().expect("plain data"))
+        std::mem::take(&mut *self.0.lines.lock().expect("lock is not poisoned"))
     }
 
-    /// Whether a proxy knows of a later one.
+    /// Returns whether a proxy knows of a newer leader.
     pub(crate) fn is_fenced(&self, proxy: &Process) -> bool {
-        let fenced = self.0.fenced.lock().expect("plain data");
+        let fenced = self.0.fenced.lock().expect("lock is not poisoned");
         fenced.contains(proxy.whole().name())
     }
 
     pub(crate) fn log_readers(&self) -> MutexGuard<'_, BTreeSet<u32>> {
-        self.0.log_readers.lock().expect("plain data")
+        self.0.log_readers.lock().expect("lock is not poisoned")
     }
 
     fn memberless(&self) -> MutexGuard<'_, BTreeSet<u32>> {
-        self.0.memberless.lock().expect("plain data")
+        self.0.memberless.lock().expect("lock is not poisoned")
     }
 
     /// Records what an event means for clients. Events are identified by their `event` field.
@@ -85,7 +85,7 @@ impl Log {
         match line.field("event") {
             "value_removed" => {
                 let reason = line.field("reason");
-                // A client learns from its own answer of a removal that it asked for.
+                // A removal that a client requested is covered by the reply to that client.
                 if !matches!(reason, "deleted" | "replaced" | "parked" | "migrated")
                     && let Some(key) = key_of(line.field("key"))
                 {
@@ -100,7 +100,7 @@ impl Log {
                     let text = format!("two chunks on one member: {members:?}");
                     history.violations.push(text);
                 }
-                // It was written while too few nodes could be used.
+                // A value written with reduced parity, for lack of nodes, may be lost.
                 let parity = line.field("code").split('+').nth(1);
                 if parity.and_then(|it| it.parse().ok()) < Some(self.0.parity)
                     && let Some(key) = key_of(line.field("key"))
@@ -111,9 +111,9 @@ impl Log {
             "object_lost" if line.field("members").split(',').count() > self.0.parity => {
                 history.losses += 1;
             }
-            // Within the tolerance nothing explains a miss: what is counted here is what was left
-            // of writes that never were committed. Beyond it, what only members held that were
-            // not heard is not found, so the proxy cannot tell how much that was.
+            // Within the fault tolerance, recovery excuses no miss: `lost` then counts only the
+            // remains of uncommitted writes. Beyond it, values held only by unreachable members are
+            // never seen, so the proxy cannot count them and any value may be missing.
             "cache_open" => {
                 let epoch = line.field("epoch").parse().unwrap_or(0);
                 let has_members = line.field("members") != "0";
@@ -129,7 +129,7 @@ impl Log {
             }
             "unsafe_view_change" => {
                 history.all_may_vanish(now());
-                // Without members it must not answer.
+                // Without members the proxy must not serve requests, so nothing is excused yet.
                 if line.field("members") == "0" {
                     self.memberless().insert(run_of_process());
                 } else if !Process::current().is_some_and(|it| self.is_fenced(&it)) {
@@ -137,7 +137,8 @@ impl Log {
                 }
             }
             "store_open" => _ = self.log_readers().insert(run_of_process()),
-            // The store loses nothing. After an unsafe view change, two runs may think that they lead.
+            // The store itself loses nothing, but there can be two leaders after an unsafe view
+            // change.
             "parked_object_lost" | "store_log_unusable" if history.unsafe_view_changes == 0 => {
                 history.violations.push(line.message.clone());
             }
@@ -146,7 +147,7 @@ impl Log {
             }
             "leader_fenced" => {
                 let proxy = Process::current().map(|it| it.whole().name().to_owned());
-                let mut fenced = self.0.fenced.lock().expect("plain data");
+                let mut fenced = self.0.fenced.lock().expect("lock is not poisoned");
                 fenced.extend(proxy);
             }
             _ => {}
@@ -185,7 +186,11 @@ impl Subscriber for Log {
             for (field, value) in &line.fields {
                 let _ = write!(text, " {field}={value}");
             }
-            self.0.lines.lock().expect("plain data").push(text);
+            self.0
+                .lines
+                .lock()
+                .expect("lock is not poisoned")
+                .push(text);
         }
     }
 
@@ -194,7 +199,7 @@ impl Subscriber for Log {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// The run of the proxy that logs.
+/// Returns the ID of the current proxy process, or 0 in any other process.
 fn run_of_process() -> u32 {
     let process = Process::current();
     let number = process

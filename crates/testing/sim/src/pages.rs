@@ -1,4 +1,4 @@
-//! What the programs tell over HTTP.
+//! A minimal HTTP client for the programs' metrics and probes.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
@@ -8,10 +8,11 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a page may take.
+/// Timeout of one request.
+// RENAME PATIENCE REQUEST_TIMEOUT
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A page's status and text.
+/// Fetches `path` and returns the status code and the raw response.
 pub(crate) async fn get(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
     let asking = async {
         let mut stream = simulation::connect(at).await?;
@@ -26,7 +27,8 @@ pub(crate) async fn get(at: SocketAddr, path: &str) -> io::Result<(u16, String)>
     timeout(PATIENCE, asking).await?
 }
 
-/// The figures of a page of metrics that have no labels.
+/// Fetches `/metrics` and returns the samples, keyed by name including any labels.
+// RENAME figures metrics
 pub(crate) async fn figures(at: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
     let (_, page) = get(at, "/metrics").await?;
     let figures = page.lines().filter_map(|line| {

@@ -1,4 +1,4 @@
-//! A task that panics ends alone, and its process goes on: no answer has to show it.
+//! Records panics. A panic ends only its own task, so it might not show in any reply.
 
 use std::{cell::RefCell, panic, sync::Once};
 
@@ -6,7 +6,7 @@ thread_local! {
     static PANICS: RefCell<Vec<String>> = RefCell::default();
 }
 
-/// Does something; what has panicked on this thread meanwhile.
+/// Runs `work` and returns its result with the panics raised on this thread in the meantime.
 pub(crate) fn during<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_is_caught_is_recorded() {
+    fn caught_panic_is_recorded() {
         let (_, panics) = during(|| panic::catch_unwind(|| panic!("out of bounds")));
         assert!(panics.concat().contains("out of bounds"));
         assert!(during(|| ()).1.is_empty());

@@ -1,4 +1,4 @@
-//! The platform: it starts the processes of proxies and nodes, and hands wakes to nodes.
+//! Simulates Kubernetes and Knative: starts proxy and node processes, and routes wakes to nodes.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,15 +27,16 @@ use crate::{
     },
 };
 
-/// Runs of the proxy that there are at once.
+/// Maximum number of concurrent proxy processes.
+// RENAME MOST_RUNS MAX_PROXIES
 pub(crate) const MOST_RUNS: usize = 3;
 
 const SECRET: &str = "the secret of the simulation";
 
-/// The name under which proxies find each other.
+/// The DNS name at which replicas discover each other.
 const PROXIES: &str = "proxies:6383";
 
-/// The name under which nodes find them that no proxy wakes any more.
+/// The DNS name at which nodes find a proxy once the one that woke them is gone.
 const LEADERS: &str = "proxies:6379";
 
 #[derive(Parser)]
@@ -44,13 +45,13 @@ struct ProxyFlags {
     options: ReplicaOptions,
 }
 
-/// Takes wakes, and looks after runs that crashed, for ever.
+/// Starts the background tasks that route wakes and restart crashed proxies.
 pub(crate) fn start(world: &Arc<World>) {
     task::spawn(restart_crashed(world.clone()));
     for name in 0..world.swarm.names {
         let process = Process::new("platform".into(), service(name), 0);
         let address = SocketAddr::new(service(name), 80);
-        let listener = Listener::bind(address).expect("each name has an address of its own");
+        let listener = Listener::bind(address).expect("each node has a unique address");
         let world = world.clone();
         process.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -60,7 +61,7 @@ pub(crate) fn start(world: &Arc<World>) {
     }
 }
 
-/// Hands a wake to the instance of a name, which is started if there is none.
+/// Forwards a wake to a node's instance, starting one if needed. Drops 5% of wakes.
 async fn forward(world: Arc<World>, name: usize, mut stream: SimulatedStream) {
     if chance(5) {
         return;
@@ -80,7 +81,7 @@ async fn forward(world: Arc<World>, name: usize, mut stream: SimulatedStream) {
     }
 }
 
-/// Starts an instance, to which the wakes of its name are handed from now on.
+/// Starts an instance of a node, which receives that node's wakes from now on.
 pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
     let id = {
         let mut state = world.state();
@@ -119,7 +120,7 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
     ];
     let mut config = infinicache_node::Config::parse_from(flags);
     if world.swarm.has_disk(name) {
-        // A real file, which takes no time here.
+        // This uses a real file, whose I/O takes no virtual time.
         config.directory = Some(std::env::temp_dir());
         config.disk = "4MiB".parse().ok();
         config.memory = config.disk.map(memory_for_disk);
@@ -140,9 +141,10 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
     instance
 }
 
-/// Nothing of an instance is left.
+/// Kills an instance.
+// RENAME end_node kill_node
 pub(crate) fn end_node(world: &World, instance: &Instance) {
-    info!(instance = instance.id, "a node ends");
+    info!(instance = instance.id, "node stopped");
     {
         let mut state = world.state();
         state.instances.remove(&instance.id);
@@ -152,13 +154,14 @@ pub(crate) fn end_node(world: &World, instance: &Instance) {
     instance.process.kill();
 }
 
-/// So is the machine on which it ran.
+/// Kills an instance and powers off its host.
 pub(crate) fn switch_node_off(world: &World, instance: &Instance) {
     switch_off(instance.process.address());
     end_node(world, instance);
 }
 
-/// Starts a run of the proxy beside those that there are.
+/// Starts a proxy process in addition to the existing ones.
+// RENAME start_run start_proxy
 pub(crate) fn start_run(world: &Arc<World>) -> Run {
     let id = {
         let mut state = world.state();
@@ -166,7 +169,7 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         state.made_runs
     };
     let address = run_address(id);
-    // Clocks go back between runs; nodes know the time once one has led.
+    // A new proxy's clock may be behind. That is safe once a leader has stored the time on nodes.
     let skew = if world.history().was_led() {
         range(0, world.swarm.skew + 1)
     } else {
@@ -199,7 +202,7 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         format!("--parity={}", world.swarm.parity),
         format!("--node-memory={}B", world.swarm.node_memory),
         format!("--secret={SECRET}"),
-        // It may have been changed since the last run.
+        // The lease setting may change between restarts.
         format!("--lease={}s", range(2, 4)),
         "--node-lost-after=6s".into(),
         format!("--node-dead-after={}", world.swarm.dead_after),
@@ -219,14 +222,14 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         ),
         "--scrub-bytes-per-second=100KiB".into(),
     ];
-    let beside_others = [
+    let replica_flags = [
         format!("--peers={PROXIES}"),
         format!("--peer-listen={address}:{PEERS}"),
         format!("--advertise={address}:{NODES},{LEADERS}"),
     ];
-    let beside_others = beside_others.into_iter().filter(|_| world.has_replicas());
-    let mut options = ProxyFlags::parse_from(flags.into_iter().chain(beside_others)).options;
-    // Clients give up sooner than real ones.
+    let replica_flags = replica_flags.into_iter().filter(|_| world.has_replicas());
+    let mut options = ProxyFlags::parse_from(flags.into_iter().chain(replica_flags)).options;
+    // Simulated clients time out sooner than real ones.
     options.proxy.scale_up_wait = Duration::from_secs(3);
     if world.swarm.is_elastic {
         options.proxy.min_nodes = Some(0);
@@ -249,17 +252,17 @@ pub(crate) fn start_run(world: &Arc<World>) -> Run {
         } else {
             infinicache_proxy::replica::run(options, term).await
         };
-        // Without the backtrace, which tells where the simulation was called from.
+        // Omit the backtrace, which depends on the caller of the simulation.
         let error = ended.err().map(|error| format!("{error:#}"));
-        info!(run = ended_run.id, error, "a proxy ends by itself");
-        // Not by the process that is about to end.
+        info!(run = ended_run.id, error, "proxy exited");
+        // Restart from another process, because this one is about to be killed.
         let process = Process::new("platform".into(), service(0), 0);
         process.spawn(restart(world, ended_run));
     });
     run
 }
 
-/// Proxies find each other, those that are gone for a while too.
+/// Updates the proxies' DNS records. Crashed proxies stay listed until they are reaped.
 fn name_proxies(world: &World) {
     let runs: Vec<u32> = world.state().runs.keys().copied().collect();
     for (known, port) in [(PROXIES, PEERS), (LEADERS, NODES)] {
@@ -268,7 +271,7 @@ fn name_proxies(world: &World) {
     }
 }
 
-/// Has another run take the place of each that crashed.
+/// Restarts every proxy that crashes.
 async fn restart_crashed(world: Arc<World>) {
     loop {
         sleep(Duration::from_millis(100)).await;
@@ -279,11 +282,11 @@ async fn restart_crashed(world: Arc<World>) {
     }
 }
 
-/// A run has ended by itself: another takes its place.
+/// Replaces a proxy that has exited, after a random delay.
 pub(crate) async fn restart(world: Arc<World>, run: Run) {
     end_run(&world, &run);
     sleep(Duration::from_millis(range(500, 3_000))).await;
-    // Without members there is no witness that another leads.
+    // Without members, a second proxy could not detect an existing leader.
     let is_idle = world.swarm.theme == Theme::IdlePool || !successor::finds_members(&world);
     let is_alone = world.is_calm() || is_idle;
     let most = match world.replicas {
@@ -296,16 +299,18 @@ pub(crate) async fn restart(world: Arc<World>, run: Run) {
     }
 }
 
-/// Nothing of a run is left.
+/// Kills a proxy process.
+// RENAME end_run kill_proxy
 pub(crate) fn end_run(world: &World, run: &Run) {
-    info!(run = run.id, "a proxy is gone");
+    info!(run = run.id, "proxy stopped");
     world.state().runs.remove(&run.id);
     name_proxies(world);
     run.process.kill();
     world.history().end(run.id, now());
 }
 
-/// Its machine is switched off with it.
+/// Kills a proxy and powers off its host. Within the fault tolerance, the host stays up half of
+/// the time.
 pub(crate) fn switch_run_off(world: &World, run: &Run) {
     if world.faults != Faults::Within || chance(50) {
         switch_off(run.process.address());

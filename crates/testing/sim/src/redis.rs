@@ -8,7 +8,8 @@ use infinicache_socket::{Stream, simulation};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Longest reply: of values up to 1.4 MB.
+/// Maximum reply size in bytes. Values are at most 1.4 MB.
+// RENAME MOST_REPLY MAX_REPLY_BYTES
 const MOST_REPLY: usize = 4 << 20;
 
 /// A connection to a proxy.

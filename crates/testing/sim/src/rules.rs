@@ -1,16 +1,18 @@
-//! The rules that the protocol rests on, each of which has a [fail point](infinicache_host::fail_point)
-//! where the programs follow it, and can be left out.
+//! The rules that the protocol's guarantees depend on.
+//!
+//! Each rule has a [fail point](infinicache_host::fail_point) that disables it in the real code.
+//! The tests check that disabling any one rule causes a violation in its scenario.
 
 use crate::scenario::Directed;
 
 /// A rule of the protocol.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule {
-    /// That of its fail point.
+    /// The name of the rule's fail point.
     pub name: &'static str,
-    /// What it says.
+    /// The statement of the rule.
     pub says: &'static str,
-    /// The world in which it is soon missed.
+    /// The scenario that quickly finds a violation if the rule is disabled.
     pub world: Directed,
 }
 
@@ -18,112 +20,112 @@ const fn rule(name: &'static str, world: Directed, says: &'static str) -> Rule {
     Rule { name, says, world }
 }
 
-/// All of them.
+/// All protocol rules, sorted by name.
 pub const RULES: &[Rule] = &[
     rule(
         "at_most_once",
         Directed::Unanswered,
-        "a command is run again only if it is known that it was not run",
+        "after a failover, a command is replayed only if it is known not to have run",
     ),
     rule(
         "backup_if_current",
         Directed::ChangedInBackup,
-        "a backup is recorded only while its value is current",
+        "a backup is recorded only if its value is still the current value of the key",
     ),
     rule(
         "blob_deleted_before_reply",
         Directed::FullStore,
-        "if the log has no space for a withdrawal, the reply waits until the blob is deleted",
+        "if the store is too full to log a withdrawal, the reply waits until the blob is deleted",
     ),
     rule(
         "blobs_outlive_records",
         Directed::UnloggedChange,
-        "a blob is deleted once its withdrawal is durable, not before",
+        "a blob is deleted only after its withdrawal is durable in the log",
     ),
     rule(
         "conflicts_are_read",
         Directed::FencedWriter,
-        "a writer whose number is taken reads whose batch has it",
+        "a log writer whose batch number is taken reads that batch to check whether it is its own",
     ),
     rule(
         "cover_of_one_version",
         Directed::CommittedAgain,
-        "a write that was committed at a second attempt covers nothing",
+        "a write that commits on a second attempt never counts as overwriting the old value in place",
     ),
     rule(
         "covered_in_place",
         Directed::Covered,
-        "a value covers an earlier one only if each holder has the same chunk of both",
+        "a write overwrites a value in place only if each holder has the same chunk index of both",
     ),
     rule(
         "delete_quorum",
         Directed::Changes,
-        "a delete, and an overwrite that covers nothing, wait until the value is gone from all who count",
+        "a delete, or an overwrite that is not in place, waits until the members can no longer recover the old value",
     ),
     rule(
         "distinct_epochs",
         Directed::Seesaw,
-        "no two runs have the same epoch, or nodes follow one of them only",
+        "leaders choose distinct epochs, and nodes follow only one leader per epoch",
     ),
     rule(
         "distinct_indexes",
         Directed::Changes,
-        "chunks count by distinct index",
+        "recovery counts only chunks with distinct indexes toward a value",
     ),
     rule(
         "earlier_tombstones",
         Directed::Overwrite,
-        "a change waits for earlier values of its key too",
+        "a change also waits until the earlier values of its key are deleted",
     ),
     rule(
         "emptied_before_joining",
         Directed::BackFromLoss,
-        "an instance that is a new member counts once it has been emptied",
+        "a new member joins the view only after it has dropped the chunks that it held before",
     ),
     rule(
         "errors_wait_for_the_lease",
         Directed::InMinority,
-        "a leader to which too many members are silent fails a change only once it knows that it leads on",
+        "a leader that cannot reach enough members waits one lease before it fails a change, in case it is the one that is partitioned",
     ),
     rule(
         "evidence_of_one_epoch",
         Directed::Overtaken,
-        "a run that rises above another while it takes over begins anew",
+        "a proxy that raises its epoch during recovery restarts the recovery",
     ),
     rule(
         "expiry_acknowledged",
         Directed::Changes,
-        "a change of expiry waits until too few are left that have not heard of it",
+        "an expiry change waits until too few chunks have the old expiry to recover it",
     ),
     rule(
         "expiry_logged",
         Directed::ParkedExpiry,
-        "a change of expiry is recorded in the log",
+        "an expiry change of a backed-up value is recorded in the log",
     ),
     rule(
         "expiry_sequence",
         Directed::Changes,
-        "the later change of expiry counts",
+        "recovery uses the expiry change with the highest sequence number",
     ),
     rule(
         "far_members_learn",
         Directed::SilentClass,
-        "members of far classes vote only where too few are in memory",
+        "members of far classes vote only if there are too few members in memory",
     ),
     rule(
         "fenced_keeps_its_view",
         Directed::Split,
-        "a run changes its view no more once a node says that it follows a later one",
+        "a leader stops changing its view once a node reports that it follows a newer leader",
     ),
     rule(
         "fences_stay",
         Directed::FencedWriter,
-        "no sweep deletes a batch that opened the log",
+        "log compaction never deletes the batch with which a leader opened the log",
     ),
     rule(
         "first_view_committed",
         Directed::UnheardView,
-        "a new run has a view of its own committed before it frees or serves anything",
+        "a new leader commits its own view before it frees chunks or serves requests",
     ),
     rule(
         "flush_marker",
@@ -133,221 +135,221 @@ pub const RULES: &[Rule] = &[
     rule(
         "flush_marker_goes_last",
         Directed::Flush,
-        "the record of a flush is deleted after its values",
+        "a flush marker is deleted only after all flushed values",
     ),
     rule(
         "freed_stays_freed",
         Directed::LateUnit,
-        "a node keeps no unit of a client that comes after its chunk was freed",
+        "a node rejects a client's unit that arrives after its chunk was freed",
     ),
     rule(
         "given_up_is_removed",
         Directed::SecondAttempt,
-        "a write that is given up after a Finish is on its way out until it is removed",
+        "a write that is aborted after a Finish was sent has a tombstone until its chunks are removed",
     ),
     rule(
         "highest_epoch",
         Directed::Seesaw,
-        "nodes follow the highest epoch only",
+        "nodes follow only the leader with the highest epoch",
     ),
     rule(
         "highest_version",
         Directed::Overwrite,
-        "the highest version wins",
+        "recovery chooses the highest recoverable version of each key",
     ),
     rule(
         "holders_in_force",
         Directed::UnstoredView,
-        "a value is complete on members that count before it is the value of its key",
+        "a value becomes visible only when it is complete on members of the committed view",
     ),
     rule(
         "leader_is_kept",
         Directed::OneTooMany,
-        "a node that hears from a run that leads does not turn to another",
+        "a node that is in contact with a live leader does not follow another proxy",
     ),
     rule(
         "lease",
         Directed::Isolated,
-        "a run answers only while it holds a lease",
+        "a leader serves requests only while it holds a lease",
     ),
     rule(
         "lease_again",
         Directed::Isolated,
-        "the lease is looked at again before a change is acknowledged",
+        "a leader checks its lease again before it acknowledges a change",
     ),
     rule(
         "lease_waited_out",
         Directed::Isolated,
-        "a new run waits until the lease of the one before it has ended",
+        "a new leader waits for the previous leader's lease to expire",
     ),
     rule(
         "leftovers_get_tombstones",
         Directed::Overwrite,
-        "what a new run found and does not need is gone before its key is said to be empty",
+        "obsolete values found in recovery get tombstones, so a delete of their key waits for them",
     ),
     rule(
         "log_opened_by_leader",
         Directed::LateOpening,
-        "a proxy records nothing unless it has held a lease since it opened the log",
+        "a proxy writes no log records until it has held a lease after opening the log",
     ),
     rule(
         "loss_committed",
         Directed::UnstoredRemoval,
-        "what a member held is lost once a view without it is committed",
+        "a member's chunks count as lost only after a view without it is committed",
     ),
     rule(
         "memberless_for_a_lease_only",
         Directed::WithoutMembers,
-        "a run without members goes if it was paused for a lease",
+        "a leader without members steps down if it was paused for a full lease",
     ),
     rule(
         "members_are_witnessed",
         Directed::UnwitnessedMembers,
-        "members count once the witness says that there are some, not before",
+        "the first members join the view only after the witness records that there are members",
     ),
     rule(
         "members_only",
         Directed::MissedDelete,
-        "only the chunks of members count",
+        "recovery counts only chunks on members of the view",
     ),
     rule(
         "members_that_values_need",
         Directed::NeededMember,
-        "a proxy that takes over waits longer for members that values cannot do without",
+        "recovery waits longer for missing members if values cannot be recovered without them",
     ),
     rule(
         "missing_blobs_withdrawn",
         Directed::FullStore,
-        "a proxy that finds the reserve released drops the values whose blobs are missing",
+        "a leader that finds the store's reserve released drops the values whose blobs are missing",
     ),
     rule(
         "no_lease_after_losing_all",
         Directed::Isolated,
-        "a run that was left without members by silence does not answer before one follows it",
+        "a leader whose members all became unresponsive serves no requests until a node follows it again",
     ),
     rule(
         "no_more_removed_than_parity",
         Directed::ManySilent,
-        "no more members are removed than the parity",
+        "no more unresponsive members are removed from the view than there are parity chunks",
     ),
     rule(
         "one_change_at_a_time",
         Directed::Changes,
-        "conditions are checked when nothing else changes the key",
+        "a write's conditions are checked under a lock that excludes other changes to the key",
     ),
     rule(
         "one_chunk_a_node",
         Directed::Substitutes,
-        "no two chunks of a write are on the same node",
+        "no two chunks of a write are placed on the same node",
     ),
     rule(
         "orphans",
         Directed::Moved,
-        "chunks that were taken off an object are remembered until they are freed",
+        "chunks that were detached from an object are tracked until they are freed",
     ),
     rule(
         "own_pauses",
         Directed::FrozenProxy,
-        "members are not silent while the proxy itself is frozen",
+        "time for which the proxy itself was paused does not count toward members' timeouts",
     ),
     rule(
         "parked_when_durable",
         Directed::UnloggedBackup,
-        "a value leaves the nodes once the log has it, not before",
+        "a value is removed from the nodes only after its backup is durable in the log",
     ),
     rule(
         "pre_vote",
         Directed::UnheardLeader,
-        "a proxy tries to lead only if members say that they hear no leader",
+        "a proxy starts an election only if the members report that they have no live leader",
     ),
     rule(
         "readmitted_after_removal",
         Directed::BackTooSoon,
-        "a member that was removed is reconciled after that is committed, not before",
+        "a removed member is reconciled and readmitted only after its removal is committed",
     ),
     rule(
         "reads_wait_for_the_log",
         Directed::UnloggedChange,
-        "no client sees a change before the log has it",
+        "a change to a backed-up key is not visible until it is durable in the log",
     ),
     rule(
         "rebuilt_expiry",
         Directed::ExpiryInRepair,
-        "the proxy sends a rebuilt chunk the change of expiry before it counts",
+        "a rebuilt chunk receives the latest expiry change before it counts toward its value",
     ),
     rule(
         "reconcile",
         Directed::MissedDelete,
-        "a member that returns is reconciled with the metadata",
+        "a returning member is reconciled with the catalog before it rejoins",
     ),
     rule(
         "record_out_of_use",
         Directed::UnheardSuccessor,
-        "without members a run leads once the lease of the one that the witness names has ended",
+        "without members, a proxy takes over only after the lease recorded in the witness expires",
     ),
     rule(
         "removal_committed",
         Directed::UnstoredRemoval,
-        "the proxy awaits a change of the view before it leaves out a removed member",
+        "a change stops waiting for a removed member only after the view without it is committed",
     ),
     rule(
         "repair_if_current",
         Directed::DeletedInRepair,
-        "a repair looks whether the value is still current before it completes a chunk",
+        "a repair checks that the value is still current before it completes a chunk",
     ),
     rule(
         "replay_confirmed",
         Directed::SweptInReplay,
-        "a replay counts only if no checkpoint was written meanwhile",
+        "a replay of the log is valid only if no checkpoint was written during it",
     ),
     rule(
         "resignation",
         Directed::Handover,
-        "a leader that goes in order gives up its lease",
+        "a leader that shuts down gracefully releases its lease",
     ),
     rule(
         "restore_if_current",
         Directed::ChangedInRestore,
-        "a restore commits only while its value is current",
+        "a restore commits only if its value is still the current value of the key",
     ),
     rule(
         "silence_is_no_loss",
         Directed::ManySilent,
-        "a member that is silent is not lost by that alone",
+        "an unresponsive member is not declared lost while values cannot be recovered without it",
     ),
     rule(
         "superseded_go_first",
         Directed::Covered,
-        "a new link begins with the deletes of covered chunks that the last did not acknowledge",
+        "a new link first resends the unacknowledged deletes of chunks that were overwritten in place",
     ),
     rule(
         "told_time",
         Directed::ExpiryInRepair,
-        "a proxy's time is never below what an earlier one stored on nodes",
+        "a leader's clock never reads earlier than the time that a previous leader stored on the nodes",
     ),
     rule(
         "tombstones_stay_covered",
         Directed::Overwrite,
-        "a value does not go while earlier ones of its key are on their way out",
+        "a value is not deleted, expired or evicted while earlier values of its key are still being deleted",
     ),
     rule(
         "view_quorum",
         Directed::UnstoredView,
-        "a view is committed when a quorum has stored it, not the first member",
+        "a view is committed only when a quorum has stored it",
     ),
     rule(
         "withdrawal_durable",
         Directed::UnloggedChange,
-        "a delete, and an overwrite, wait until the log has withdrawn the value",
+        "a delete or an overwrite waits until the withdrawal of the old value is durable in the log",
     ),
     rule(
         "witness_entered_late",
         Directed::WithoutWitness,
-        "a leader that took over without the witness replaces its predecessor's record later",
+        "a leader that took over while the witness was unreachable later replaces its predecessor's record",
     ),
     rule(
         "writes_are_adopted",
         Directed::Uncommitted,
-        "a proxy commits what a front has sent to the nodes for an earlier one",
+        "a new leader commits the values that a front uploaded under the previous leader",
     ),
 ];

@@ -1,30 +1,30 @@
-//! What is to be simulated.
+//! Describes what to simulate.
 
-/// What is to be simulated.
+/// The parameters of one simulation run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Decides everything else.
+    /// Random seed, which determines everything that is not set here.
     pub seed: u64,
-    /// How much goes wrong.
+    /// Severity of the injected faults.
     pub faults: Faults,
-    /// Proxies of the pool: one that is replaced, or several beside each other.
+    /// Number of proxy replicas. With 1, the proxy is restarted instead of failing over.
     pub replicas: usize,
-    /// Whether a world that is drawn has a backing store.
+    /// True if a random scenario has a backing store.
     pub has_store: bool,
-    /// Whether it has nodes with disks behind those in memory.
+    /// True if the pool has a class of disk nodes below its memory nodes.
     pub has_classes: bool,
-    /// Whether its pool starts on few nodes, and widens and narrows its code with the content.
+    /// True if the pool starts on few nodes, and resizes its code as the data grows and shrinks.
     pub is_elastic: bool,
-    /// The history that a teller sets, instead of a drawn one.
+    /// The script to run instead of random commands and faults.
     pub directed: Option<Directed>,
-    /// The fail points that are on.
+    /// Names of the rules to disable through their fail points.
     pub left_out: Vec<String>,
-    /// Whether what the programs log is kept.
+    /// True to keep the programs' log lines in the outcome.
     pub log: bool,
 }
 
 impl Scenario {
-    /// A world of which the first seed decides everything.
+    /// Creates a random scenario with one proxy and seed 0.
     pub fn random(faults: Faults) -> Self {
         Self {
             seed: 0,
@@ -39,13 +39,13 @@ impl Scenario {
         }
     }
 
-    /// The same with so many proxies that take over from each other.
+    /// Sets the number of proxy replicas.
     #[must_use]
     pub fn with_replicas(self, replicas: usize) -> Self {
         Self { replicas, ..self }
     }
 
-    /// The same with a backing store.
+    /// Adds a backing store.
     #[must_use]
     pub fn with_store(self) -> Self {
         Self {
@@ -54,7 +54,7 @@ impl Scenario {
         }
     }
 
-    /// The same with a second class of nodes.
+    /// Adds a second class of nodes.
     #[must_use]
     pub fn with_classes(self) -> Self {
         Self {
@@ -72,7 +72,7 @@ impl Scenario {
         }
     }
 
-    /// One whose history a teller sets.
+    /// Creates a scripted scenario.
     pub fn directed(directed: Directed) -> Self {
         Self {
             directed: Some(directed),
@@ -81,7 +81,7 @@ impl Scenario {
         }
     }
 
-    /// The same with another seed.
+    /// Returns a copy with another seed.
     #[must_use]
     pub fn with_seed(&self, seed: u64) -> Self {
         Self {
@@ -90,35 +90,35 @@ impl Scenario {
         }
     }
 
-    /// The same without some rules.
+    /// Disables the named rules.
     #[must_use]
     pub fn without(self, rules: &[&str]) -> Self {
         let left_out = rules.iter().map(|it| (*it).to_owned()).collect();
         Self { left_out, ..self }
     }
 
-    /// The same, of which the log is kept.
+    /// Keeps the log lines in the outcome.
     #[must_use]
     pub fn logged(self) -> Self {
         Self { log: true, ..self }
     }
 }
 
-/// How much goes wrong.
+/// The severity of injected faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Faults {
-    /// What the pool is to bear without losing anything.
+    /// Faults that the pool must tolerate without losing data.
     Within,
-    /// No more at once than within the tolerance, but before values are whole again.
+    /// No more concurrent faults than `Within`, but without waiting for repair in between.
     Often,
-    /// Anything.
+    /// Any faults.
     Beyond,
 }
 
-/// A history that a teller sets: see `directed`.
+/// A scripted scenario. The scripts are in the `directed` module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Directed {
-    /// Clients change a key all at once, and the proxy is killed in between.
+    /// Clients change one key concurrently while the proxy is killed repeatedly.
     Changes,
     /// A value is overwritten, and the proxy is killed before the old one is deleted.
     Overwrite,
@@ -126,7 +126,7 @@ pub enum Directed {
     Covered,
     /// Another value is stored between two attempts to commit one.
     CommittedAgain,
-    /// A node falls silent while a value is written, and the first attempt is given up.
+    /// A node becomes unresponsive during a write, so the first attempt is aborted.
     SecondAttempt,
     /// At most one member has stored the view when a value is written.
     UnstoredView,
@@ -134,67 +134,68 @@ pub enum Directed {
     DeletedInRepair,
     /// The expiry of a value changes, then one of its chunks is rebuilt.
     ExpiryInRepair,
-    /// A chunk has moved from a node that goes, which still has it when the value is deleted.
+    /// A chunk is evacuated from a departing node, which still holds it when the value is deleted.
     Moved,
-    /// The nodes of a write fail, and others are looked for at once.
+    /// Two nodes of a write fail, and their substitutes are chosen concurrently.
     Substitutes,
-    /// A unit of the Rust client reaches a node when the write has gone on without it.
+    /// A unit from the Rust client reaches a node after its write has finished without it.
     LateUnit,
-    /// A node is not heard when its value is deleted, but later.
+    /// A node is partitioned when its value is deleted, and returns later.
     MissedDelete,
-    /// A node is not heard, and the view without it is not stored when its value is deleted.
+    /// A node is partitioned, and its value is deleted before the view without it is stored.
     UnstoredRemoval,
-    /// A node that was taken for lost comes back with a value that was deleted since.
+    /// A node that was declared lost returns with a value that has since been deleted.
     BackFromLoss,
-    /// A node answers again before the view without it is stored, for which a delete waits.
+    /// A node responds again while a delete is waiting for the view without it to be stored.
     BackTooSoon,
-    /// More nodes are silent for a while than values can do without.
+    /// More nodes are temporarily unresponsive than the parity tolerates.
     ManySilent,
-    /// A far class is silent as a whole, and has most of the members.
+    /// A whole far class, which has most of the members, is unresponsive.
     SilentClass,
-    /// The proxy freezes for longer than nodes may be silent.
+    /// The proxy freezes for longer than the timeout for unresponsive nodes.
     FrozenProxy,
     /// A proxy that has no members freezes, and another takes its place.
     WithoutMembers,
-    /// A proxy does not reach its nodes any more, and another takes its place.
+    /// A proxy is partitioned from its nodes, and another takes over.
     Isolated,
-    /// A proxy that takes over is itself overtaken, by one that ends.
+    /// A recovering proxy is overtaken by a newer one, which is then killed.
     Overtaken,
     /// A proxy freezes and another takes its place, which freezes as the first one thaws.
     Seesaw,
     /// A second proxy is started by mistake.
     OneTooMany,
-    /// Two proxies have nodes of their own.
+    /// The nodes are split between two proxies.
     Split,
-    /// A run does not hear of the last view that was proposed, but the next one does.
+    /// A new leader misses the last proposed view, but its successor finds it.
     UnheardView,
-    /// Of two proxies that do not hear each other, each leads a pool without members.
+    /// Two partitioned replicas each try to lead a pool without members.
     UnheardSuccessor,
-    /// The first members join while the witness cannot be told so.
+    /// The first members join while the leader cannot reach the witness.
     UnwitnessedMembers,
-    /// A proxy takes over that does not hear a member for some seconds, and a value needs it.
+    /// For some seconds, a new leader cannot reach a member that is needed to recover a value.
     NeededMember,
     /// The leader gets SIGTERM.
     Handover,
     /// The leader reaches most members, but not the other proxy.
     UnheardLeader,
-    /// The leader reaches all members, but not the other proxy for longer than its clients wait.
+    /// The leader reaches all members, but is partitioned from the follower for longer than the
+    /// failover timeout.
     CutOffFollower,
     /// The leader loses most members while clients of the follower write.
     InMinority,
-    /// The leader is killed when it has committed a write of a follower, and not answered it.
+    /// The leader is killed after it commits a follower's write, but before it replies.
     Unanswered,
-    /// The leader is killed when a follower has sent a long value, which is not committed yet.
+    /// The leader is killed after a follower uploads a large value, but before the commit.
     Uncommitted,
-    /// The leader is killed while the witness is out of reach, which comes back later.
+    /// The leader is killed while the witness is temporarily unreachable.
     WithoutWitness,
-    /// A value that is backed up is changed, the log takes no batch, and everything is killed.
+    /// A backed-up value changes while log appends are blocked, and then everything is killed.
     UnloggedChange,
-    /// The log takes no batch while a value is due to be parked.
+    /// Log appends are blocked while a value is due to be parked.
     UnloggedBackup,
-    /// A value is deleted between its upload and its record.
+    /// A value is deleted after its blob is uploaded but before the backup is recorded.
     ChangedInBackup,
-    /// A parked value is changed while it comes back to the nodes.
+    /// A parked value is deleted while it is being restored to the nodes.
     ChangedInRestore,
     /// A proxy appends to the log long after another has taken over.
     FencedWriter,
@@ -213,7 +214,7 @@ pub enum Directed {
 }
 
 impl Directed {
-    /// All of them.
+    /// All directed scenarios.
     pub const ALL: &[Self] = &[
         Self::Changes,
         Self::Overwrite,
@@ -263,7 +264,7 @@ impl Directed {
         Self::FullStore,
     ];
 
-    /// How many proxies there are beside each other.
+    /// Returns the number of proxy replicas in this scenario.
     pub(crate) fn replicas(self) -> usize {
         match self {
             Self::UnheardSuccessor
@@ -280,7 +281,7 @@ impl Directed {
         }
     }
 
-    /// What is promised in it.
+    /// Returns the fault severity, which determines the guarantees that are checked.
     pub fn faults(self) -> Faults {
         match self {
             Self::ManySilent
@@ -302,7 +303,7 @@ impl Directed {
             | Self::Flush
             | Self::WithoutWitness
             | Self::Uncommitted => Faults::Within,
-            // Nothing is late by far where one thing has to come before another.
+            // This scenario depends on an order of events that long random delays would break.
             Self::Overtaken => Faults::Beyond,
             _ => Faults::Often,
         }

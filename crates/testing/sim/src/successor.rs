@@ -1,9 +1,9 @@
-//! What a run of the proxy would find that started now.
+//! Checks what a new leader would recover if it started now.
 //!
-//! A value that was deleted or replaced comes back only if the proxy ends at the wrong moment and
-//! its successor hears the wrong members, which is seldom. So that is not waited for: whenever a
-//! client is answered, it is looked what successors would find of the key. For each value of it
-//! that is left anywhere there is one that hears no member that knows of anything later.
+//! A deleted or replaced value reappears only if the leader dies at the wrong moment and its
+//! successor reaches the wrong members, which is rare. Instead of waiting for that, this module
+//! simulates recovery of the key after every reply. For each version left on any node, it tries the
+//! worst case: a successor that reaches only members that know of nothing newer.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
     world::{Instance, World, name_of},
 };
 
-/// A run has given up every missing member by then.
+/// Time after which recovery has stopped waiting for any missing member.
 const LATE: Duration = Duration::from_secs(3600);
 
 const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
@@ -39,21 +39,21 @@ const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
     has_members: false,
 };
 
-/// Expires so late that it is as good as never.
+/// Expiry times above this count as no expiry.
 const NEVER: Millis = 1 << 40;
 
-/// An instance that a successor may hear, and what it holds of a key.
+/// An instance that a successor could reach, with its chunks of one key.
 struct Responder {
     instance: Instance,
     link: LocalLink,
     chunks: Vec<(InventoryEntry, Label)>,
 }
 
-/// How much is known of a key: which value is its last, and which change of its expiry.
+/// A version of a key and the sequence number of its expiry change.
 type Knowledge = (Version, u32);
 
 impl Responder {
-    /// `None` if it has not begun.
+    /// Reads an instance's chunks of `key`. Returns `None` if the instance has not started yet.
     fn of(instance: Instance, key: &[u8]) -> Option<Self> {
         let link = instance.inside.get()?.clone();
         let labelled = inventory_of(&link).into_iter();
@@ -72,7 +72,7 @@ impl Responder {
         chunks.map(move |(it, label)| (label.version, sequence(it.expiry, label.expiry)))
     }
 
-    /// The beginning of a chunk.
+    /// Returns the first eight bytes of a chunk, which hold the value's ID.
     fn read(&self, chunk: ChunkId) -> Option<u64> {
         let want = u32::MAX;
         let unit = Request::Get {
@@ -90,7 +90,7 @@ impl Responder {
 fn inventory_of(link: &LocalLink) -> Vec<InventoryEntry> {
     let (mut all, mut after) = (Vec::new(), None);
     while let Reply::Done { bytes, .. } = link.call(Request::Inventory { after }) {
-        let entries = inventory::read_page(bytes).expect("a node tells what it holds");
+        let entries = inventory::read_page(bytes).expect("the inventory page is valid");
         let Some(last) = entries.last() else { break };
         after = Some(last.chunk);
         all.extend(entries);
@@ -98,13 +98,13 @@ fn inventory_of(link: &LocalLink) -> Vec<InventoryEntry> {
     all
 }
 
-/// Returns the complete chunks of an instance, as logs name them.
+/// Returns the IDs of an instance's complete chunks, formatted as in the logs.
 pub(crate) fn chunk_ids(instance: &Instance) -> Vec<String> {
     let entries = instance.inside.get().into_iter().flat_map(inventory_of);
     entries.map(|entry| entry.chunk.to_string()).collect()
 }
 
-/// The instances that hold chunks of a key.
+/// Returns the instances that hold chunks of a key.
 pub(crate) fn holders(world: &World, key: u8) -> Vec<Instance> {
     let name = name(key);
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
@@ -115,7 +115,7 @@ pub(crate) fn holders(world: &World, key: u8) -> Vec<Instance> {
     holders.map(|it| it.instance).collect()
 }
 
-/// The instances that have stored the latest view.
+/// Returns the instances that have stored the latest view.
 pub(crate) fn witnesses(world: &World) -> Vec<Instance> {
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
     let responders = instances.into_iter();
@@ -127,7 +127,8 @@ pub(crate) fn witnesses(world: &World) -> Vec<Instance> {
     witnesses.map(|(_, instance)| instance).collect()
 }
 
-/// Looks whether a successor of all runs could give a wrong value of a key.
+/// Records a violation if a new leader could recover a wrong value for a key, or lose its value.
+// RENAME look check_recovery
 pub(crate) fn look(world: &World, key: u8) {
     let is_excused = {
         let history = world.history();
@@ -141,7 +142,7 @@ pub(crate) fn look(world: &World, key: u8) {
         && !may_be_found(world, key, id, expires_at)
     {
         return world.violation(format!(
-            "a run that heard no node would find an old value of key {key}: {stored:?}"
+            "a new leader that reached no node would recover a stale value of key {key}: {stored:?}"
         ));
     }
     let instances: Vec<Instance> = world.state().instances.values().cloned().collect();
@@ -150,59 +151,60 @@ pub(crate) fn look(world: &World, key: u8) {
     let responders = responders.filter_map(|it| Responder::of(it, name.as_bytes()));
     let responders: Vec<Responder> = responders.collect();
     if world.faults == Faults::Within && stored.is_none() && world.history().must_have(key) {
-        // Who goes may be gone by then.
+        // A terminating node may have exited by the time of the recovery.
         let stays = |it: &&Responder| !it.instance.term.is_cancelled();
-        let heard: Vec<&Responder> = responders.iter().filter(stays).collect();
-        let is_there = believed(world, &heard).is_some_and(|view| {
+        let reachable: Vec<&Responder> = responders.iter().filter(stays).collect();
+        let is_there = believed(world, &reachable).is_some_and(|view| {
             let counts = |it: &Responder| view.contains(it.link.instance());
-            find(&heard, counts).is_some()
+            find(&reachable, counts).is_some()
         });
         if !is_there {
-            return world.violation(format!("a run that began now would not find key {key}"));
+            return world.violation(format!("a new leader would not recover key {key}"));
         }
     }
     let known: BTreeSet<Knowledge> = responders.iter().flat_map(Responder::known).collect();
     for latest in known {
         let is_behind = |it: &&Responder| it.known().all(|known| known <= latest);
-        let heard: Vec<&Responder> = responders.iter().filter(is_behind).collect();
+        let reachable: Vec<&Responder> = responders.iter().filter(is_behind).collect();
         let wrong = |found: &RecoveredObject<usize>| !is_right(world, key, &responders, found);
-        if find(&heard, |_| true).filter(wrong).is_none() {
+        if find(&reachable, |_| true).filter(wrong).is_none() {
             continue;
         }
-        let Some(view) = believed(world, &heard) else {
+        let Some(view) = believed(world, &reachable) else {
             continue;
         };
         let counts = |it: &Responder| {
             let instance = it.link.instance();
             view.contains(instance)
         };
-        if let Some(found) = find(&heard, counts).filter(wrong) {
-            let heard: Vec<u32> = heard.iter().map(|it| it.instance.id).collect();
+        if let Some(found) = find(&reachable, counts).filter(wrong) {
+            let reachable: Vec<u32> = reachable.iter().map(|it| it.instance.id).collect();
             return world.violation(format!(
-                "a run that heard {heard:?} now would find an old value of key {key}: {found:?}, by {view:?}"
+                "a new leader that reached {reachable:?} would recover a stale value of key {key}: {found:?}, with {view:?}"
             ));
         }
     }
 }
 
-/// The value of the key that those who were heard hold, if they count.
+/// Returns the value recovered from those `reachable` nodes for which `counts` is true.
 fn find(
-    heard: &[&Responder],
+    reachable: &[&Responder],
     counts: impl Fn(&Responder) -> bool,
 ) -> Option<RecoveredObject<usize>> {
     let mut inventories = ChunkInventories::default();
-    for (index, responder) in heard.iter().enumerate().filter(|(_, it)| counts(it)) {
+    for (index, responder) in reachable.iter().enumerate().filter(|(_, it)| counts(it)) {
         let entries = responder.chunks.iter().map(|(entry, _)| entry.clone());
         inventories.found(index, vec![entries.collect()]);
     }
     inventories.decide(BEGINNING + now()).recovered.pop()
 }
 
-/// Whom a run would believe that hears only these nodes.
-fn believed(world: &World, heard: &[&Responder]) -> Option<MembershipView> {
+/// Returns the view that a new leader would adopt if it reached only these nodes.
+// RENAME believed adopted_view
+fn believed(world: &World, reachable: &[&Responder]) -> Option<MembershipView> {
     let now = clock::now();
     let mut prepare = Prepare::new(world.swarm.names, world.swarm.parity, TIMEOUTS, now);
-    for it in heard {
+    for it in reachable {
         let pod = it.instance.id.to_string();
         let (node, instance) = (name_of(it.instance.name), it.link.instance());
         prepare.heard(&node, &pod, instance, promise(&it.link), now);
@@ -211,14 +213,14 @@ fn believed(world: &World, heard: &[&Responder]) -> Option<MembershipView> {
     is_ready.then(|| prepare.view()).flatten()
 }
 
-/// Whether a value may be found; one whose beginning is lost passes unchecked.
+/// Returns whether a recovered value is valid. A value whose ID cannot be read passes unchecked.
 fn is_right(
     world: &World,
     key: u8,
     responders: &[Responder],
     found: &RecoveredObject<usize>,
 ) -> bool {
-    // The beginning is in the first chunk, or in each if one is enough.
+    // The ID is in the first chunk, or in every chunk of a replicated value.
     let is_copied = found.geometry.code().data() == 1;
     let beginnings = if is_copied {
         found.holders.len() as u8
@@ -241,12 +243,13 @@ fn may_be_found(world: &World, key: u8, id: u64, expires_at: Option<u64>) -> boo
     world.history().may_be_found(key, id, expires)
 }
 
-/// Whether all members would have it wait for a lease of an earlier run.
+/// Returns whether every member would make a new leader wait for a previous leader's lease.
+// RENAME all_tell_of_leases all_report_leases
 pub(crate) fn all_tell_of_leases(world: &World) -> bool {
     of_members(world).iter().all(|it| !it.leases.is_empty())
 }
 
-/// Whether any node would tell it of an earlier run.
+/// Returns whether any node has stored a view, from which a new proxy would learn of a leader.
 pub(crate) fn finds_members(world: &World) -> bool {
     !of_members(world).is_empty()
 }

@@ -1,8 +1,8 @@
-//! What a seed is made of: swarm testing.
+//! Swarm testing: derives a different configuration from each seed.
 //!
-//! Where everything happens all the time, little gets far: a pool in which nodes die every second
-//! never has a value old enough to come back. So each seed leaves some kinds of commands and faults
-//! out, has others often, and has a pool of a shape of its own.
+//! Enabling every fault at all times explores little: if nodes die every second, no value gets old
+//! enough to reappear. So each seed disables some commands and faults, makes others frequent, and
+//! picks its own pool shape.
 
 use infinicache_host::simulation::{Stalls, range};
 
@@ -12,7 +12,7 @@ use crate::{
     scenario::Faults,
 };
 
-/// How many of them a pool has, and its code, which need not be as wide as the pool.
+/// Pool shapes as (nodes, data chunks, parity chunks). A code can be narrower than its pool.
 const SHAPES: &[(usize, usize, usize)] = &[
     (3, 2, 1),
     (3, 1, 1),
@@ -25,77 +25,76 @@ const SHAPES: &[(usize, usize, usize)] = &[
     (9, 4, 2),
 ];
 
-/// What a seed is made of.
+/// The pool configuration, workload and fault mix of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
-    /// Names of nodes.
+    /// Number of nodes.
     pub(crate) names: usize,
-    /// How many of them, the last, are of the class `disk`.
+    /// Number of nodes of the class `disk`. They have the highest indexes.
     pub(crate) disks: usize,
     /// Data and parity chunks of large values.
     pub(crate) data: usize,
     pub(crate) parity: usize,
-    /// What each node may hold.
+    /// Capacity of each node, in bytes.
     pub(crate) node_memory: u64,
-    /// Whether the code widens and narrows with the content.
+    /// True if the code is resized as the data grows and shrinks.
     pub(crate) is_elastic: bool,
-    /// Whether proxies keep small values in memory.
+    /// True if proxies keep small values in their hot cache.
     pub(crate) has_hot_cache: bool,
-    /// How far the clock of a later run may be behind.
+    /// Maximum amount by which a new proxy's clock is behind.
     pub(crate) skew: Millis,
-    /// After how long silence is taken for death.
+    /// Time after which an unresponsive node is declared dead.
     pub(crate) dead_after: &'static str,
-    /// How long nodes may take to go after SIGTERM.
+    /// Time that nodes have to drain after SIGTERM.
     pub(crate) drain: &'static str,
     pub(crate) theme: Theme,
-    /// Keys that clients use, so few that they meet.
+    /// Number of keys. It is small so that clients contend.
     pub(crate) keys: u8,
-    /// The longest pause of a client between two commands: where it is long, values get old.
+    /// Maximum pause of a client between two commands. Long pauses let values get old.
     pub(crate) pace: Millis,
-    /// How many of a hundred values expire by themselves.
+    /// Percentage of writes that have a TTL.
     pub(crate) expiring: u64,
-    /// How many of a hundred are set under another key first, and renamed or copied.
+    /// Percentage of writes that go to another key first and are then renamed or copied.
     pub(crate) renamed: u64,
     pub(crate) commands: Weighted<CommandKind>,
     pub(crate) sizes: Weighted<Size>,
     pub(crate) strikes: Weighted<Strike>,
     pub(crate) run_faults: Weighted<RunFault>,
     pub(crate) node_faults: Weighted<NodeFault>,
-    /// The longest pause between two strikes.
+    /// Maximum pause between two faults.
     pub(crate) pause: Millis,
-    /// What happens to proxies between two steps of a protocol.
+    /// Delays, freezes and crashes injected into proxies between protocol steps.
     pub(crate) stalls: Stalls,
     pub(crate) store: Option<StoreUse>,
 }
 
-/// How proxies use a backing store, and how it answers.
+/// Backing store settings and fault rate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreUse {
     pub(crate) park_after: &'static str,
     pub(crate) checkpoint_every: u64,
-    /// Values that it may have.
+    /// Maximum number of values in the store.
     pub(crate) objects: u64,
-    /// How many of a hundred requests go wrong in each way.
+    /// Probability of each kind of request fault, in percent.
     pub(crate) faults: u64,
 }
 
-/// What all of it is about.
+/// The kind of faults that a run focuses on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Theme {
-    /// Anything.
+    /// All kinds of faults.
     Mixed,
-    /// Nothing goes wrong but that nodes fall silent, more of them than values can do
-    /// without: all that they hold comes back.
+    /// More nodes are unresponsive than the parity tolerates, but they all return with their data.
     SilentNodes,
-    /// Runs of the proxy follow each other closely, and no node is lost.
+    /// Leaders change in quick succession, and no node is lost.
     Takeovers,
-    /// The platform stops nodes and replaces them: their chunks move.
+    /// Nodes are terminated and replaced, so their chunks are evacuated.
     Departures,
-    /// Nothing is ever written: the pool has no members again and again.
+    /// Nothing is ever written, and the pool repeatedly has no members.
     IdlePool,
 }
 
-/// What clients ask for.
+/// The kind of command that a client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommandKind {
     Get,
@@ -105,61 +104,62 @@ pub(crate) enum CommandKind {
     Expire,
 }
 
-/// How long a value is.
+/// The size class of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// It is sent in one exchange.
+    /// Written in one exchange.
     Small,
-    /// It has one stripe.
+    /// Has one stripe.
     Medium,
-    /// It may have several.
+    /// May have several stripes.
     Large,
 }
 
-/// What goes wrong next.
+/// The kind of the next fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Strike FaultKind
 pub(crate) enum Strike {
     /// Connections break.
     Links,
-    /// Nodes are split between two runs.
+    /// The nodes are split between two proxies.
     Split,
     Run,
     Nodes,
-    /// The platform lets all nodes go, and the proxy freezes.
+    /// All nodes are terminated, and the proxy freezes.
     Idle,
 }
 
-/// What happens to a run.
+/// A fault of a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunFault {
     Killed,
     SwitchedOff,
     Frozen,
-    /// It gets SIGTERM.
+    /// The proxy gets SIGTERM.
     Terminated,
-    /// It reaches no node.
+    /// The proxy is partitioned from all nodes.
     CutOff,
-    /// Its successor starts while it is well.
+    /// A successor starts while the proxy is healthy.
     Succeeded,
 }
 
-/// What happens to a node.
+/// A fault of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeFault {
     Killed,
     SwitchedOff,
     Frozen,
-    /// The newest run does not reach it.
+    /// The node is partitioned from the newest proxy.
     CutOff,
-    /// It hands over what it holds.
+    /// The node gets SIGTERM and evacuates its chunks.
     Terminated,
-    /// Two instances are alive at once, for a while.
+    /// A new instance starts while the old one is still running.
     Replaced,
 }
 
 impl Swarm {
-    /// A pool in which nothing goes wrong by itself, with so many nodes, data and parity chunks;
-    /// clients write values of one size.
+    /// Creates the configuration of a directed scenario, which has no random faults. The tuple is
+    /// (nodes, data chunks, parity chunks), and all values have the given `size`.
     pub(crate) fn directed((names, data, parity): (usize, usize, usize), size: Size) -> Self {
         use {CommandKind as C, NodeFault as N, RunFault as R, Strike as S};
         Self {
@@ -195,7 +195,7 @@ impl Swarm {
         }
     }
 
-    /// The same with a backing store.
+    /// Adds a backing store with random settings.
     pub(crate) fn with_store(self) -> Self {
         let store = StoreUse {
             park_after: one_of(&["0s", "0s", "1s", "never"]),
@@ -214,7 +214,7 @@ impl Swarm {
                 (C::Expire, 2),
             ]),
         };
-        // Values have to get old enough.
+        // Slow down, so that values get old enough to be parked.
         Self {
             store: Some(store),
             commands,
@@ -224,7 +224,7 @@ impl Swarm {
         }
     }
 
-    /// The same with disks, and so little memory that values move.
+    /// Adds disk nodes, and shrinks node memory so that values migrate.
     pub(crate) fn with_classes(self) -> Self {
         let disks = range(self.parity as u64 + 2, 8) as usize;
         let node_memory = match self.theme {
@@ -241,7 +241,7 @@ impl Swarm {
         }
     }
 
-    /// Returns the same with an elastic code, and so little memory that values are re-encoded and moved.
+    /// Makes the code elastic, and shrinks node memory so that values are re-encoded and moved.
     pub(crate) fn elastic(self) -> Self {
         let node_memory = match self.theme {
             Theme::IdlePool => self.node_memory,
@@ -260,7 +260,7 @@ impl Swarm {
         name + self.disks >= self.names
     }
 
-    /// Draws one.
+    /// Generates a random configuration.
     pub(crate) fn draw(faults: Faults) -> Self {
         let theme = match faults {
             Faults::Within => one_of(&[
@@ -279,13 +279,13 @@ impl Swarm {
             _ => Theme::Mixed,
         };
         let is_mixed = theme == Theme::Mixed;
-        // A minority of the nodes is to be more than values can do without.
+        // `SilentNodes` needs a minority of nodes that is larger than the parity.
         let is_apt = |(names, _, parity): &(usize, usize, usize)| {
             theme != Theme::SilentNodes || names.div_ceil(2) > parity + 1
         };
         let shapes: Vec<_> = SHAPES.iter().copied().filter(is_apt).collect();
         let (names, data, parity) = one_of(&shapes);
-        // So little that values have to go.
+        // So little memory that values are evicted.
         let is_tight = is_mixed && faults != Faults::Within && chance(30);
         use {CommandKind as C, NodeFault as N, RunFault as R, Size as V, Strike as S};
         Self {
@@ -296,7 +296,7 @@ impl Swarm {
             node_memory: if is_tight { 1 << 20 } else { 64 << 20 },
             is_elastic: false,
             has_hot_cache: chance(50),
-            // Where all nodes may go at once, no node may be left that knows the time of the run before.
+            // If all nodes can be lost together, none may remember the previous leader's time.
             skew: match faults {
                 Faults::Beyond => one_of(&[0, 1_500]),
                 _ => one_of(&[0, 1_500, 60_000]),

@@ -1,4 +1,4 @@
-//! The witness of replicas: late now and then, and out of reach for a while.
+//! A simulated witness, which is sometimes slow or unreachable.
 
 use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
 
@@ -10,22 +10,22 @@ use tokio::time::sleep;
 
 use crate::draw::chance;
 
-/// For how long a proxy without members relies on it.
+/// How long a leader without members can rely on its record in the witness.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// How long a request takes that comes to nothing.
+/// Time after which a lost request fails.
 const LOST: Duration = Duration::from_secs(2);
 
-/// One record, in the memory of no process.
+/// A witness record that outlives all processes.
 #[derive(Debug)]
 pub(crate) struct SimulatedWitness {
     record: Mutex<(Record, u64)>,
-    /// Who does not reach it.
+    /// Addresses that cannot reach the witness.
     cut_off: Mutex<BTreeSet<IpAddr>>,
 }
 
 impl SimulatedWitness {
-    /// It says that there is nothing yet.
+    /// Creates a witness whose record has no leader and no members.
     pub(crate) fn new() -> Self {
         let record = Record {
             epoch: 0,
@@ -40,13 +40,13 @@ impl SimulatedWitness {
         }
     }
 
-    /// A process does not reach it any more.
+    /// Makes the witness unreachable for `process`.
     pub(crate) fn cut_off(&self, process: &Process) {
-        tracing::info!(?process, "the witness is out of reach");
+        tracing::info!(?process, "witness is unreachable");
         self.unreached().insert(process.address());
     }
 
-    /// All reach it again.
+    /// Makes the witness reachable for all processes.
     pub(crate) fn mend(&self) {
         self.unreached().clear();
     }
@@ -55,7 +55,7 @@ impl SimulatedWitness {
         self.cut_off.lock()
     }
 
-    /// A request, or an answer, is under way.
+    /// Simulates the transit of a request or response, which may be delayed or lost.
     async fn travel(&self) -> io::Result<()> {
         let from = Process::current().map(|it| it.address());
         let is_cut_off = from.is_some_and(|from| self.unreached().contains(&from));

@@ -1,4 +1,4 @@
-//! Everything there is: the pool, its processes, and what became of them.
+//! The state of a simulation: its pool, processes and history.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +23,15 @@ use crate::{
     witness::SimulatedWitness,
 };
 
-/// The port of a proxy's Redis clients.
+/// A proxy's Redis port.
 pub(crate) const REDIS: u16 = 6378;
-/// The port of its metrics.
+/// A proxy's port for metrics and probes.
 pub(crate) const ADMIN: u16 = 6380;
-/// The port at which its peers hear it.
+/// A proxy's port for other replicas.
 pub(crate) const PEERS: u16 = 6383;
-/// The port that nodes dial.
+/// A proxy's port for node links.
 pub(crate) const NODES: u16 = 6379;
-/// The port at which nodes are woken.
+/// A node's port for wakes.
 pub(crate) const WAKES: u16 = 8080;
 
 /// An instance of a node.
@@ -40,19 +40,19 @@ pub(crate) struct Instance {
     pub(crate) id: u32,
     pub(crate) name: usize,
     pub(crate) process: Process,
-    /// SIGTERM.
+    /// Cancelled to send SIGTERM.
     pub(crate) term: CancellationToken,
-    /// What is in it, once it has begun.
+    /// In-process access to the node, set once it has started.
     pub(crate) inside: Arc<OnceLock<LocalLink>>,
 }
 
-/// A run of the proxy.
+/// One proxy process, from its start to its exit.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) id: u32,
     pub(crate) process: Process,
     pub(crate) started: Millis,
-    /// SIGTERM.
+    /// Cancelled to send SIGTERM.
     pub(crate) term: CancellationToken,
 }
 
@@ -68,31 +68,31 @@ impl Run {
 
 #[derive(Debug, Default)]
 pub(crate) struct WorldState {
-    /// The instance to which the platform hands the wakes of each name.
+    /// For each node, the instance that receives its wakes.
     pub(crate) current: Vec<Option<Instance>>,
-    /// All instances that run.
+    /// All running instances, by ID.
     pub(crate) instances: BTreeMap<u32, Instance>,
     pub(crate) runs: BTreeMap<u32, Run>,
     pub(crate) made_instances: u32,
     pub(crate) made_runs: u32,
-    /// Which runs are cut off from which names.
+    /// Current partitions, as (proxy ID, node index).
     pub(crate) cuts: Vec<(u32, usize)>,
-    /// Keys that each had one value, to be renamed or copied.
+    /// Temporary keys that were the source of a rename or copy.
     pub(crate) other_keys: Vec<String>,
-    /// How many instances are frozen or about to go.
+    /// Number of instances that are frozen, partitioned or about to exit.
     pub(crate) impaired: u64,
 }
 
-/// Everything there is.
+/// The shared state of one simulation run.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) faults: Faults,
     pub(crate) swarm: Swarm,
-    /// Proxies that there are beside each other, and what says who leads without members.
+    /// Number of proxy replicas.
     pub(crate) replicas: usize,
     pub(crate) witness: Arc<SimulatedWitness>,
     pub(crate) bucket: Option<SimulatedBucket>,
-    /// No more faults.
+    /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
     log: Log,
     state: Mutex<WorldState>,
@@ -120,7 +120,9 @@ impl World {
         })
     }
 
-    /// How long clients ask and things go wrong. Values take seconds to go to another tier, and come back.
+    /// Returns the length of the fault phase. It is longer with tiers, because values take seconds
+    /// to move between them.
+    // RENAME trouble fault_phase
     pub(crate) fn trouble(&self) -> Millis {
         if self.bucket.is_some() || self.swarm.disks > 0 {
             75_000
@@ -130,24 +132,24 @@ impl World {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, WorldState> {
-        self.state.lock().expect("plain data")
+        self.state.lock().expect("lock is not poisoned")
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.log.history()
     }
 
-    /// Whether a run knows of a later one.
+    /// Returns whether a proxy knows of a newer leader.
     pub(crate) fn is_fenced(&self, run: &Run) -> bool {
         self.log.is_fenced(&run.process)
     }
 
-    /// Whether a run knows what the backing store has, if there is one.
+    /// Returns whether a proxy has replayed the backing store's log. True if there is no store.
     pub(crate) fn has_read_log(&self, run: &Run) -> bool {
         self.bucket.is_none() || self.log.log_readers().contains(&run.id)
     }
 
-    /// The value that a key has in the backing store: see [`SimulatedBucket::value`].
+    /// Returns a key's value in the backing store. See [`SimulatedBucket::value`].
     pub(crate) fn stored(&self, key: u8) -> Option<(u64, Option<u64>)> {
         self.bucket.as_ref()?.value(key)
     }
@@ -165,12 +167,12 @@ impl World {
         self.is_calm.load(Relaxed)
     }
 
-    /// Whether there are several proxies beside each other.
+    /// Returns whether there is more than one replica.
     pub(crate) fn has_replicas(&self) -> bool {
         self.replicas > 1
     }
 
-    /// The run that leads, or may come to.
+    /// Returns the leader, or the newest proxy if there is none.
     pub(crate) fn leader(&self) -> Option<Run> {
         if !self.has_replicas() {
             return self.newest();
@@ -181,13 +183,13 @@ impl World {
         leads.or(runs.last()).cloned()
     }
 
-    /// The run that was started last, if it lives.
+    /// Returns the newest running proxy.
     pub(crate) fn newest(&self) -> Option<Run> {
         self.state().runs.values().next_back().cloned()
     }
 }
 
-/// Where a name is woken.
+/// Returns the address at which a node is woken.
 pub(crate) fn service(name: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 2, 1 + name as u8).into()
 }

@@ -1,7 +1,8 @@
-//! Each rule of the protocol left out is missed.
+//! Checks that disabling any one protocol rule causes a violation.
 //!
-//! `SIMULATION_RULE` names one; `SIMULATION_COUNT` is how many seeds are tried, of its world or of
-//! the kind of faults that `SIMULATION_FAULTS` chooses; `SIMULATION_LOG` prints what happened.
+//! `SIMULATION_RULE` selects one rule. `SIMULATION_COUNT` sets the number of seeds.
+//! `SIMULATION_FAULTS` uses random scenarios with those faults instead of the rule's own scenario.
+//! `SIMULATION_LOG` prints the log.
 
 mod search;
 
@@ -11,12 +12,12 @@ use infinicache_sim::{RULES, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
-/// Seeds within which a rule has to be missed, in its world.
+/// Number of seeds within which a disabled rule must cause a violation in its scenario.
 const ENOUGH: u64 = 50;
 
 #[test]
 #[ignore = "slow unless optimized: `just test-full` runs it"]
-fn a_rule_that_is_left_out_is_missed() {
+fn disabling_any_rule_causes_a_violation() {
     let chosen = env::var("SIMULATION_RULE").ok();
     let faults = chosen_faults();
     let count = setting("SIMULATION_COUNT").unwrap_or(ENOUGH);
@@ -39,11 +40,14 @@ fn a_rule_that_is_left_out_is_missed() {
             println!("{}", run(&world.with_seed(seed).logged()).log.join("\n"));
         }
     }
-    assert!(unnoticed.is_empty(), "nobody misses {unnoticed:#?}");
+    assert!(
+        unnoticed.is_empty(),
+        "no violation without these rules: {unnoticed:#?}"
+    );
 }
 
 #[test]
-fn each_fail_point_of_the_programs_is_a_rule() {
+fn fail_points_match_the_rules() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = BTreeSet::new();
     for folder in ["client", "core", "node", "protocols", "proxy"] {
@@ -53,7 +57,7 @@ fn each_fail_point_of_the_programs_is_a_rule() {
     assert_eq!(found, rules);
 }
 
-/// The names of the fail points in the sources below a folder.
+/// Adds the names of the fail points in all sources under a directory to `found`.
 fn collect(folder: &Path, found: &mut BTreeSet<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

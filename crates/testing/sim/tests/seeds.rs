@@ -1,8 +1,9 @@
-//! Seeds of the programs as they are: a few of each world, or hundreds with `SIMULATION_FULL=1`.
+//! Simulates the unmodified programs: a few seeds per scenario, or hundreds with
+//! `SIMULATION_FULL=1`.
 //!
-//! `SIMULATION_SEED` is the first seed and `SIMULATION_COUNT` how many there are;
-//! `SIMULATION_FAULTS` chooses `within`, `often` or `beyond`, `SIMULATION_WORLD` a directed world, and
-//! `SIMULATION_LOG` prints what happened whether it failed or not.
+//! `SIMULATION_SEED` sets the first seed and `SIMULATION_COUNT` the number of seeds.
+//! `SIMULATION_FAULTS` selects `within`, `often` or `beyond`, and `SIMULATION_WORLD` a directed
+//! scenario. `SIMULATION_LOG` prints the log even if the run passes.
 
 mod search;
 
@@ -12,7 +13,7 @@ use infinicache_sim::{Directed, Faults, Outcome, RULES, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
-/// How many seeds a world gets unless `SIMULATION_COUNT` is set.
+/// Number of seeds per scenario, unless `SIMULATION_COUNT` is set.
 struct Seeds {
     short: u64,
     full: u64,
@@ -28,32 +29,33 @@ fn is_full() -> bool {
     env::var_os("SIMULATION_FULL").is_some()
 }
 
-/// Seeds of each kind of faults, with one proxy.
+/// Seeds per fault severity, with one proxy.
 const SEEDS: Seeds = Seeds {
     short: 3,
     full: 200,
 };
 
-/// Seeds of each kind of faults, with replicas, a store or classes.
+/// Seeds per fault severity, with replicas, a store or classes.
 const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 
-/// Seeds of each directed world.
+/// Seeds per directed scenario.
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 8 };
 
+// RENAME hold check_random
 fn hold(faults: Faults) {
     if chosen_faults().is_some_and(|chosen| chosen != faults) {
         return;
     }
     let count = SEEDS.count();
     let sum = search_or_panic(count, &Scenario::random(faults));
-    // One seed alone may be an unlucky one.
+    // Require progress only over many seeds, because a few may make none.
     assert!(
         count < 30 || (sum.acknowledged > count * 2 && sum.hits > count * 2),
         "{sum:?}"
     );
 }
 
-/// All that was counted. What happened in a seed that failed is printed.
+/// Runs `count` seeds and returns the summed counters. Prints the log and panics if one fails.
 fn search_or_panic(count: u64, scenario: &Scenario) -> Outcome {
     let first = setting("SIMULATION_SEED").unwrap_or(0);
     let (sum, failed) = search(first, count, scenario);
@@ -76,7 +78,7 @@ fn search_or_panic(count: u64, scenario: &Scenario) -> Outcome {
 }
 
 #[test]
-fn nothing_is_wrong_in_directed_worlds_and_they_reach_their_fail_points() {
+fn directed_scenarios_pass_and_reach_their_fail_points() {
     let chosen = env::var("SIMULATION_WORLD").ok();
     let count = DIRECTED_SEEDS.count();
     for world in Directed::ALL {
@@ -96,21 +98,22 @@ fn nothing_is_wrong_in_directed_worlds_and_they_reach_their_fail_points() {
 }
 
 #[test]
-fn nothing_is_lost_or_wrong_within_the_tolerance() {
+fn no_data_is_lost_within_the_fault_tolerance() {
     hold(Faults::Within);
 }
 
 #[test]
-fn nothing_is_wrong_when_faults_come_before_repair() {
+fn consistent_when_faults_precede_repair() {
     hold(Faults::Often);
 }
 
 #[test]
-fn nothing_is_wrong_beyond_the_tolerance() {
+fn consistent_beyond_the_fault_tolerance() {
     hold(Faults::Beyond);
 }
 
-/// Searches a kind of world under each kind of faults; `is_busy` says whether so many seeds did enough.
+/// Runs a scenario under each fault severity. `is_busy` checks that the seeds made enough progress.
+// RENAME hold_all check_all_severities
 fn hold_all(world: impl Fn(Scenario) -> Scenario, is_busy: impl Fn(&Outcome, u64) -> bool) {
     let count = REPLICA_SEEDS.count();
     for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
@@ -126,7 +129,7 @@ fn moves_values(sum: &Outcome, count: u64) -> bool {
 }
 
 #[test]
-fn nothing_is_wrong_beside_other_proxies() {
+fn consistent_with_replicas() {
     for replicas in [2, 3] {
         hold_all(
             |it| it.with_replicas(replicas),
@@ -136,26 +139,26 @@ fn nothing_is_wrong_beside_other_proxies() {
 }
 
 #[test]
-fn nothing_is_wrong_with_a_backing_store() {
+fn consistent_with_a_backing_store() {
     for replicas in [1, 2] {
         hold_all(|it| it.with_replicas(replicas).with_store(), moves_values);
     }
 }
 
 #[test]
-fn nothing_is_wrong_with_classes_of_nodes() {
+fn consistent_with_node_classes() {
     hold_all(Scenario::with_classes, moves_values);
 }
 
 #[test]
-fn nothing_is_wrong_while_the_pool_grows_and_shrinks() {
+fn consistent_while_the_pool_grows_and_shrinks() {
     for replicas in [1, 2] {
         hold_all(|it| it.with_replicas(replicas).elastic(), moves_values);
     }
 }
 
 #[test]
-fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
+fn consistent_with_classes_store_and_replicas() {
     hold_all(
         |it| it.with_classes().with_store().with_replicas(2),
         moves_values,
@@ -163,7 +166,7 @@ fn nothing_is_wrong_with_classes_a_store_and_other_proxies() {
 }
 
 #[test]
-fn a_seed_gives_the_same_run_again() {
+fn same_seed_gives_the_same_run() {
     // The last has both a store and classes.
     for first in if is_full() { 0..10 } else { 9..10 } {
         let mut runs = (first..100).step_by(10).map(|seed| {
@@ -174,7 +177,7 @@ fn a_seed_gives_the_same_run_again() {
         });
         let (seed, one, scenario) = runs
             .find(|(_, one, _)| one.log.len() > 500)
-            .expect("enough happens in some world");
+            .expect("some seed logs over 500 lines");
         let other = run(&scenario);
         let parts = one
             .log

@@ -1,4 +1,4 @@
-//! Clients change keys, and runs of the proxy follow each other.
+//! Scenarios in which keys change across leader restarts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,8 @@ use crate::{
     world::{Run, World, instance_address},
 };
 
-/// How long a client waits that does not matter.
+/// Timeout of a command whose result is not needed.
+// RENAME PATIENCE SHORT_TIMEOUT
 const PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) fn swarm() -> Swarm {
@@ -30,7 +31,7 @@ pub(super) fn swarm() -> Swarm {
     }
 }
 
-/// Clients change a key all at once, and the proxy is killed in between.
+/// Clients change one key concurrently while the proxy is killed repeatedly.
 pub(super) async fn changes(world: &Arc<World>) {
     let mut run = begin(world).await;
     let clients = clients::start(world);
@@ -42,8 +43,8 @@ pub(super) async fn changes(world: &Arc<World>) {
     clients.iter().for_each(JoinHandle::abort);
 }
 
-/// A value is overwritten, and the proxy is killed before the old one is deleted; its successor,
-/// before it has freed what it found of that.
+/// A value is overwritten, and the proxy is killed before it deletes the old value. Its successor
+/// is killed before it frees the leftover chunks.
 pub(super) async fn overwrite(world: &Arc<World>) {
     let run = begin(world).await;
     let before_second = placed_apart(world, &run).await;
@@ -71,7 +72,8 @@ pub(super) async fn overwrite(world: &Arc<World>) {
     ask(world, &last, GET).await;
 }
 
-/// Two writes of a new key get their members at once. One is committed; the other waits at the barrier.
+/// Places two writes of a new key concurrently. One commits; the other waits at the returned
+/// barrier.
 async fn placed_apart(world: &Arc<World>, run: &Run) -> Barrier {
     let before_commit = Barrier::new(&run.process, "commit");
     for _ in 0..2 {
@@ -100,7 +102,8 @@ pub(super) async fn covered(world: &Arc<World>) {
     expired_at_once(world, &run).await;
 }
 
-/// A value expires before its commit has deleted the one that it covers.
+/// A value expires before its commit has deleted the value that it overwrote.
+// RENAME expired_at_once expired_immediately
 async fn expired_at_once(world: &Arc<World>, run: &Run) {
     ask(world, run, set(0)).await;
     let before_delete = Barrier::new(&run.process, "supersede");
@@ -119,8 +122,8 @@ async fn expired_at_once(world: &Arc<World>, run: &Run) {
     let _ = writing.await;
 }
 
-/// One member completes its chunk of a write, and the other is silent. Another value is stored before
-/// the write has a substitute, which is lost with the proxy.
+/// One member completes its chunk of a write while the other is unresponsive. Another value is
+/// stored before the write gets a substitute member, which is then lost together with the proxy.
 pub(super) async fn committed_again(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -151,7 +154,7 @@ pub(super) async fn committed_again(world: &Arc<World>) {
     ask(world, &next, GET).await;
 }
 
-/// A node falls silent while a value is written, and the first attempt is given up.
+/// A node becomes unresponsive during a write, so the first attempt is aborted.
 pub(super) async fn second_attempt(world: &Arc<World>) {
     let run = begin(world).await;
     let before_free = Barrier::new(&run.process, "let_go");
@@ -165,14 +168,15 @@ pub(super) async fn second_attempt(world: &Arc<World>) {
     let _ = deleting.await;
 }
 
-/// At most one member has stored the view when a value is written, and is lost with the proxy.
+/// A value is written when at most one member has stored the view. That member is then lost
+/// together with the proxy.
 pub(super) async fn unstored_view(world: &Arc<World>) {
     platform::start(world);
     let run = start_run(world);
     let unstored = Barrier::new(&run.process, "store_view");
     reached(&unstored).await;
     if chance(50) {
-        // The first member makes up the first view alone.
+        // The first view contains only the first member.
         unstored.pass_one();
         pause(50, 200).await;
         unstored.pass_one();

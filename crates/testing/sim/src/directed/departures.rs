@@ -1,4 +1,4 @@
-//! Chunks move, as nodes go or are lost.
+//! Scenarios in which chunks move because nodes leave or are lost.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub(super) async fn deleted_in_repair(world: &Arc<World>) {
     drop(after);
 }
 
-/// The expiry of a value changes, then one of its chunks is rebuilt. A new run, whose clock is
-/// behind, has it expire.
+/// A value's expiry changes, and then one of its chunks is rebuilt. The value must still expire
+/// under a new leader whose clock is behind.
 pub(super) async fn expiry_in_repair(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -44,8 +44,8 @@ pub(super) async fn expiry_in_repair(world: &Arc<World>) {
     ask(world, &next, GET).await;
 }
 
-/// A chunk has moved from a node that goes, which still has it when the value gets an expiry, and is
-/// deleted.
+/// A chunk is evacuated from a departing node, which still holds it when the value gets an expiry
+/// and is then deleted.
 pub(super) async fn moved(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -66,7 +66,7 @@ pub(super) async fn moved(world: &Arc<World>) {
     ask(world, &run, DELETE).await;
 }
 
-/// The nodes of a write fail, and two others are looked for at once.
+/// Two nodes of a write fail, and their substitutes are chosen concurrently.
 pub(super) async fn substitutes(world: &Arc<World>) {
     let run = begin(world).await;
     let before = Barrier::new(&run.process, "substitute");

@@ -1,4 +1,4 @@
-//! A client exchanges units with the nodes itself.
+//! Scenarios in which a client exchanges units directly with the nodes.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,13 +10,13 @@ use crate::{
     world::{WAKES, World},
 };
 
-/// A unit reaches a node when the write has gone on without it: it takes no room there.
+/// A unit reaches a node after its write has finished without it. The node must not keep it.
 pub(super) async fn late_unit(world: &Arc<World>) {
     let (run, client, world) = (begin(world).await, clients::reader(), world.clone());
     let own = client.address();
-    let telling = client.spawn(async move {
+    let script = client.spawn(async move {
         let mut library = clients::library(&world, &run).await;
-        // By this it gets its links to the nodes.
+        // The first write opens the links to the nodes.
         clients::ask(&world, 0, &mut library, set(0)).await;
         let node = holders(&world, 0).first()?.process.address();
         network::delay(own, node, Duration::from_secs(3));
@@ -24,9 +24,9 @@ pub(super) async fn late_unit(world: &Arc<World>) {
         pause(5_000, 6_000).await;
         let figures = pages::figures(SocketAddr::new(node, WAKES)).await.ok()?;
         if figures["infinicache_node_pending_bytes"] > 0 {
-            world.violation("a node keeps units of a write that is over".into());
+            world.violation("a node keeps units of a finished write".into());
         }
         Some(())
     });
-    telling.await.expect("the client is not ended");
+    script.await.expect("the client is never killed");
 }

@@ -1,7 +1,7 @@
-//! Histories in which the next leader depends on internal objects: the parts of a value that is written
-//! in pieces, and the marker of an asynchronous flush.
+//! Scenarios in which the next leader depends on internal objects: the parts of a value that is
+//! written in pieces, and the marker of an asynchronous flush.
 //!
-//! Their keys are outside the checked history, so each world has a model of its own. The final audit
+//! Their keys are outside the checked history, so each scenario has its own model. The final audit
 //! requires that no internal object is left on the nodes.
 
 use std::{sync::Arc, time::Duration};
@@ -50,7 +50,7 @@ async fn is_acknowledged(sent: JoinHandle<Option<BytesFrame>>) -> bool {
     !matches!(sent.await, Err(_) | Ok(None | Some(BytesFrame::Error(_))))
 }
 
-/// Writes pieces behind and over a value, and kills the proxy or a node during some of them.
+/// Appends and overwrites pieces of a value, and kills the proxy or a node during some writes.
 pub(super) async fn pieces(world: &Arc<World>) {
     let mut run = begin(world).await;
     world.state().other_keys.push(KEY.into());
@@ -114,7 +114,7 @@ pub(super) async fn flush(world: &Arc<World>) {
     }
     for key in keys[1..].iter().filter(|_| is_flushed) {
         if get(&run, key).await != Some(None) {
-            return world.violation(format!("{key} is back after a flush"));
+            return world.violation(format!("{key} reappeared after a flush"));
         }
     }
 }

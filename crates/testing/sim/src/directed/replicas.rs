@@ -1,4 +1,4 @@
-//! Several proxies beside each other.
+//! Scenarios with two proxy replicas.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     world::{Run, World},
 };
 
-/// Two proxies: the one that leads, and the other.
+/// Starts two replicas and returns them as `[leader, follower]`.
 async fn begin(world: &Arc<World>) -> [Run; 2] {
     platform::start(world);
     let [one, other] = [(); 2].map(|()| start_run(world));
@@ -31,8 +31,9 @@ async fn begin(world: &Arc<World>) -> [Run; 2] {
     }
 }
 
-/// Two proxies of a pool without members, which do not hear each other any more. The one that leads
-/// does not reach the witness.
+/// Starts two replicas without members, then partitions the leader from the follower and from the
+/// witness.
+// RENAME apart begin_partitioned
 async fn apart(world: &Arc<World>) -> [Run; 2] {
     let [leader, other] = begin(world).await;
     world.witness.cut_off(&leader.process);
@@ -40,7 +41,7 @@ async fn apart(world: &Arc<World>) -> [Run; 2] {
     [leader, other]
 }
 
-/// Two processes do not reach each other, and notice it at once.
+/// Partitions two processes. Their open connections fail immediately.
 fn cut(ends: [IpAddr; 2]) {
     for (id, of) in network::connections() {
         if of.iter().all(|end| ends.contains(&end.ip())) {
@@ -50,7 +51,7 @@ fn cut(ends: [IpAddr; 2]) {
     network::part(ends[0], ends[1]);
 }
 
-/// Another proxy leads a pool without members, and is asked to store a value.
+/// The follower takes over a pool without members and stores a value.
 pub(super) async fn unheard_successor(world: &Arc<World>) {
     let [leader, other] = apart(world).await;
     until_open(world, &other).await;
@@ -58,7 +59,7 @@ pub(super) async fn unheard_successor(world: &Arc<World>) {
     ask(world, &leader, GET).await;
 }
 
-/// A value is stored while the witness cannot be told that there are members.
+/// A value is stored while the leader cannot record in the witness that there are members.
 pub(super) async fn unwitnessed_members(world: &Arc<World>) {
     let [leader, other] = apart(world).await;
     let storing = ask_of(world, &leader, set(0));
@@ -67,8 +68,7 @@ pub(super) async fn unwitnessed_members(world: &Arc<World>) {
     ask(world, &other, GET).await;
 }
 
-/// One holder of a value was removed and is on its way back, the other is late to tell the proxy that
-/// takes over.
+/// One holder of a value was removed and is rejoining. The other responds late to the new leader.
 pub(super) async fn needed_member(world: &Arc<World>) {
     let [leader, other] = begin(world).await;
     ask(world, &leader, set(0)).await;
@@ -77,9 +77,9 @@ pub(super) async fn needed_member(world: &Arc<World>) {
         return;
     };
     gone.process.freeze();
-    // It has to hear of this, or count no longer.
-    let for_ever = Invocation::Expire { key: 0, after: 0 };
-    ask(world, &leader, for_ever).await;
+    // The frozen holder must acknowledge this change or be removed from the view.
+    let persist = Invocation::Expire { key: 0, after: 0 };
+    ask(world, &leader, persist).await;
     part(&other, late);
     end_run(world, &leader);
     gone.process.thaw();
@@ -89,14 +89,15 @@ pub(super) async fn needed_member(world: &Arc<World>) {
     ask(world, &other, GET).await;
 }
 
-/// Two proxies of a pool with members, of which the one that follows has stored a value.
+/// Starts two replicas and stores a value through the follower, so that the pool has members.
+// RENAME in_use begin_with_members
 async fn in_use(world: &Arc<World>) -> [Run; 2] {
     let mut runs = begin(world).await;
-    // Until there are members, a witness that is slow has them take turns.
+    // Until there are members, a slow witness makes leadership alternate.
     for _ in 0..20 {
         let answer = ask(world, &runs[1], set(1)).await;
         until_well(world).await;
-        // The follower has heard of all members by then.
+        // Give the follower time to learn all members.
         pause(1_000, 2_000).await;
         let looking = world.clone();
         let leader = reader().spawn(async move { audit::leader(&looking).await });
@@ -109,20 +110,20 @@ async fn in_use(world: &Arc<World>) -> [Run; 2] {
     runs
 }
 
-/// The leader gets SIGTERM: the next one waits for no lease.
+/// The leader gets SIGTERM. Its successor must not have to wait for the lease.
 pub(super) async fn handover(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;
     leader.term.cancel();
     let is_leased = || !leader.process.is_alive() && successor::all_tell_of_leases(world);
     until(|| is_leased() || world.history().is_led_by(other.id)).await;
     if is_leased() {
-        world.violation("the lease of a leader that has gone in order is waited for".into());
+        world.violation("a leader shut down gracefully but did not release its lease".into());
     }
     ask(world, &other, Invocation::Get { key: 1 }).await;
 }
 
-/// The leader reaches neither the other proxy nor one member for a while: it leads on, and has that
-/// member back afterwards.
+/// The leader is briefly partitioned from the follower and from one member. It must stay the
+/// leader and regain that member.
 pub(super) async fn unheard_leader(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;
     for process in [&other.process, &instances(world)[0].process] {
@@ -132,11 +133,11 @@ pub(super) async fn unheard_leader(world: &Arc<World>) {
     network::reunite();
     until_well(world).await;
     if world.is_fenced(&leader) || world.history().is_led_by(other.id) {
-        world.violation("a proxy has disturbed a leader that most members hear".into());
+        world.violation("a follower disrupted a leader that still had a majority".into());
     }
 }
 
-/// The follower does not reach the leader, which leads on: it is not ready until it does again.
+/// The follower is partitioned from a healthy leader. It must be unready until it reconnects.
 pub(super) async fn cut_off_follower(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;
     let is_ready = async || {
@@ -147,16 +148,16 @@ pub(super) async fn cut_off_follower(world: &Arc<World>) {
     cut([&leader, &other].map(|run| run.process.address()));
     pause(14_000, 15_000).await;
     if is_ready().await {
-        world.violation("a proxy is ready that does not reach the leader".into());
+        world.violation("a follower is ready although it cannot reach the leader".into());
     }
     network::reunite();
     pause(5_000, 6_000).await;
     if !is_ready().await {
-        world.violation("a proxy is not ready that reaches the leader again".into());
+        world.violation("a follower is not ready after the partition healed".into());
     }
 }
 
-/// The follower takes over without the witness, and leads on when that is back.
+/// The follower takes over while the witness is unreachable, and stays leader when it returns.
 pub(super) async fn without_witness(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;
     world.witness.cut_off(&other.process);
@@ -182,7 +183,8 @@ pub(super) async fn without_witness(world: &Arc<World>) {
     ask(world, &other, GET).await;
 }
 
-/// The leader loses most members just before it commits writes of the follower: the next one has them.
+/// The leader loses its majority just before it commits the follower's writes. They must succeed
+/// on the next leader.
 pub(super) async fn in_minority(world: &Arc<World>) {
     let [leader, other] = in_use(world).await;
     let before = Barrier::new(&leader.process, "commit");
@@ -197,14 +199,14 @@ pub(super) async fn in_minority(world: &Arc<World>) {
         let answer = write.await.unwrap_or(Completion::Unknown);
         if answer != Completion::Done {
             world.violation(format!(
-                "a write beside a leader that is cut off ends {answer:?}"
+                "a write ended with {answer:?} while the leader was partitioned"
             ));
         }
     }
     network::reunite();
 }
 
-/// What a client of the follower is answered when the leader is killed before this step.
+/// Sends `command` through the follower, kills the leader before `step`, and returns the outcome.
 async fn killed_before(world: &Arc<World>, step: &'static str, command: Invocation) -> Completion {
     let [leader, other] = in_use(world).await;
     let barrier = Barrier::new(&leader.process, step);
@@ -216,7 +218,7 @@ async fn killed_before(world: &Arc<World>, step: &'static str, command: Invocati
     answer
 }
 
-/// A write is committed and not answered: run again, it would find its own value.
+/// A `SET NX` is committed but not answered. If replayed, it would find its own value.
 pub(super) async fn unanswered(world: &Arc<World>) {
     let if_absent = Invocation::Set {
         key: 0,
@@ -227,10 +229,10 @@ pub(super) async fn unanswered(world: &Arc<World>) {
     killed_before(world, "supersede", if_absent).await;
 }
 
-/// A long value is with the nodes: the next leader commits it.
+/// A large value is uploaded but not committed. The next leader must commit it.
 pub(super) async fn uncommitted(world: &Arc<World>) {
     let answer = killed_before(world, "commit", set(0)).await;
     if answer != Completion::Done {
-        world.violation(format!("a write that the nodes have ends {answer:?}"));
+        world.violation(format!("an uploaded write ended with {answer:?}"));
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes are not heard, and come back.
+//! Scenarios in which nodes become unresponsive and return.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::stage::{
 };
 use crate::{clients::ask_of, draw::chance, history::Completion, world::World};
 
-/// A node is not heard when its value is deleted. Then it comes back, or a new run hears it.
+/// A node is partitioned when its value is deleted. It then rejoins, or a new leader reaches it.
 pub(super) async fn missed_delete(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -28,7 +28,7 @@ pub(super) async fn missed_delete(world: &Arc<World>) {
     }
 }
 
-/// A node is not heard, and the view without it is not stored when its value is deleted.
+/// A node is partitioned, and its value is deleted before the view without it is stored.
 pub(super) async fn unstored_removal(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -37,13 +37,13 @@ pub(super) async fn unstored_removal(world: &Arc<World>) {
         part(&run, silent);
     }
     if chance(50) {
-        // It is taken for lost.
+        // Long enough for the node to be declared lost.
         pause(8_000, 10_000).await;
     }
     ask(world, &run, DELETE).await;
 }
 
-/// A node that was taken for lost comes back with a value that was deleted since.
+/// A node that was declared lost returns with a value that has since been deleted.
 pub(super) async fn back_from_loss(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -61,10 +61,10 @@ pub(super) async fn back_from_loss(world: &Arc<World>) {
     ask(world, &run, GET).await;
 }
 
-/// More nodes are silent for a while than values can do without.
+/// More nodes are temporarily unresponsive than the parity tolerates.
 pub(super) async fn many_silent(world: &Arc<World>) {
     let run = begin(world).await;
-    // Together, so that they go to the same nodes.
+    // Write concurrently, so that both values are placed on the same nodes.
     let other = ask_of(world, &run, set(1));
     ask(world, &run, set(0)).await;
     let _ = other.await;
@@ -79,7 +79,7 @@ pub(super) async fn many_silent(world: &Arc<World>) {
     ask(world, &run, GET).await;
 }
 
-/// A far class is silent as a whole. What is in memory is served on, by the next run too.
+/// A whole far class is unresponsive. Values in memory must still be served, also by a new leader.
 pub(super) async fn silent_class(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -92,13 +92,13 @@ pub(super) async fn silent_class(world: &Arc<World>) {
     let read = ask(world, &next, GET).await;
     if !matches!((&written, &read), (Completion::Done, Completion::Value(_))) {
         world.violation(format!(
-            "{written:?} and {read:?}, though all nodes in memory are well"
+            "SET gave {written:?} and GET {read:?}, although all memory nodes are healthy"
         ));
     }
     far.iter().for_each(|it| it.process.thaw());
 }
 
-/// The proxy freezes for longer than nodes may be silent.
+/// The proxy freezes for longer than the timeout for unresponsive nodes.
 pub(super) async fn frozen_proxy(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -109,7 +109,7 @@ pub(super) async fn frozen_proxy(world: &Arc<World>) {
     ask(world, &run, GET).await;
 }
 
-/// A node answers again before the view without it is stored, for which a delete waits.
+/// A node responds again while a delete is waiting for the view without it to be stored.
 pub(super) async fn back_too_soon(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -125,7 +125,7 @@ pub(super) async fn back_too_soon(world: &Arc<World>) {
     let answer = deleting.await;
     if !matches!(answer, Ok(Completion::Done)) {
         world.violation(format!(
-            "a delete is answered {answer:?} though all nodes are well"
+            "a delete ended with {answer:?} although all nodes are healthy"
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! What the tellers of directed worlds have in common.
+//! Helpers shared by the scripts of directed scenarios.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,10 +16,12 @@ use crate::{
     world::{Instance, Run, World, instance_address, run_address},
 };
 
-/// How long something may take that is waited for; the history goes on without it.
+/// Timeout of each wait. The script continues when it expires.
+// RENAME PATIENCE WAIT_TIMEOUT
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often it is looked for.
+/// Polling interval of each wait.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(20);
 
 pub(super) const GET: Invocation = Invocation::Get { key: 0 };
@@ -38,7 +40,7 @@ pub(super) async fn pause(from: Millis, to: Millis) {
     sleep(Duration::from_millis(range(from, to))).await;
 }
 
-/// Waits for something, but not for ever.
+/// Waits until `holds` returns true, or until the timeout.
 pub(super) async fn until(holds: impl Fn() -> bool) {
     let waiting = async {
         while !holds() {
@@ -48,12 +50,12 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
     let _ = timeout(PATIENCE, waiting).await;
 }
 
-/// Waits until a task has come to a barrier, but not for ever.
+/// Waits until a task reaches `barrier`. Returns `false` on timeout.
 pub(super) async fn reached(barrier: &Barrier) -> bool {
     timeout(PATIENCE, barrier.reached()).await.is_ok()
 }
 
-/// A proxy whose nodes are all members.
+/// Starts a proxy and waits until all nodes are members.
 pub(super) async fn begin(world: &Arc<World>) -> Run {
     platform::start(world);
     let run = start_run(world);
@@ -61,7 +63,8 @@ pub(super) async fn begin(world: &Arc<World>) -> Run {
     run
 }
 
-/// Waits until the newest proxy leads and nothing is left to be done.
+/// Waits until the pool has a leader and no pending repairs, deletes or view changes.
+// RENAME until_well until_healthy
 pub(super) async fn until_well(world: &Arc<World>) {
     let waiting = async {
         while faults::look(world).await.is_some() {
@@ -71,47 +74,44 @@ pub(super) async fn until_well(world: &Arc<World>) {
     let _ = timeout(PATIENCE, waiting).await;
 }
 
-/// Waits until a proxy answers.
+/// Waits until a proxy has finished recovery and serves requests.
 pub(super) async fn until_open(world: &World, run: &Run) {
     until(|| world.history().is_open(run.id) && world.has_read_log(run)).await;
 }
 
-/// Another run takes the place of one that is killed.
+/// Kills `run` and starts a new proxy.
 pub(super) fn start_after(world: &Arc<World>, run: &Run) -> Run {
     end_run(world, run);
     start_run(world)
 }
 
-/// The same, and has found out what there is.
+/// Kills `run`, starts a new proxy and waits until it has finished recovery.
+// RENAME succeed fail_over
 pub(super) async fn succeed(world: &Arc<World>, run: &Run) -> Run {
     let next = start_after(world, run);
     until_open(world, &next).await;
     next
 }
 
-/// Asks a proxy, and waits for its answer.
+/// Sends a command to a proxy and waits for the outcome.
 pub(super) async fn ask(world: &Arc<World>, run: &Run, command: Invocation) -> Completion {
     let asked = ask_of(world, run, command).await;
     asked.unwrap_or(Completion::Unknown)
 }
 
-/// The instances that hold the value of a key.
+/// Returns the instances that hold chunks of a key.
 pub(super) fn holders(world: &World, key: u8) -> Vec<Instance> {
     successor::holders(world, key)
 }
 
-/// A proxy and a node do not reach each other.
+/// Partitions a proxy from a node.
 pub(super) fn part(run: &Run, node: &Instance) {
-    info!(run = run.id, instance = node.id, "a node is cut off");
+    info!(run = run.id, instance = node.id, "node partitioned");
     network::part(run_address(run.id), instance_address(node.id));
 }
 
 pub(super) fn rejoin(run: &Run, node: &Instance) {
-    info!(
-        run = run.id,
-        instance = node.id,
-        "a node can be reached again"
-    );
+    info!(run = run.id, instance = node.id, "node partition healed");
     network::rejoin(run_address(run.id), instance_address(node.id));
 }
 

@@ -1,4 +1,4 @@
-//! Values go to the backing store, and come back.
+//! Scenarios in which values are parked in the backing store and restored.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) fn swarm(park_after: &'static str) -> Swarm {
     }
 }
 
-/// A proxy that has parked the value of a key.
+/// Starts a proxy, writes a value and waits until it is parked.
 async fn begin_parked(world: &Arc<World>) -> Run {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -43,23 +43,23 @@ async fn begin_parked(world: &Arc<World>) -> Run {
     run
 }
 
-/// All nodes are killed with the proxy; another one finds what the store has.
+/// Kills all nodes and the proxy, and checks that a new proxy finds the stored value.
 async fn lose_everything(world: &Arc<World>, run: &Run) {
     instances(world).iter().for_each(|it| end_node(world, it));
     let next = succeed(world, run).await;
     let stored = world.stored(0);
     if ask(world, &next, GET).await == Completion::Absent && stored.is_some() {
-        world.violation("a value that is backed up is not found".into());
+        world.violation("a backed-up value was not found".into());
     }
 }
 
-/// A proxy reaches the store alone, and another is started.
+/// Partitions a proxy from all nodes, but not from the store, and starts another proxy.
 fn depose(world: &Arc<World>, run: &Run) -> Run {
     instances(world).iter().for_each(|it| part(run, it));
     start_run(world)
 }
 
-/// Holds up the batch that withdraws a value.
+/// Sends `change` and blocks the log batch that withdraws the old value.
 async fn withdrawing(world: &Arc<World>, run: &Run, change: Invocation) -> Barrier {
     let before_append = Barrier::new(&run.process, "append");
     ask_of(world, run, change);
@@ -67,7 +67,7 @@ async fn withdrawing(world: &Arc<World>, run: &Run, change: Invocation) -> Barri
     before_append
 }
 
-/// A value that is backed up is changed, the log takes no batch, and everything is killed.
+/// A backed-up value changes while log appends are blocked, and then everything is killed.
 pub(super) async fn unlogged_change(world: &Arc<World>) {
     let run = begin_parked(world).await;
     let _before_append = withdrawing(world, &run, one_of(&[DELETE, set(0)])).await;
@@ -76,7 +76,7 @@ pub(super) async fn unlogged_change(world: &Arc<World>) {
     lose_everything(world, &run).await;
 }
 
-/// The log takes no batch while a value is due to be parked.
+/// Log appends are blocked while a value is due to be parked.
 pub(super) async fn unlogged_backup(world: &Arc<World>) {
     let run = begin(world).await;
     let _before_append = Barrier::new(&run.process, "append");
@@ -87,7 +87,7 @@ pub(super) async fn unlogged_backup(world: &Arc<World>) {
     }
 }
 
-/// A value is deleted between its upload and its record.
+/// A value is deleted after its blob is uploaded but before the backup is recorded.
 pub(super) async fn changed_in_backup(world: &Arc<World>) {
     let run = begin(world).await;
     let before_record = Barrier::new(&run.process, "record_backup");
@@ -99,7 +99,7 @@ pub(super) async fn changed_in_backup(world: &Arc<World>) {
     lose_everything(world, &run).await;
 }
 
-/// A parked value is changed while it comes back to the nodes.
+/// A parked value is deleted while it is being restored to the nodes.
 pub(super) async fn changed_in_restore(world: &Arc<World>) {
     let run = begin_parked(world).await;
     let before_commit = Barrier::new(&run.process, "commit_restored");
@@ -164,10 +164,10 @@ pub(super) async fn parked_expiry(world: &Arc<World>) {
 pub(super) async fn full_store(world: &Arc<World>) {
     let run = begin_parked(world).await;
     let store = || world.bucket.as_ref().expect("a store").state();
-    // Without space, the reserve helps, or others take all that is freed.
+    // Either releasing the reserve frees enough space, or other writers take all of it.
     store().fill(one_of(&[0, -100, -100]));
     if ask(world, &run, DELETE).await == Completion::Unknown {
-        world.violation("a full store keeps a value from being deleted".into());
+        world.violation("a full store blocked a delete".into());
     }
     instances(world).iter().for_each(|it| end_node(world, it));
     let next = start_after(world, &run);

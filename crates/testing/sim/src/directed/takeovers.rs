@@ -1,4 +1,4 @@
-//! Two runs of the proxy at once.
+//! Scenarios in which two proxies run concurrently without being replicas.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,7 +19,8 @@ use crate::{
     world::{Run, World},
 };
 
-/// How long a proxy may take to find out what there is, once it is the only one.
+/// Time within which a proxy must finish recovery once it is the only one.
+// RENAME BEGINS_ANEW RECOVERY_LIMIT
 const BEGINS_ANEW: Millis = 20_000;
 
 /// A proxy that has no members freezes, and another takes its place.
@@ -41,8 +42,8 @@ pub(super) async fn without_members(world: &Arc<World>) {
     }
 }
 
-/// A proxy is cut off while it deletes a value, of which one node still has a chunk. Its nodes know
-/// at once, and another run takes its place.
+/// A proxy is partitioned while deleting a value of which one node still has a chunk. The nodes
+/// notice immediately, and a new proxy takes over.
 pub(super) async fn isolated(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -62,7 +63,8 @@ pub(super) async fn isolated(world: &Arc<World>) {
     ask(world, &next, GET).await;
 }
 
-/// The nodes of a run find that their links to it are broken; the run, only after a while.
+/// Breaks all links of `run`. The nodes notice immediately, and the proxy after `notices()`.
+// RENAME forsake sever_node_links
 fn forsake(world: &World, run: &Run, notices: impl Fn() -> Duration) {
     let nodes = instances(world).into_iter().map(|it| it.process.address());
     let nodes: Vec<IpAddr> = nodes.collect();
@@ -78,7 +80,7 @@ fn forsake(world: &World, run: &Run, notices: impl Fn() -> Duration) {
     }
 }
 
-/// A proxy that takes over is itself overtaken, by one that ends.
+/// A recovering proxy is overtaken by a newer one, which is then killed.
 pub(super) async fn overtaken(world: &Arc<World>) {
     let first = begin(world).await;
     ask(world, &first, set(0)).await;
@@ -95,14 +97,14 @@ pub(super) async fn overtaken(world: &Arc<World>) {
     reunite(world);
     drop(before);
     let ended = now();
-    // It may have given way to the third, and have been started again.
+    // The second proxy may have stepped down for the third and been restarted.
     until(|| {
         let newest = world.newest();
         newest.is_some_and(|run| world.history().is_open(run.id))
     })
     .await;
     if now() > ended + BEGINS_ANEW {
-        world.violation("a proxy that was overtaken does not begin anew".into());
+        world.violation("an overtaken proxy did not restart its recovery".into());
     }
     let last = world.newest().unwrap_or(second);
     ask(world, &last, GET).await;
@@ -132,8 +134,8 @@ pub(super) async fn one_too_many(world: &Arc<World>) {
     audit::start_one_too_many(world).await;
 }
 
-/// Two proxies have nodes of their own. The first one hears that it is fenced just before it takes
-/// the others for dead.
+/// The nodes are split between two proxies. The first learns that it is fenced just before it
+/// would declare the other nodes dead.
 pub(super) async fn split(world: &Arc<World>) {
     let first = begin(world).await;
     let (own, others): (Vec<_>, Vec<_>) = instances(world).into_iter().partition(|it| it.name == 0);
@@ -149,8 +151,8 @@ pub(super) async fn split(world: &Arc<World>) {
     }
 }
 
-/// A removal is stored by two nodes that the next run does not hear. What that writes must not be
-/// lost to a third one, which hears them.
+/// A removal is stored by two nodes that the second leader cannot reach. Its writes must survive
+/// under a third leader, which can reach them.
 pub(super) async fn unheard_view(world: &Arc<World>) {
     let first = begin(world).await;
     ask(world, &first, set(0)).await;

@@ -1,4 +1,4 @@
-//! Runs seeds on all cores until one fails.
+//! Runs seeds on two threads until one fails.
 
 use std::{
     env,
@@ -12,7 +12,7 @@ pub(crate) fn setting(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
-/// The kind of faults that the environment chooses.
+/// Returns the fault severity selected by `SIMULATION_FAULTS`.
 pub(crate) fn chosen_faults() -> Option<Faults> {
     let name = env::var("SIMULATION_FAULTS").ok()?;
     let kinds = [Faults::Within, Faults::Often, Faults::Beyond];
@@ -20,7 +20,8 @@ pub(crate) fn chosen_faults() -> Option<Faults> {
     kinds.find(|it| format!("{it:?}").eq_ignore_ascii_case(&name))
 }
 
-/// All that was counted, and the first seed that failed.
+/// Runs `count` seeds from `first`. Returns the summed counters, and the lowest failing seed with
+/// its violations.
 pub(crate) fn search(
     first: u64,
     count: u64,
