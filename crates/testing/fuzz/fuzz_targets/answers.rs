@@ -1,8 +1,7 @@
-//! Replies to a client: bytes that arrive in any pieces give the same replies.
+//! Fuzzes the reply parser: the result must not depend on how the input is split.
 //!
-//! Nothing panics or runs out of stack; and what is left in the buffer, where
-//! frames may follow, is the same too. The first byte says how many bytes arrive
-//! at a time.
+//! The parser must not panic or overflow the stack, and must leave the same bytes in the buffer,
+//! because frames may follow. The first input byte sets the size of each piece.
 #![no_main]
 
 use bytes::BytesMut;
@@ -21,10 +20,11 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(stepwise, answers(stream, stream.len().max(1)));
 });
 
-/// Longest value.
+/// Maximum value size in bytes.
 const MOST: usize = 1 << 20;
 
-/// The answers of a stream, and what is left after them; nothing is after what is none.
+/// Parses `stream` in pieces of `step` bytes. Returns the replies and the unparsed rest, which is
+/// `None` after an error.
 fn answers(stream: &[u8], step: usize) -> (Vec<BytesFrame>, Option<BytesMut>) {
     let mut buffer = BytesMut::new();
     let mut answers = Vec::new();

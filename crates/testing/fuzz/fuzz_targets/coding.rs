@@ -1,7 +1,7 @@
-//! Geometry and coding: an object of any size, cut by any code, survives any loss that its code tolerates.
+//! Fuzzes geometry and erasure coding: any object survives any loss that its code tolerates.
 //!
-//! Layouts of all sizes add up without an overflow; every kernel computes the
-//! same parity; any `k` chunks of a stripe give any others back.
+//! Layouts of all sizes must add up without overflow, every kernel must compute the same parity,
+//! and any `k` chunks of a stripe must reconstruct the others.
 #![no_main]
 
 use std::{iter, ops::Range};
@@ -12,10 +12,10 @@ use libfuzzer_sys::{
     fuzz_target,
 };
 
-/// Largest object whose bytes are coded: a few full units.
+/// Maximum size of an object that is actually encoded: a few full units.
 const MOST_CODED: u64 = 3 * UNIT_MAX as u64;
 
-/// Widest code that is solved: wider ones take milliseconds.
+/// Maximum width of a code that is actually decoded. Wider codes take milliseconds.
 const MOST_WIDE: usize = 24;
 
 #[derive(Arbitrary, Debug)]
@@ -26,7 +26,7 @@ struct Input {
     usable: u16,
     range: (u64, u64),
     stripe: u32,
-    /// How many of the tolerable losses there are, and which.
+    /// Number of chunks to reconstruct. `order` selects which.
     lost: u8,
     order: u64,
     noise: u64,
@@ -42,13 +42,13 @@ fuzz_target!(|input: Input| {
 
     let geometry = Geometry::new(input.size % MOST_CODED, code);
     if code.width() <= MOST_WIDE && geometry.stripes() > 0 {
-        // The last two: a full one, if there is one, and the one that is cut anew.
+        // The last two stripes: a full one, if any, and the final one with its own unit size.
         let last = geometry.stripes() - 1;
         (last.saturating_sub(1)..=last).for_each(|stripe| code_stripe(geometry, stripe, &input));
     }
 });
 
-/// A code made for an object fits the pool and is no wider than the pool's.
+/// Checks that the code chosen for an object fits the usable nodes and is no wider than `code`.
 fn shrink(code: Code, input: &Input) {
     let usable = usize::from(input.usable);
     match code.for_size(Some(input.size), UNIT_MIN).for_nodes(usable) {
@@ -61,7 +61,7 @@ fn shrink(code: Code, input: &Input) {
     }
 }
 
-/// What the parts add up to.
+/// Checks that the lengths of units, stripes and chunks add up.
 fn layout(geometry: Geometry, input: &Input) {
     let (code, stripes) = (geometry.code(), geometry.stripes());
     for stripe in [
@@ -99,7 +99,7 @@ fn layout(geometry: Geometry, input: &Input) {
     }
 }
 
-/// Codes a stripe, loses as many chunks as may be lost and asks for some of them back.
+/// Encodes a stripe, drops the maximum number of chunks and reconstructs some of them.
 fn code_stripe(geometry: Geometry, stripe: u32, input: &Input) {
     let code = geometry.code();
     let mut noise = noise(input.noise);
@@ -153,7 +153,7 @@ fn parity(coder: Coder, data: &[Vec<u8>]) -> Vec<Vec<u8>> {
     parity
 }
 
-/// All chunks, shuffled: `k` that are left and the others.
+/// Shuffles the chunk indexes and splits them into `k` survivors and the rest.
 fn split(code: Code, order: u64) -> (Vec<usize>, Vec<usize>) {
     let mut chunks: Vec<usize> = (0..code.width()).collect();
     for (at, random) in (1..code.width()).zip(noise(order)) {

@@ -1,6 +1,6 @@
-//! The `IC.*` commands: what parses as one is encoded as one that parses to the same.
+//! Fuzzes the `IC.*` commands: every parsed command must round-trip through its encoding.
 //!
-//! Words are what is between spaces.
+//! The input is split into arguments at spaces.
 #![no_main]
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The documents of the `IC.*` commands, and a node's report: what reads as one is written as one that reads the same.
+//! Fuzzes the JSON documents of the `IC.*` commands and node reports: each must round-trip.
 #![no_main]
 
 use std::fmt::Debug;
@@ -24,7 +24,7 @@ fn read<T: DeserializeOwned + Serialize + PartialEq + Debug>(json: &[u8]) {
     let Ok(document) = serde_json::from_slice::<T>(json) else {
         return;
     };
-    let written = serde_json::to_vec(&document).expect("plain data has a JSON form");
-    let again: T = serde_json::from_slice(&written).expect("it was written by us");
+    let written = serde_json::to_vec(&document).expect("the document serializes");
+    let again: T = serde_json::from_slice(&written).expect("our own output parses");
     assert_eq!(again, document);
 }

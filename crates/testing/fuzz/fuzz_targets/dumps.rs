@@ -1,5 +1,5 @@
-//! Payloads of `RESTORE`: what is read is not longer than it may be, and is dumped so that it reads the
-//! same. A payload that was changed is refused.
+//! Fuzzes `RESTORE` payloads: values must respect the size limit and round-trip through `DUMP`, and
+//! a corrupted payload must be rejected.
 #![no_main]
 
 use infinicache_proxy::fuzzing::{dump, restore, seal};
@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 const LONGEST: usize = 10_000;
 
 fuzz_target!(|payload: &[u8]| {
-    // That this has the right checksum is left to chance.
+    // The raw input almost never has a valid checksum, so also try it sealed with one.
     restore(payload.to_vec(), LONGEST);
     if let Some(text) = restore(seal(payload), LONGEST) {
         assert!(text.len() <= LONGEST);

@@ -1,4 +1,4 @@
-//! Text files: decoding leaves no CR, and gives the same result for UTF-8 and UTF-16.
+//! Fuzzes text file decoding: no CR remains, and UTF-8 and UTF-16 give the same result.
 #![no_main]
 
 use infinicache_host::text::{decode, ensure_complete, secret};

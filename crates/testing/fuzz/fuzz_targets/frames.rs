@@ -1,13 +1,12 @@
-//! Frames: bytes that arrive in any pieces give the frames they are made of.
+//! Fuzzes the frame decoder: the result must not depend on how the input is split.
 //!
-//! Nothing panics; a frame that was decoded is encoded as the bytes it came
-//! from; requests and replies that are read off frames go back into frames that
-//! read the same; and a decoder always has room, for little more than one payload.
+//! Nothing may panic. A decoded frame must encode to its original bytes, and requests and replies
+//! must round-trip through frames. The decoder's buffer must always have free space, but not much
+//! more than one payload.
 //!
-//! The first byte says how many bytes arrive at a time, the second how many
-//! the decoder starts with. The rest is stretched: of a payload at most
-//! [`HEAD`] bytes are given, and zeros follow, so that small inputs reach what
-//! is particular to large payloads.
+//! The first input byte sets the size of each piece, and the second the size of the decoder's
+//! initial buffer. The input supplies at most [`HEAD`] bytes of each payload and the rest is zeros,
+//! so that small inputs reach the code for large payloads.
 #![no_main]
 
 use bytes::{BufMut, BytesMut};
@@ -19,13 +18,13 @@ use infinicache_wire::{
 };
 use libfuzzer_sys::fuzz_target;
 
-/// Bytes of a payload that the input gives.
+/// Bytes of each payload that come from the input.
 const HEAD: usize = 16;
 
-/// What a decoder reads beyond a payload that it expects.
+/// Bytes that the decoder reads beyond an expected payload.
 const GLANCE: usize = 512;
 
-/// Most bytes of a stream: a dozen of the largest frames.
+/// Maximum stream size: twelve frames of the maximum size.
 const MOST: usize = 12 * MAX_PAYLOAD;
 
 fuzz_target!(|data: &[u8]| {
@@ -56,7 +55,7 @@ fuzz_target!(|data: &[u8]| {
     frames.into_iter().for_each(read);
 });
 
-/// Headers and what the script gives of their payloads, with zeros for the rest.
+/// Expands the input into a stream by padding each payload with zeros.
 fn stretch(mut script: &[u8]) -> Vec<u8> {
     let mut stream = Vec::new();
     while stream.len() < MOST
@@ -74,7 +73,7 @@ fn stretch(mut script: &[u8]) -> Vec<u8> {
     stream
 }
 
-/// The frames of a stream whose first bytes were read before, and how it ended.
+/// Decodes the buffered bytes `start`, then `later` in pieces. Returns the frames and any error.
 fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<(), FrameError>) {
     let mut decoder = Decoder::starting_with(BytesMut::from(start));
     let mut frames = Vec::new();
@@ -83,7 +82,7 @@ fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<()
             Ok(Some(frame)) => frames.push(frame),
             Ok(None) if later.is_empty() => return (frames, Ok(())),
             Ok(None) => {
-                // Every other payload is expected to be as long as the one before.
+                // For every second frame, hint that its payload is as long as the previous one.
                 let last = frames.last().filter(|_| frames.len() % 2 == 1);
                 let expected = last.map_or(0, |it| it.payload.len());
                 decoder.expect(expected);
@@ -100,7 +99,7 @@ fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<()
     }
 }
 
-/// Reads what the frame carries, puts it into a frame and reads it again.
+/// Checks that the message in a frame round-trips.
 fn read(frame: Frame) {
     let Header { id, member, .. } = frame.header;
     if let Ok(request) = Request::from_frame(frame.clone()) {

@@ -1,8 +1,7 @@
-//! Handshakes: any payload is a document or is refused, and only the secret proves one.
+//! Fuzzes the handshake messages and their authentication.
 //!
-//! Nothing panics; a document that was read is written as bytes that read the
-//! same; no input proves a secret that it does not know; what was signed is
-//! genuine, and no longer if its session, or the Hello it answers, is another.
+//! Nothing may panic, parsed messages must round-trip, and no input may authenticate without the
+//! secret. A signed message must verify, and must fail if its session or its `Hello` changes.
 #![no_main]
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use infinicache_wire::{
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    // A document that is read grows by what it left out: half a payload is room enough.
+    // Re-encoding adds omitted fields, so limit the input to half the maximum payload.
     let payload = Bytes::copy_from_slice(&data[..data.len().min(MAX_PAYLOAD / 2)]);
     let of = |kind| Frame::new(Header::of(kind), payload.clone());
     let secret = Secret::new(b"nobody wrote this into a seed").expect("long enough");
@@ -35,7 +34,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// Any answer to `hello`.
+/// Returns an arbitrary reply to `hello`.
 fn welcome(hello: &Hello) -> Welcome {
     Welcome {
         protocol: hello.protocols.newest,

@@ -1,5 +1,5 @@
-//! Patterns of `KEYS`: one without anything special in it fits itself alone, and what fits one, fits it
-//! behind a `*` too, whatever comes before.
+//! Fuzzes `KEYS` patterns: a fully escaped pattern matches only itself, and a leading `*` lets any
+//! match have an arbitrary prefix.
 #![no_main]
 
 use infinicache_proxy::fuzzing::fits;

@@ -1,8 +1,7 @@
-//! What nodes tell a proxy that starts: inventories, labels, views and promises.
+//! Fuzzes the data that nodes send during recovery: inventories, labels, views and promises.
 //!
-//! Nothing panics. A page that was read is written as the bytes that it was read
-//! from; a document that was read is written as bytes that read the same; a label
-//! that was read says the same when it is written.
+//! Nothing may panic. An inventory page must encode to its original bytes, and labels, views and
+//! promises must round-trip.
 #![no_main]
 
 use bytes::Bytes;

@@ -1,13 +1,11 @@
-//! Requests to the proxy: bytes that arrive in any pieces give the same commands.
+//! Fuzzes the request parser: the result must not depend on how the input is split.
 //!
-//! Nothing panics; however the bytes arrive, and whether a large argument is
-//! taken or thrown away, the commands and the error are the same; what the crate
-//! `redis-protocol` decodes from a command's bytes are the command's arguments;
-//! an inline command's arguments can be quoted; and between two pieces no more
-//! is buffered than the limits allow.
+//! Nothing may panic. Commands and errors must be the same whether large arguments are read or
+//! discarded, and must agree with the `redis-protocol` crate. Inline arguments must survive
+//! quoting, and buffering must stay within the limits.
 //!
-//! The first byte says how many bytes arrive at a time. Limits of bytes are
-//! reached with `-max_len=200000`.
+//! The first input byte sets the size of each piece. Use `-max_len=200000` to reach the size
+//! limits.
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
@@ -15,23 +13,23 @@ use infinicache_resp::Parser;
 use libfuzzer_sys::fuzz_target;
 use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
 
-/// The longest line, or the longest argument that is read with its command, with its end.
+/// Maximum size of a line or of a small argument, including its CRLF.
 const MOST_AHEAD: usize = 64 * 1024 + 2;
 
-/// The bytes of one command's arguments.
+/// Maximum total size of one command's buffered arguments.
 const MOST_HELD: usize = (1024 + 64) * 1024;
 
-/// All arguments of a command, but none from the large one on if those were thrown away.
+/// The arguments of a command, up to the first large one if large arguments are discarded.
 type Command = Vec<Vec<u8>>;
 
-/// What is done with large arguments.
+/// The treatment of large arguments.
 #[derive(Clone, Copy, PartialEq)]
 enum Large {
     Taken,
     ThrownAway,
 }
 
-/// Commands, each with where its bytes end, and why there are no more.
+/// The parsed commands with their end offsets, and the error that stopped parsing.
 #[derive(Debug, Default, PartialEq)]
 struct Parsed {
     commands: Vec<(Command, usize)>,
@@ -133,9 +131,9 @@ fn parse(stream: &[u8], step: usize, treatment: Large) -> Parsed {
     }
 }
 
-/// Compares a command with what else its bytes can be read with.
+/// Checks a command against `redis-protocol`, or an inline command against its quoted form.
 fn check(command: &Command, mut bytes: &[u8]) {
-    // Empty requests come before it, which are no commands.
+    // Skip leading empty arrays, which are not commands.
     while bytes[0] == b'*'
         && let Some(end) = bytes.iter().position(|&byte| byte == b'\n')
         && (bytes[1] == b'-' || bytes[1] == b'0')
@@ -143,14 +141,14 @@ fn check(command: &Command, mut bytes: &[u8]) {
         bytes = &bytes[end + 1..];
     }
     if bytes[0] == b'*' {
-        let (frame, length) = decode(bytes).expect("a frame").expect("a whole one");
+        let (frame, length) = decode(bytes).expect("a frame").expect("a complete frame");
         let args = command.iter().cloned().map(OwnedFrame::BulkString);
         assert_eq!(frame, OwnedFrame::Array(args.collect()));
         assert_eq!(length, bytes.len());
         return;
     }
     if bytes.iter().filter(|&&byte| byte == b'\n').count() > 1 {
-        // Empty lines, perhaps empty arrays again: rare enough to be let be.
+        // Leading empty lines or arrays are rare enough to skip.
         return;
     }
     let mut quoted = vec![b'5'];

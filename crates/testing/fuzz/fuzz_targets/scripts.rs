@@ -1,8 +1,7 @@
-//! The libraries of scripts: what they read of any bytes, they write as bytes that read the same.
+//! Fuzzes the Lua libraries: decoded JSON and MessagePack must round-trip.
 //!
-//! The bytes are also a pattern and its subject.
-//!
-//! The order of a table's keys may change, so that only lengths are compared.
+//! Only lengths are compared, because the order of a table's keys can change. The input is also
+//! used as a pattern and its subject.
 #![no_main]
 
 use infinicache_script::{Script, Stop, run};
@@ -15,12 +14,12 @@ local function check(write, read)
   if values[1] then
     local is_written, text = pcall(write, unpack(values, 2))
     if is_written then
-      -- What is nested too deep is written as nil, which no table has for a key or a value.
+      -- Values nested too deeply are encoded as nil and dropped, so compare the second pass.
       local _, is_same = pcall(function()
         local pruned = write(read(text))
         return #write(read(pruned)) == #pruned
       end)
-      assert(is_same, 'it reads otherwise')
+      assert(is_same, 'the round trip changes the value')
     end
   end
 end

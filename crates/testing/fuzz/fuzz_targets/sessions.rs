@@ -1,7 +1,7 @@
-//! Whole sessions: whatever a client sends, what it is sent back are replies.
+//! Fuzzes whole sessions: any input must produce only well-formed replies.
 //!
-//! They reach the arguments of each command: its options, numbers, patterns, rules, scripts. A client
-//! may ask for replies of RESP3, which are not looked at.
+//! This reaches each command's argument parsing: options, numbers, patterns, ACL rules and scripts.
+//! Replies are not checked if the input may switch to RESP3.
 #![no_main]
 
 use infinicache_proxy::fuzzing::session;
@@ -17,11 +17,11 @@ fuzz_target!(|request: &[u8]| {
     {
         return;
     }
-    // Errors quote any bytes, and the decoder takes texts only.
+    // Errors can quote arbitrary bytes, but the decoder accepts only UTF-8.
     sent.iter_mut().for_each(|byte| *byte &= 0x7f);
     let mut rest = &sent[..];
     while !rest.is_empty() {
-        let (_, length) = decode(rest).expect("a reply").expect("a whole one");
+        let (_, length) = decode(rest).expect("a reply").expect("a complete reply");
         rest = &rest[length..];
     }
 });

@@ -1,8 +1,7 @@
-//! A node's store: whatever it is asked, it gives back what was put or nothing, in bounded memory.
+//! Fuzzes a node's store: reads return the stored bytes or nothing, and memory stays bounded.
 //!
-//! The property test beside the store compares every answer with a model; here
-//! coverage leads further from the beaten path: numbers that leave gaps, chunks
-//! that come again, capacities of a few bytes.
+//! The store's property test compares every result with a model. Coverage guidance reaches more
+//! unusual cases: gaps in unit numbers, reused chunk IDs and capacities of a few bytes.
 #![no_main]
 
 use std::{
@@ -65,7 +64,7 @@ fuzz_target!(|input: Input| {
     };
     let mut store = Store::new(limits);
     let mut now = Instant::now();
-    // What was put last under each number, whether or not it is still there.
+    // The last bytes stored for each unit, even if it has since been removed.
     let mut put = HashMap::new();
     for step in input.steps {
         match step {
@@ -137,7 +136,7 @@ fuzz_target!(|input: Input| {
     assert!(store.is_vacant());
 });
 
-/// One of a few chunks, so that they meet again.
+/// Maps a byte to one of eight chunk IDs, so that steps often hit the same chunk.
 fn id(chunk: u8) -> ChunkId {
     ChunkId {
         write: WriteId {

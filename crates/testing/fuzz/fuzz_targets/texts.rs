@@ -1,6 +1,6 @@
-//! Ids, codes and sizes as texts: what reads as one is written as a text that reads the same.
+//! Fuzzes the text forms of IDs, codes and sizes: every parsed value must round-trip.
 //!
-//! An id or a code with a sign or a space is none, whatever the standard library takes for a number.
+//! IDs and codes must reject signs and spaces, even where the standard library accepts them.
 #![no_main]
 
 use std::{fmt::Display, str::FromStr, time::Instant};
@@ -18,13 +18,13 @@ fuzz_target!(|text: &str| {
     reads::<Version>(text, id);
     reads::<InstanceId>(text, |byte| byte.is_ascii_hexdigit());
     reads::<Code>(text, |byte| byte.is_ascii_digit() || byte == b'+');
-    // People may put spaces around a size.
+    // Sizes may be surrounded by spaces.
     reads::<ByteSize>(text, |_| true);
     if let Some(reference) = WriteReference::parse(text.as_bytes()) {
         let written = reference.to_string();
         assert_eq!(WriteReference::parse(written.as_bytes()), Some(reference));
     }
-    // Deadlines are made of it.
+    // Durations are used for deadlines, so adding one must not overflow.
     if let Ok(duration) = parse_duration(text) {
         let _ = Instant::now() + duration;
         assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
@@ -36,7 +36,7 @@ fuzz_target!(|text: &str| {
 
 fn reads<T: FromStr + Display + PartialEq>(text: &str, may_have: impl Fn(u8) -> bool) {
     let Ok(value) = text.parse::<T>() else { return };
-    assert!(text.bytes().all(may_have), "{text:?} reads as {value}");
+    assert!(text.bytes().all(may_have), "{text:?} parsed as {value}");
     let written = value.to_string();
     assert!(
         written.parse::<T>().is_ok_and(|again| again == value),

@@ -1,5 +1,4 @@
-//! Batches of the backing store's log, and files of policies: what is read is written as what reads
-//! the same.
+//! Fuzzes the backing store's log batches and policy files: both must round-trip.
 #![no_main]
 
 use bytes::Bytes;

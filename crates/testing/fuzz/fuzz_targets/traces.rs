@@ -1,4 +1,4 @@
-//! Traces: what is read of them is within its limits.
+//! Fuzzes the trace parser: a parsed trace must respect its limits.
 #![no_main]
 
 use infinicache_bench::replay::trace::{Trace, TraceLimits};

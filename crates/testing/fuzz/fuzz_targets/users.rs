@@ -1,4 +1,4 @@
-//! Files of users: what is read is written as a text that reads the same.
+//! Fuzzes the users file parser: a parsed file must round-trip.
 #![no_main]
 
 use infinicache_proxy::fuzzing::users;

@@ -1,8 +1,8 @@
-//! Wake documents: any body is one or is refused, and only the secret proves one.
+//! Fuzzes wake requests and their authentication.
 //!
-//! Nothing panics; no input passes without the secret; what is well formed
-//! passes once it is signed, as the document it was, if its proxy speaks a protocol
-//! of this version, and not with any field changed. Whatever comes back is an answer to it or is none.
+//! Nothing may panic, and no input may pass without the secret. A well-formed wake must round-trip
+//! once it is signed, provided that its protocol is supported, and must fail if any field changes.
+//! The input is also parsed as a response to a wake.
 #![no_main]
 
 use infinicache_wire::{
@@ -15,17 +15,17 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|body: &[u8]| {
     let secret = Secret::new(b"nobody wrote this into a seed").expect("long enough");
     let _ = (SessionEnd::find(body), WakeRefusal::parse(body));
-    let refused = Wake::parse(body, &secret).expect_err("nobody knows the secret");
+    let refused = Wake::parse(body, &secret).expect_err("the fuzzer does not know the secret");
     let WakeError::Forged = refused else { return };
 
-    let wake: Wake = serde_json::from_slice(body).expect("it was read before");
+    let wake: Wake = serde_json::from_slice(body).expect("the body parsed before");
     let signed = wake.signed(&secret);
     let parse = |wake: &Wake| {
-        let body = serde_json::to_vec(wake).expect("plain data has a JSON form");
+        let body = serde_json::to_vec(wake).expect("the wake serializes");
         Wake::parse(&body, &secret)
     };
     if signed.protocols.common(Protocols::OURS).is_none() {
-        let refused = parse(&signed).expect_err("it is of another version");
+        let refused = parse(&signed).expect_err("the protocol is unsupported");
         assert!(matches!(refused, WakeError::Version(wake) if *wake == signed));
         return;
     }
@@ -45,7 +45,7 @@ fuzz_target!(|body: &[u8]| {
     }
 });
 
-/// Another text of a usable length.
+/// Returns a different string of a valid length.
 fn other(text: &str) -> String {
     match text {
         "a" => "b".to_owned(),

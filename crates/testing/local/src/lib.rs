@@ -1,8 +1,8 @@
-//! A whole cache within one process, for examples and tests: a real proxy and real nodes, which talk
-//! over sockets as they always do.
+//! Runs a complete cache in one process, for examples and tests. It starts a real proxy and real
+//! nodes, which communicate over sockets.
 //!
-//! Everything listens at an address of the loopback network that was drawn at random, so that any
-//! number of such caches can run at once. Linux has all of that network.
+//! Each cache listens on a random address in 127.0.0.0/8, so that many can run concurrently. Linux
+//! routes that whole range to loopback.
 #![forbid(unsafe_code)]
 
 use std::{
@@ -20,10 +20,10 @@ use tokio::{
     time,
 };
 
-/// Its code is 2+1.
+/// Number of nodes, for a 2+1 code.
 const NODES: u16 = 3;
 
-/// How long an example may take, its cache included.
+/// Timeout of an example, including the start of its cache.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 const SECRET: &str = "--secret=of nobody but this process";
@@ -34,33 +34,33 @@ struct ProxyFlags {
     config: infinicache_proxy::Config,
 }
 
-/// Runs an example with a cache of its own, and passes it the address.
+/// Starts a new cache and runs `example` with its address.
 ///
 /// # Errors
 ///
-/// Those of the example.
+/// Returns the example's error.
 ///
 /// # Panics
 ///
-/// If it takes longer than a minute, or there is no cache.
+/// Panics if the cache cannot start or the example takes longer than a minute.
 pub fn run<T, E: Debug>(example: impl AsyncFnOnce(String) -> Result<T, E>) -> Result<T, E> {
-    let runtime = Runtime::new().expect("threads");
+    let runtime = Runtime::new().expect("failed to start the runtime");
     let ended = runtime.block_on(async {
         let run = async { example(start().await).await };
         time::timeout(DEADLINE, run).await
     });
     runtime.shutdown_background();
-    ended.expect("the example ends in time")
+    ended.expect("the example timed out")
 }
 
-/// Starts a cache that lives as long as the runtime; where Redis clients and the library reach it.
+/// Starts a cache that lives as long as the runtime, and returns its address for clients.
 ///
 /// # Panics
 ///
-/// If it cannot be started.
+/// Panics if the cache cannot start.
 pub async fn start() -> String {
     let [a, b, c, _] = random::u32().expect("random numbers").to_be_bytes();
-    // The first and the last address of a network are special to some.
+    // Avoid .0 and .255, which some software treats as network and broadcast addresses.
     let host = Ipv4Addr::new(127, a, b, c.clamp(1, 254));
     let nodes: Vec<String> = (0..NODES).map(|number| start_node(host, number)).collect();
     let redis = SocketAddr::new(host.into(), 6378);
@@ -76,10 +76,10 @@ pub async fn start() -> String {
         SECRET.into(),
     ])
     .config;
-    let for_ever = Box::pin(std::future::pending());
+    let no_shutdown = Box::pin(std::future::pending());
     tokio::spawn(async {
-        let ended = infinicache_proxy::run(config, for_ever).await;
-        panic!("the proxy has ended: {ended:?}");
+        let ended = infinicache_proxy::run(config, no_shutdown).await;
+        panic!("the proxy exited: {ended:?}");
     });
     while !answers(redis).await {
         time::sleep(Duration::from_millis(5)).await;
@@ -87,21 +87,21 @@ pub async fn start() -> String {
     redis.to_string()
 }
 
-/// Starts a node, and says how the proxy is to be told of it.
+/// Starts a node and returns its entry for `--nodes`.
 fn start_node(host: Ipv4Addr, number: u16) -> String {
     let (name, port) = (format!("node-{number}"), 8080 + number);
     let mut config =
         infinicache_node::Config::parse_from(["node", "--name", &name, "--memory=256MiB", SECRET]);
     (config.listen_address, config.port) = (IpAddr::V4(host), port);
-    let for_ever = Box::pin(std::future::pending());
+    let no_shutdown = Box::pin(std::future::pending());
     tokio::spawn(async {
-        let ended = infinicache_node::run(config, for_ever).await;
-        panic!("a node has ended: {ended:?}");
+        let ended = infinicache_node::run(config, no_shutdown).await;
+        panic!("a node exited: {ended:?}");
     });
     format!("{name}=http://{host}:{port}")
 }
 
-/// Whether a proxy serves clients there.
+/// Returns whether a proxy at `address` replies to `PING`.
 async fn answers(address: SocketAddr) -> bool {
     let asked = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -113,7 +113,7 @@ async fn answers(address: SocketAddr) -> bool {
     asked.await.unwrap_or(false)
 }
 
-/// Documents whose examples are compiled with those of this crate.
+/// Documents whose examples run as this crate's doc tests.
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../../../../README.md")]
