@@ -1,4 +1,4 @@
-# A whole cache in one container, without Rust on the host: `docker compose up`.
+# Runs a complete cache in one container, without Rust on the host: `docker compose up`.
 # Redis clients connect to 127.0.0.1:6378, and http://127.0.0.1:6380/ shows the pool.
 services:
   cache:

@@ -1,4 +1,4 @@
-# The command line, including `up`, which runs a whole cache in one container.
+# The CLI, including `up`, which runs a complete cache in one container.
 #
 #     docker build -f docker/cli.Dockerfile -t dev.local/infinicache:0.2.0 .
 #

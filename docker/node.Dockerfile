@@ -1,4 +1,4 @@
-# A node: holds chunks in memory. It contains no code of the proxy.
+# The node: stores chunks. The image contains no proxy code.
 #
 #     docker build -f docker/node.Dockerfile -t dev.local/infinicache-node:0.2.0 .
 #

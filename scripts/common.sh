@@ -1,16 +1,16 @@
 # shellcheck shell=bash
-# Sourced by the other scripts: changes to the repository's root and defines what they share.
+# Sourced by the other scripts. Changes to the repository root and defines shared helpers.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# Scripts find what cargo builds in target/.
+# The scripts expect cargo's output in target/.
 export CARGO_TARGET_DIR=$PWD/target
-# Where scripts/install-tools puts programs.
+# Install directory of scripts/install-tools.
 tools=$PWD/target/tools
 export PATH=$tools/venv/bin:$tools/conda/bin:$PATH
 
 VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
-# Features of the `infinicache` that is released.
+# Features of the released `infinicache` binary.
 FEATURES=kubernetes,otlp
 export VERSION FEATURES
 
@@ -55,7 +55,7 @@ stop_jobs() {
     wait
 }
 
-# Prints $1 ports that are free now, below those that the kernel gives to outgoing connections.
+# Prints $1 currently free ports below the kernel's ephemeral range.
 free_ports() {
     local port=$((20000 + RANDOM % 10000)) left=$1
     while [ "$left" -gt 0 ]; do

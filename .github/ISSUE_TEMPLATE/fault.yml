@@ -1,22 +1,22 @@
-name: Something is wrong
-description: The cache, a client or the operator does not do what it should
+name: Bug report
+description: Report incorrect behavior of the cache, a client or the operator
 body:
   - type: textarea
     id: what
     attributes:
-      label: What happens, and what should
-      description: The commands that show it, if there are any.
+      label: Actual and expected behavior
+      description: Include the commands that reproduce the problem, if you can.
     validations:
       required: true
   - type: textarea
     id: doctor
     attributes:
-      label: What `infinicache doctor` says
-      description: On one machine, what `infinicache pool` prints.
+      label: Output of `infinicache doctor`
+      description: On a single machine, paste the output of `infinicache pool` instead.
   - type: input
     id: version
     attributes:
       label: Version
-      description: "`infinicache --version`, and that of Kubernetes and Knative."
+      description: "The output of `infinicache --version`, and your Kubernetes and Knative versions."
     validations:
       required: true

@@ -37,7 +37,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      # With the base images that users get.
+      # Use the same base images as users.
       - run: >-
           sudo RUST_IMAGE=docker.io/library/rust:1.95-bookworm RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
           COMPOSE="docker compose" scripts/check-images

@@ -18,7 +18,7 @@ jobs:
       - uses: taiki-e/install-action@just
       - run: just seeds 2000
 
-  # The build of a week ago leads, and this one takes its place proxy by proxy.
+  # Upgrades last week's build to this one, one proxy at a time.
   rolling-update:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

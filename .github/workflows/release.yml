@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 becomes a release. The steps are the scripts in scripts/release.
+# Publishes a release for a tag such as v0.2.0, using the scripts in scripts/release.
 name: Release
 
 on:

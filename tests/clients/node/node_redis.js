@@ -1,4 +1,4 @@
-// node-redis, in both versions of the protocol, with its cache of values.
+// node-redis over RESP2 and RESP3, and with client-side caching.
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { createClient, RESP_TYPES } from "redis";
@@ -41,8 +41,8 @@ assert.equal(await reader.get("cached"), "1");
 await writer.set("cached", "2");
 const deadline = Date.now() + 10_000;
 while ((await reader.get("cached")) !== "2") {
-  assert.ok(Date.now() < deadline, "it is never told");
-  // A read from its own cache does not let the client look at its socket.
+  assert.ok(Date.now() < deadline, "no invalidation was received");
+  // A local cache hit does not yield to the event loop, so the client would never read its socket.
   await new Promise(setImmediate);
 }
 process.exit(0);

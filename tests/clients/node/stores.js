@@ -1,4 +1,4 @@
-// Keyv, cache-manager and sessions of Express, each over Redis.
+// Keyv, cache-manager and Express sessions, each with its Redis store.
 import assert from "node:assert/strict";
 import KeyvRedis from "@keyv/redis";
 import { createCache } from "cache-manager";

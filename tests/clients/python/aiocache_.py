@@ -1,4 +1,4 @@
-"""aiocache: values, functions whose results are kept, and its lock against stampedes."""
+"""aiocache: values, cached functions and stampede locks."""
 
 import asyncio
 import os
@@ -29,7 +29,7 @@ async def check():
     assert await cache.add("new", 1)
     try:
         await cache.add("new", 1)
-        raise AssertionError("it was there")
+        raise AssertionError("add() succeeded for an existing key")
     except ValueError:
         pass
     assert await cache.exists("new") and await cache.expire("new", 10)
@@ -55,7 +55,7 @@ async def check():
         await texts.set("seen", "2")
         try:
             await lock.cas("3")
-            raise AssertionError("it had changed")
+            raise AssertionError("cas() succeeded after a concurrent change")
         except OptimisticLockError:
             pass
     assert await cache.clear(namespace="main")

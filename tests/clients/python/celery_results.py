@@ -1,4 +1,4 @@
-"""Celery: results of tasks, for which those who asked wait."""
+"""Celery: the result backend, with callers that wait for results."""
 
 import os
 

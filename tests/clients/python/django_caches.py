@@ -1,4 +1,4 @@
-"""Django: the cache of its core, and django-redis."""
+"""Django: the built-in Redis backend and django-redis."""
 
 import os
 

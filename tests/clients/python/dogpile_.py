@@ -1,4 +1,4 @@
-"""dogpile.cache: one makes a value while the others wait for it."""
+"""dogpile.cache: one thread creates a value while the others wait for it."""
 
 import os
 import threading

@@ -1,4 +1,4 @@
-"""redis-py: pools, pipelines and channels over a front whose proxy is killed meanwhile."""
+"""redis-py: pools, pipelines and pub/sub through a front while its leader is killed."""
 
 import os
 import time
@@ -29,5 +29,5 @@ while client.publish("news", "hello") == 0:
 message = None
 while message is None:
     message = channel.get_message(timeout=1)
-    assert time.monotonic() < deadline, "nothing is heard"
+    assert time.monotonic() < deadline, "no message was received"
 assert message["data"] == b"hello"

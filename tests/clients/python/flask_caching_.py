@@ -1,4 +1,4 @@
-"""Flask-Caching: views and functions whose results are kept."""
+"""Flask-Caching: cached views and memoized functions."""
 
 import os
 
@@ -41,7 +41,7 @@ with app.app_context():
     assert cache.set("large", large) and cache.get("large") == large
     assert cache.set_many({f"key:{number}": number for number in range(5_000)})
     assert cache.get_many("key:1", "key:4999") == [1, 4999]
-    # It sends one DEL with all keys.
+    # clear() sends one DEL with all keys.
     assert cache.clear()
     assert cache.get("large") is None and cache.get("key:1") is None
 assert client.get("/page").data == b"a page" and calls[-1] == "page"

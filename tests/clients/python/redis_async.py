@@ -1,4 +1,4 @@
-"""redis-py with asyncio, with its own parser and that of hiredis."""
+"""redis-py with asyncio, using the Python and hiredis parsers."""
 
 import asyncio
 import os

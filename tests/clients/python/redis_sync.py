@@ -33,7 +33,7 @@ def check(**options):
             pipeline.incr("counter")
         assert pipeline.execute()[-1] == int(client.get("counter"))
 
-    # Optimistic locking: of those who count at the same time, each counts.
+    # Optimistic locking: no concurrent increment may be lost.
     def count(pipeline):
         before = int(pipeline.get("watched") or 0)
         pipeline.multi()
@@ -69,14 +69,14 @@ def check(**options):
 
 
 def check_cached():
-    """The proxy tells the client when a key that it caches changes."""
+    """Client-side caching: the proxy sends an invalidation when a cached key changes."""
     from redis.cache import CacheConfig
 
     reader = redis.Redis(port=PORT, protocol=3, cache_config=CacheConfig(), socket_timeout=60)
     writer = redis.Redis(port=PORT, socket_timeout=60)
     for value in (b"1", b"2", b"3"):
         writer.set("cached", value)
-        # The invalidation comes over another connection than the reply to the writer.
+        # The invalidation arrives on another connection, so it may lag the writer's reply.
         deadline = time.monotonic() + 60
         while reader.get("cached") != value:
             assert time.monotonic() < deadline
