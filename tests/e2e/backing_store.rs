@@ -169,7 +169,11 @@ async fn readers_and_the_restore_share_one_fetch_which_no_watch_notices() {
         join_all([(); 8].map(|()| value_of(&cluster, "key"))).await,
         [Some(value); 8]
     );
-    until_figure(&cluster, "restored_objects_total", 1).await;
+    // The value is parked again after a second, so a slow reader can restore it a second time.
+    until("the value is restored", async || {
+        (figure(&cluster, "restored_objects_total").await >= 1).then_some(())
+    })
+    .await;
     assert_eq!(figure(&cluster, "store_read_bytes_total").await >> 20, 10);
     raw.ask("MULTI").await;
     assert_eq!(raw.ask("EXEC").await, "*0");
@@ -226,9 +230,14 @@ async fn a_damaged_blob_is_a_counted_miss_and_a_store_that_is_away_an_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_gives_parked_values_before_and_after_it_takes_over() {
     let store = Scratch::new("followers");
-    let cluster = Cluster::start(|up| parking(up, store.0.display()).proxies(2)).await;
+    let options = |up| {
+        parking(up, store.0.display())
+            .proxies(2)
+            .long_failover_wait()
+    };
+    let cluster = Cluster::start(options).await;
     let mut replicas = cluster.replicas().await;
-    if !replicas[0].leads().await {
+    if replicas[0].process != cluster.leader().await.process {
         replicas.reverse();
     }
     let (mut raw, value) = (

@@ -42,7 +42,9 @@ fn peak_memory(pid: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
-    let cluster = Arc::new(Cluster::start(|up| up.buffer_bytes("64MiB")).await);
+    // The stalled clients must stay connected however long the other clients take.
+    let cluster =
+        Arc::new(Cluster::start(|up| up.buffer_bytes("64MiB").stall_timeout("10m")).await);
     let shared: Vec<Value> = (0..3).map(|number| Value::new(number, SIZE)).collect();
     for (key, value) in (0..).zip(&shared) {
         cluster

@@ -56,11 +56,11 @@ async fn more_than_memory_holds_is_kept_and_found_by_the_next_proxy() {
     cluster.restart_proxy().await;
     stored.reconnect(&cluster).await;
     stored.assert_all().await;
-    assert_eq!(
-        fs::read_dir(&scratch.0).unwrap().count(),
-        0,
-        "nothing could outlive a node"
-    );
+    // A starting node may not have unlinked its file yet.
+    until("no file could outlive its node", async || {
+        (fs::read_dir(&scratch.0).unwrap().count() == 0).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,7 +121,11 @@ async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that
     let scratch = Scratch::new("failing");
     let cluster = Cluster::start(|up| with_policies(up, &scratch, "* class=disk")).await;
     let mut stored = Stored::new(&cluster, 1).await;
-    let holder = async || cluster.node(&place(&cluster, "stored-6").await.0).await;
+    let holder = async || {
+        // If the disk nodes wake slowly, the value is written to memory first.
+        until_on(&cluster, "stored-6", "disk").await;
+        cluster.node(&place(&cluster, "stored-6").await.0).await
+    };
     for end in [Node::terminate, Node::kill] {
         let node = holder().await;
         let member = cluster

@@ -97,12 +97,19 @@ async fn a_key_is_there_or_not_for_both_kinds_of_client() {
 async fn a_time_to_live_of_one_kind_of_client_holds_for_the_other() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let (client, mut redis) = (cluster.client().await, cluster.redis().await);
-    let short = PutOptions::default().ttl(Duration::from_millis(500));
-    client.put_with("short", "value", short).await.unwrap();
-    assert!((0..=500).contains(&redis.pttl::<_, i64>("short").await.unwrap()));
-    let options = SetOptions::default().with_expiration(SetExpiry::PX(500));
+    // Values with a short TTL may expire before they can be inspected.
+    let long = PutOptions::default().ttl(Duration::from_secs(3_600));
+    client.put_with("long", "value", long).await.unwrap();
+    let remaining_ms = redis.pttl::<_, i64>("long").await.unwrap();
+    assert!((3_000_000..=3_600_000).contains(&remaining_ms));
+    let options = SetOptions::default().with_expiration(SetExpiry::PX(3_600_000));
     let () = redis.set_options("other", "value", options).await.unwrap();
     assert!(client.stat("other").await.unwrap().expires_at.is_some());
+
+    let short = PutOptions::default().ttl(Duration::from_millis(500));
+    client.put_with("short", "value", short).await.unwrap();
+    let options = SetOptions::default().with_expiration(SetExpiry::PX(500));
+    let () = redis.set_options("other", "value", options).await.unwrap();
     until("both expire", async || {
         let short: Option<String> = redis.get("short").await.unwrap();
         let other = client.get("other").await;

@@ -162,9 +162,13 @@ impl Cluster {
 
     /// The proxy, for what only operators want to know.
     pub(crate) async fn proxies(&self) -> ProxySet {
+        self.try_proxies().await.unwrap()
+    }
+
+    async fn try_proxies(&self) -> Result<ProxySet, String> {
         let addresses = vec![self.redis.into()];
         let connecting = ProxySet::connect(addresses, ProxyOptions::default(), None, 1 << 20);
-        connecting.await.unwrap()
+        connecting.await.map_err(|error| format!("{error:?}"))
     }
 
     /// The pool as its proxy sees it.
@@ -198,7 +202,10 @@ impl Cluster {
 
     /// The process of the proxy.
     pub(crate) async fn proxy(&self) -> u64 {
-        self.told("/proxy").await["pid"].as_u64().unwrap()
+        until("the proxy is running", async || {
+            self.told("/proxy").await["pid"].as_u64()
+        })
+        .await
     }
 
     /// Tells the activator what a node suffers from now on: a document of its `/faults`.
@@ -261,22 +268,30 @@ impl Cluster {
     /// Waits until every chunk of the values of these keys is on a node of its own that
     /// takes part, and the proxy knows of no object that lacks one.
     pub(crate) async fn until_whole(&self, keys: impl IntoIterator<Item = &str>) {
-        let proxies = self.proxies().await;
         for key in keys {
-            until("a value is whole", async || {
-                let is_held = |chunk: &ChunkStat| chunk.state == Some(NodeState::Active);
-                match proxies.stat(key).await {
-                    Ok(stat) if stat.chunks.iter().all(is_held) => {
-                        let nodes: BTreeSet<_> = stat.chunks.iter().map(|it| &it.node).collect();
-                        let is_spread = nodes.len() == stat.chunks.len();
-                        assert!(is_spread, "{key}: two chunks on a node: {stat:?}");
-                        Some(())
+            until(
+                &format!("all chunks of {key} are on active nodes"),
+                async || {
+                    let is_held = |chunk: &ChunkStat| chunk.state == Some(NodeState::Active);
+                    let proxies = self.try_proxies().await.ok()?;
+                    match proxies.stat(key).await {
+                        Ok(stat) if stat.chunks.iter().all(is_held) => {
+                            let nodes: BTreeSet<_> =
+                                stat.chunks.iter().map(|it| &it.node).collect();
+                            let is_spread = nodes.len() == stat.chunks.len();
+                            assert!(is_spread, "{key}: two chunks on one node: {stat:?}");
+                            Some(())
+                        }
+                        Ok(_) => None,
+                        Err(Error::Miss) => Some(()),
+                        // The proxy refuses commands until it has renewed an expired lease.
+                        Err(error) => {
+                            println!("{key}: {error}");
+                            None
+                        }
                     }
-                    Ok(_) => None,
-                    Err(Error::Miss) => Some(()),
-                    Err(error) => panic!("{key}: {error}"),
-                }
-            })
+                },
+            )
             .await;
         }
         until("no object is degraded", async || {

@@ -176,7 +176,7 @@ impl<'a> Setup<'a> {
                 .serve(up)
                 .env("INFINICACHE_TLS_ONLY", true),
             Users => up.env("INFINICACHE_ACL_FILE", file("users")),
-            Replicas => up.proxies(3),
+            Replicas => up.proxies(3).long_failover_wait(),
             Front => up,
             Hibernation => up.hibernate_after("1s").idle_window("1s"),
             Store => up

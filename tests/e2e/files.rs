@@ -144,6 +144,7 @@ async fn a_replica_takes_over_with_the_latest_valid_files() {
     let cluster = Cluster::start(|up| {
         small(up)
             .proxies(2)
+            .long_failover_wait()
             .env("INFINICACHE_ACL_FILE", users.display())
             .env("INFINICACHE_POLICY_FILE", policies.display())
     })
@@ -170,8 +171,19 @@ async fn a_replica_takes_over_with_the_latest_valid_files() {
 
     write(&files, "users", "");
     write(&files, "policies", "");
-    kill(old.process, Signal::KILL);
-    leader(std::slice::from_ref(next)).await;
+    until("the follower takes over", async || {
+        for replica in cluster.replicas().await {
+            if replica.leads().await {
+                if replica.process == next.process {
+                    return Some(());
+                }
+                // `up` restarts the killed leader, which may win the election on a busy machine.
+                kill(replica.process, Signal::KILL);
+            }
+        }
+        None
+    })
+    .await;
     let mut app = log_in(next.redis, "app next").await;
     assert_closed(next.redis).await;
     let reply = Raw::connect(next.redis).await.ask("AUTH app secret").await;

@@ -17,7 +17,7 @@ async fn freeze(cluster: &Cluster, stored: &mut Stored, until_lost: bool) {
     };
     let before = lost().await;
     let node = Random::new("frozen")
-        .choose(1, &cluster.awake().await)
+        .choose(1, &cluster.active_nodes().await)
         .remove(0);
     node.freeze();
     stored.assert_all().await;
@@ -65,7 +65,8 @@ async fn a_frozen_node_that_was_given_up_comes_back_and_does_no_harm() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_values_cannot_do_without_are_waited_for_however_many_are_silent() {
     // Long enough that all who fall silent at once are known to be before one is given up.
-    let cluster = Cluster::start(|up| up.lost_after("4s")).await;
+    // Slow wakes in a larger pool could leave a member with so little data that it is expendable.
+    let cluster = Cluster::start(|up| up.nodes(12).lost_after("4s")).await;
     let mut stored = Stored::new(&cluster, 3).await;
     let awake = cluster.awake().await;
     for count in [5, awake.len()] {
@@ -103,7 +104,7 @@ async fn a_full_pool_takes_writes_while_nodes_that_were_given_up_do_not_wake() {
     };
     // More than the pool holds: from here on a write must make its room.
     fill(0..12).await;
-    let nodes = Random::new("full").choose(2, &cluster.awake().await);
+    let nodes = Random::new("full").choose(2, &cluster.active_nodes().await);
     nodes.iter().for_each(Node::freeze);
     until("frozen nodes are given up", async || {
         let metrics = cluster.metrics().await;

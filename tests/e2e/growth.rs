@@ -18,7 +18,10 @@ const MIB: u64 = 1 << 20;
 const NODE: u64 = 24 * MIB;
 
 fn elastic(up: Options) -> Options {
-    up.memory("24MiB").min_nodes(0)
+    // A write must not start evicting just because the pool grows slowly.
+    up.memory("24MiB")
+        .min_nodes(0)
+        .env("INFINICACHE_SCALE_UP_WAIT", "50s")
 }
 
 fn key(number: u32) -> String {

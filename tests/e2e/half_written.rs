@@ -85,19 +85,20 @@ async fn a_client_that_leaves_at_the_very_end_of_a_value_leaves_the_old_one() {
 
 #[tokio::test]
 async fn a_client_that_stalls_in_the_middle_of_a_value_is_dropped_and_leaves_the_old_one() {
-    let cluster = Cluster::start(|up| up.stall_timeout("1s")).await;
+    // Long enough that a pause of the test itself does not drop the other connections.
+    let cluster = Cluster::start(|up| up.stall_timeout("5s")).await;
     let old = old_value(&cluster).await;
     let mut raw = cluster.raw().await;
     raw.begin_set("key", SIZE).await;
     raw.send_part(&Value::new(2, SIZE), 0, SIZE / 2).await;
     raw.closed().await;
     until_given_up(&cluster, &old).await;
-    let metrics = cluster.metrics().await;
-    let stalled = metrics.of(
-        "infinicache_proxy_connections_closed_total",
-        "reason",
-        "stalled",
-    );
+    let stalled = until("the dropped client is counted", async || {
+        let metrics = cluster.metrics().await;
+        let name = "infinicache_proxy_connections_closed_total";
+        Some(metrics.of(name, "reason", "stalled")).filter(|count| *count > 0.0)
+    })
+    .await;
     assert_eq!(stalled, 1.0);
 }
 

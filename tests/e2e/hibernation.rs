@@ -33,30 +33,47 @@ fn hibernating(up: Options) -> Options {
         .hibernate_after("1s")
 }
 
-/// Starts a cache of so many proxies, which sleep soon.
-async fn asleep(proxies: usize) -> (Cluster, Vec<SocketAddr>) {
-    let cluster =
-        Cluster::start(|up| up.proxies(proxies).idle_window("1s").hibernate_after("1s")).await;
-    let replicas = cluster.replicas().await;
+/// Starts a cache and waits until it hibernates. Returns it with the address of each proxy.
+async fn asleep(proxies: usize, hibernate_after: &str) -> (Cluster, Vec<SocketAddr>) {
+    let cluster = Cluster::start(|up| {
+        up.proxies(proxies)
+            .idle_window("1s")
+            .hibernate_after(hibernate_after)
+    })
+    .await;
+    let addresses = cluster.client_addresses(false).await;
     cluster.until_asleep().await;
-    (cluster, replicas.into_iter().map(|it| it.redis).collect())
+    (cluster, addresses)
 }
 
-/// What is answered to a line over a connection.
+/// Sends an inline command and returns the raw reply.
 async fn ask(stream: &mut TcpStream, line: &str) -> String {
     stream
         .write_all(format!("{line}\r\n").as_bytes())
         .await
         .unwrap();
-    let mut answer = vec![0; 4096];
-    let count = stream.read(&mut answer).await.unwrap();
-    answer.truncate(count);
-    String::from_utf8(answer).unwrap()
+    let (mut reply, mut buffer) = (String::new(), vec![0; 4096]);
+    loop {
+        let reading = time::timeout(PATIENCE, stream.read(&mut buffer));
+        let count = reading.await.unwrap().unwrap();
+        assert!(count > 0, "{line}: connection closed after {reply:?}");
+        reply.push_str(str::from_utf8(&buffer[..count]).unwrap());
+        // The body of a bulk string may arrive after its header.
+        if let Some((header, body)) = reply.split_once("\r\n") {
+            let length = header
+                .strip_prefix('$')
+                .and_then(|it| it.parse::<usize>().ok());
+            if length.is_none_or(|length| body.len() >= length + 2) {
+                return reply;
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_command_wakes_it_and_a_probe_does_not() {
-    let (cluster, ports) = asleep(1).await;
+    // Long enough that the cache does not hibernate again while the test is paused.
+    let (cluster, ports) = asleep(1, "5s").await;
     let mut probe = TcpStream::connect(ports[0]).await.unwrap();
     let mut hello = String::new();
     for _ in 0..100 {
@@ -91,7 +108,7 @@ async fn the_first_command_wakes_it_and_a_probe_does_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_come_while_it_wakes_or_falls_asleep_are_served() {
-    let (cluster, ports) = asleep(2).await;
+    let (cluster, ports) = asleep(2, "1s").await;
     for round in 0..3_u8 {
         let clients = (0..40).map(|number| {
             let port = ports[number % 2];
@@ -199,7 +216,13 @@ async fn clients_that_wait_for_messages_keep_it_awake_until_they_leave() {
     let waiting = join_all(cases.map(async |(command, through)| {
         let proxies = if through == "follower" { 2 } else { 1 };
         let cluster = Cluster::start(|up| hibernating(up).proxies(proxies)).await;
-        let leader = cluster.leader().await.redis;
+        let leader = until("a proxy is the leader", async || {
+            // The command wakes the cache if it has already hibernated.
+            cluster.raw().await.ask("EXISTS key").await;
+            cluster.find_leader().await
+        })
+        .await
+        .redis;
         let mut addresses = cluster.client_addresses(false).await.into_iter();
         let mut address = addresses.find(|it| *it != leader).unwrap_or(leader);
         let mut front = None;
@@ -232,6 +255,7 @@ async fn a_stalled_read_or_write_keeps_it_awake() {
     let (store, value) = (Scratch::new("stalled-read"), Value::new(1, 24 << 20));
     let reading = Cluster::start(|up| {
         hibernating(up)
+            .stall_timeout("10m")
             .env("INFINICACHE_STORE", store.0.display())
             .env("INFINICACHE_BACKUP_AFTER", "0s")
             .env("INFINICACHE_PARK_AFTER", "1s")
@@ -242,7 +266,7 @@ async fn a_stalled_read_or_write_keeps_it_awake() {
     let mut reader = reading.raw().await;
     let length = reader.begin_get("key").await.unwrap();
 
-    let writing = Cluster::start(hibernating).await;
+    let writing = Cluster::start(|up| hibernating(up).stall_timeout("10m")).await;
     let (mut writer, written) = (writing.raw().await, Value::new(2, 200_000));
     assert_eq!(writer.ask("EXISTS key").await, ":0");
     writer.begin_set("key", written.size).await;

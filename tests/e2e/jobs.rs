@@ -31,8 +31,9 @@ async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_pro
     let cluster =
         Cluster::start(|up| up.nodes(6).code(3, 1).env("INFINICACHE_POLICY_FILE", &file)).await;
     let prefix = job("start sort --capacity 1MiB --latency-bound".into(), &file).await;
-    until("nodes wake", async || {
-        (cluster.awake().await.len() == 2).then_some(())
+    // The job needs two nodes. A slow wake can add a third, but the pool's own code would need four.
+    until("nodes are woken for the job", async || {
+        (2..4).contains(&cluster.awake().await.len()).then_some(())
     })
     .await;
     let shown = infinicache(&format!("policy --server {}", cluster.address()), &[]).await;

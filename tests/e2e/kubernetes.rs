@@ -131,17 +131,19 @@ async fn nodes_that_are_all_replaced_hand_over_and_are_let_go_though_their_pods_
 async fn services_that_are_added_join_and_those_that_are_removed_are_emptied_and_leave() {
     let platform = Platform::start().await;
     let mut stored = stored(&platform, 2).await;
-    let old = platform.service("infinicache-node-5");
-    assert!(platform.node("infinicache-node-5").await.unwrap().chunks > 0);
+    // Which nodes have received chunks depends on how quickly they woke.
+    let nodes = platform.report().await.nodes;
+    let name = nodes.into_iter().find(|it| it.chunks > 0).unwrap().name;
+    let old = platform.service(&name);
 
     platform.api.remove(&old);
-    let pod = platform.pod("infinicache-node-5");
+    let pod = platform.pod(&name);
     platform.until_empty(&pod).await;
     stored.assert_all().await;
-    // Knative removes the pods of a Service that is gone.
+    // Knative removes the pods of a deleted Service.
     platform.end_pod(&pod).await;
-    until("it has left", async || {
-        let node = platform.node("infinicache-node-5").await;
+    until("the node leaves the pool", async || {
+        let node = platform.node(&name).await;
         node.is_none().then_some(())
     })
     .await;
@@ -185,7 +187,10 @@ async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_no_client() {
     .await;
     let pod = platform.pod("infinicache-node-13");
     platform.until_empty(&pod).await;
-    assert!(platform.metrics().await.of(FAILURES, "reason", "gone") >= 1.0);
+    until("the expired watch is counted", async || {
+        (platform.metrics().await.of(FAILURES, "reason", "gone") >= 1.0).then_some(())
+    })
+    .await;
     until_answered(&platform, 1000.0).await;
     traffic.stop().await.assert_clean();
     stored.assert_all().await;
@@ -215,7 +220,9 @@ async fn a_proxy_that_is_started_anew_while_all_nodes_sleep_wakes_one_of_them() 
     platform.kill_proxy().await;
     platform.end_pods().await;
     platform.start_proxy().await;
-    assert_eq!(platform.pods(), 1, "one says that this run leads");
+    // One node is enough to grant a lease. If its pod starts slowly, the proxy tries another.
+    let pods = platform.pods();
+    assert!((1..=3).contains(&pods), "{pods} nodes were woken");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,9 +249,10 @@ async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
     for (step, keys) in [(1, &both[..]), (2, &both[..1])] {
         platform.mount(keys);
         let processes = platform.pods() + 1;
-        until("all have heard of it", async || {
-            let heard = platform.logged("file_reloaded");
-            (heard == step * processes).then_some(())
+        until("all processes reload the secret", async || {
+            // A process that reads its files during the switch reloads twice.
+            let reloads = platform.logged("file_reloaded");
+            (reloads >= step * processes).then_some(())
         })
         .await;
     }

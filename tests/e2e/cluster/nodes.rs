@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use infinicache_wire::{cache_report::CacheReport, control::NodeState};
 use rustix::process::Signal;
 
 use super::{Cluster, until};
@@ -53,6 +54,19 @@ impl Cluster {
     pub(crate) async fn awake(&self) -> Vec<Node> {
         let mut nodes = self.nodes().await;
         nodes.retain(|node| node.serves);
+        nodes
+    }
+
+    /// Returns the awake nodes that the proxy lists as active.
+    ///
+    /// A node that has only just started is not a member yet, so its failure would not be counted.
+    pub(crate) async fn active_nodes(&self) -> Vec<Node> {
+        let mut nodes = self.awake().await;
+        let report: CacheReport = serde_json::from_str(&self.page("/report").await.1).unwrap();
+        nodes.retain(|node| {
+            let mut listed = report.nodes.iter();
+            listed.any(|it| it.name == node.name && it.state == NodeState::Active)
+        });
         nodes
     }
 

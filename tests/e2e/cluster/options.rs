@@ -77,6 +77,11 @@ impl Options {
         self.env("INFINICACHE_NODE_LOST_AFTER", time)
     }
 
+    /// Makes clients of a replica wait for a failover instead of getting `LOADING` after 10 s.
+    pub(crate) fn long_failover_wait(self) -> Self {
+        self.env("INFINICACHE_FAILOVER_WAIT", "100s")
+    }
+
     /// After how long a client that makes no progress is dropped.
     pub(crate) fn stall_timeout(self, time: &str) -> Self {
         self.env("INFINICACHE_STALL_TIMEOUT", time)

@@ -68,19 +68,21 @@ impl Cluster {
 
     /// Waits for a proxy that leads, or is the only one and ready.
     pub(crate) async fn leader(&self) -> Replica {
-        until("a proxy leads", async || {
-            for replica in self.replicas().await {
-                let page = http::get(replica.admin, "/report", super::PATIENCE).await;
-                let report = page
-                    .ok()
-                    .and_then(|(_, text)| serde_json::from_slice(&text).ok());
-                if report.is_some_and(|it: CacheReport| it.closed.is_none()) {
-                    return Some(replica);
-                }
+        until("a proxy is the leader", async || self.find_leader().await).await
+    }
+
+    /// Returns the proxy that currently serves as the leader, if any.
+    pub(crate) async fn find_leader(&self) -> Option<Replica> {
+        for replica in self.replicas().await {
+            let page = http::get(replica.admin, "/report", super::PATIENCE).await;
+            let report = page
+                .ok()
+                .and_then(|(_, text)| serde_json::from_slice(&text).ok());
+            if report.is_some_and(|it: CacheReport| it.closed.is_none()) {
+                return Some(replica);
             }
-            None
-        })
-        .await
+        }
+        None
     }
 
     /// Waits until the process `killed` is replaced and all `count` proxies are ready.

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use super::Cluster;
 use crate::processes::{is_running, kill};
 
-/// How long the end may take: more than all graces of `up` together.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a shutdown may take: longer than all grace periods of `up` and a final backup together.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How much of the log is shown if the test failed.
 const LAST_LINES: usize = 200;
@@ -47,10 +47,12 @@ impl Drop for Cluster {
             return;
         };
         kill(up, Signal::TERM);
+        // A test that fails may leave `up` frozen.
+        kill(up, Signal::CONT);
         let ended = within(STOP_TIMEOUT, || {
             self.up.try_wait().is_ok_and(|status| status.is_some())
         });
-        let left = within(Duration::from_secs(1), || children(up).is_empty());
+        let left = within(Duration::from_secs(20), || children(up).is_empty());
         let left = if left { Vec::new() } else { children(up) };
         left.iter().for_each(|pid| kill(*pid, Signal::KILL));
         if !failed {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::stage::{Scenario, Stage};
 use crate::{
-    cluster::Node,
+    cluster::{Node, until},
     wire::{Fault, Part},
 };
 
@@ -26,7 +26,12 @@ async fn harm_these(stage: &mut Stage, victims: &[Node], fault: Fault) {
     }
     stage.work().await;
     stage.work().await;
-    assert!(stage.wire.harmed() > harmed, "{fault:?} met nothing");
+    // The load keeps running, so the fault is triggered eventually.
+    let wire = &stage.wire;
+    until(&format!("{fault:?} is triggered"), async || {
+        (wire.harmed() > harmed).then_some(())
+    })
+    .await;
 }
 
 /// Corrupts what some nodes and the proxy say to each other: those of the same

@@ -47,10 +47,11 @@ async fn all_gone() {
         .that_may_lose()
         .play(async |stage| {
             let lost = stage.lost_nodes().await;
-            let nodes = stage.cluster.awake().await;
-            nodes.iter().for_each(Node::kill);
+            // Only members count as lost, and a node that has just started is not one yet.
+            let members = stage.cluster.active_nodes().await.len();
+            stage.cluster.awake().await.iter().for_each(Node::kill);
             stage.work().await;
-            stage.until_lost(lost, nodes.len()).await;
+            stage.until_lost(lost, members).await;
             stage.until_repaired().await;
         })
         .await;

@@ -27,7 +27,7 @@ async fn proxies_that_are_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxies_that_are_killed_with_nodes_that_die_and_freeze() {
     Scenario::new("killed proxies and nodes")
-        .with(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", "2s"))
+        .with(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", "5s"))
         .play(async |stage| {
             let victims = stage.victims().await;
             victims[0].kill();

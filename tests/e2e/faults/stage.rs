@@ -113,7 +113,12 @@ impl Stage {
 
     /// Some of the nodes that are awake: as many as may be lost at once.
     pub(super) async fn victims(&mut self) -> Vec<Node> {
-        self.random.choose(PARITY, &self.cluster.awake().await)
+        let cluster = &self.cluster;
+        let nodes = until("enough nodes are active", async || {
+            Some(cluster.active_nodes().await).filter(|nodes| nodes.len() >= PARITY)
+        })
+        .await;
+        self.random.choose(PARITY, &nodes)
     }
 
     /// Waits until the cache has its full redundancy again.
@@ -122,12 +127,11 @@ impl Stage {
     /// has just been written beside a node that failed. So it is enough that
     /// none does once. Those that were killed must have been noticed before.
     pub(super) async fn until_repaired(&mut self) {
-        until("no object is degraded", async || {
-            let metrics = self.cluster.metrics().await;
-            let degraded = metrics.total("infinicache_proxy_objects_degraded");
-            (degraded == 0.0).then_some(())
-        })
-        .await;
+        // The gauge alone is not enough: a background task queues the repairs after a loss.
+        let keys: Vec<String> = self.load.keys().collect();
+        self.cluster
+            .until_whole(keys.iter().map(String::as_str))
+            .await;
         self.whole_after = self.whole_after.max(self.hurt_until.elapsed());
     }
 

@@ -1,5 +1,6 @@
 //! Several proxies on a cluster whose API, hosts or scheduler fail.
 
+use infinicache_wire::cache_report::CacheReport;
 use rustix::process::Signal;
 
 use super::{
@@ -71,6 +72,14 @@ fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<Seen> {
     let pods: Vec<Seen> = (0..nodes).map(|it| platform.pod(&node(it))).collect();
     pods.iter().for_each(|pod| kill(pod.pid, Signal::STOP));
     pods
+}
+
+/// Waits until a new leader reports lost objects, which a background task counts after the takeover.
+async fn until_losses_are_counted(leader: &Proxy) -> CacheReport {
+    until("the losses are counted", async || {
+        Some(leader.report().await).filter(|it| it.lost_objects > 0)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,7 +165,8 @@ async fn a_dead_host_with_most_nodes_makes_proxies_unready_and_its_loss_is_repor
     assert!(refusal.starts_with("-LOADING"), "{refusal}");
 
     pods.iter().for_each(|pod| platform.mark_unreachable(pod));
-    let report = follower.until_leading().await;
+    follower.until_leading().await;
+    let report = until_losses_are_counted(follower).await;
     assert_eq!((report.lost_objects, report.restarted_empty), (10, true));
     let metrics = follower.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 10.0);
@@ -173,7 +183,8 @@ async fn values_lost_with_the_leader_are_counted_although_a_quorum_is_left() {
     for pod in lose_host(&platform, leader, 3) {
         platform.mark_unreachable(&pod);
     }
-    let report = follower.until_leading().await;
+    follower.until_leading().await;
+    let report = until_losses_are_counted(follower).await;
     assert!(report.objects < 10 && !report.restarted_empty, "{report:?}");
     assert_eq!(report.lost_objects, 10 - report.objects);
 }

@@ -17,12 +17,15 @@ async fn overfill(scale_up_wait: &str) -> (Platform, JoinHandle<()>) {
         ("INFINICACHE_MIN_NODES", "0"),
         ("INFINICACHE_SCALE_UP_WAIT", scale_up_wait),
     ];
-    let platform = Platform::start_on(3, &entries).await;
+    let mut platform = Platform::without_proxy(3).await;
+    platform.configure(&entries);
+    // Before the proxy starts, so that it knows the limit from its first write.
     platform
         .api
         .change(&platform.service("infinicache-node-0"), |service| {
             service["metadata"]["annotations"] = json!({ MAX_NODES_ANNOTATION: "5" });
         });
+    platform.start_proxy().await;
     let mut redis = platform.redis().await;
     let writing = tokio::spawn(async move {
         let value = vec![7u8; 1 << 20];
@@ -41,7 +44,10 @@ async fn overfill(scale_up_wait: &str) -> (Platform, JoinHandle<()>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_waits_for_the_nodes_that_the_proxy_asks_for() {
     let (platform, writing) = overfill("50s").await;
-    assert!(platform.report().await.wanted_nodes >= Some(5));
+    until("the proxy asks for five nodes", async || {
+        (platform.report().await.wanted_nodes >= Some(5)).then_some(())
+    })
+    .await;
     for node in ["infinicache-node-3", "infinicache-node-4"] {
         platform.serve(platform.service(node)).await;
     }

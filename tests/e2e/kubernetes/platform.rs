@@ -121,20 +121,20 @@ impl Platform {
 
     /// The same with other entries in the proxy's configuration.
     pub(crate) async fn start_with(entries: &[(&str, &str)]) -> Self {
-        Self::start_on(usize::MAX, entries).await
+        let mut platform = Self::without_proxy(usize::MAX).await;
+        platform.configure(entries);
+        platform.start_proxy().await;
+        platform
     }
 
-    /// The same with at most `count` nodes.
-    pub(crate) async fn start_on(count: usize, entries: &[(&str, &str)]) -> Self {
-        let mut platform = Self::without_proxy(count).await;
+    /// Sets entries of the proxy's `ConfigMap`. They apply when the proxy is next started.
+    pub(crate) fn configure(&mut self, entries: &[(&str, &str)]) {
         let is_map = |it: &&mut Value| it["kind"] == "ConfigMap";
-        let map = platform.documents.iter_mut().find(is_map).unwrap();
+        let map = self.documents.iter_mut().find(is_map).unwrap();
         for (name, value) in entries {
             map["data"][name] = json!(value);
         }
-        platform.api.apply(map.clone());
-        platform.start_proxy().await;
-        platform
+        self.api.apply(map.clone());
     }
 
     /// Applies what is checked in, with at most `count` nodes, and starts no proxy.

@@ -105,8 +105,12 @@ impl Proxy {
 
     /// Waits until it leads, and returns its report.
     pub(super) async fn until_leading(&self) -> CacheReport {
-        until("it leads", async || self.leads().await.then_some(())).await;
-        self.report().await
+        until("the proxy is the leader", async || {
+            // A follower's report is a placeholder, and is marked as closed.
+            let is_leader = self.leads().await;
+            Some(self.report().await).filter(|it| is_leader && it.closed.is_none())
+        })
+        .await
     }
 
     pub(super) async fn leads(&self) -> bool {
