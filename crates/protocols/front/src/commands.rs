@@ -42,7 +42,7 @@ use crate::{
 /// Buffered commands are flushed at this many bytes, even if more are ready to be read.
 const FLUSH_AT: usize = 64 << 10;
 
-/// How long a large value waits for the leader to confirm that the client is authenticated. An
+/// Time that a large value waits for the leader to confirm that the client is authenticated. An
 /// earlier `AUTH` may still be in flight.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 

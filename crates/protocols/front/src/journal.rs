@@ -258,7 +258,7 @@ impl Journal {
     /// no leader has started are sent as new commands, following the commit `now`.
     pub(crate) fn resume(&mut self, now: Version) -> Bytes {
         let mut all = BytesMut::from(self.session.as_deref().unwrap_or_default());
-        // Announce before `MULTI`: the leader counts everything after it as part of the transaction.
+        // Announce before `MULTI`: the leader counts all that follows as part of the transaction.
         self.announce(&mut all);
         let waiting = self.waiting;
         for sent in self.commands.range(..waiting) {

@@ -65,7 +65,7 @@ impl LeadingProxy {
         }
     }
 
-    /// Returns whether this front runs outside the cache, so that joining a proxy may wake the cache.
+    /// Returns whether this front runs outside the cache, so that connecting may wake the cache.
     pub(crate) fn is_external(&self) -> bool {
         self.search.is_some()
     }

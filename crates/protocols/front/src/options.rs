@@ -16,9 +16,9 @@ pub struct FrontOptions {
     pub timeouts: Timeouts,
     /// Timeout for reading the next part of a value from the nodes.
     pub deadline: Duration,
-    /// How long open connections may take to finish once shutdown begins.
+    /// Time that open connections get to finish once shutdown begins.
     pub drain_timeout: Duration,
-    /// How long a command waits for a leader before it fails.
+    /// Time that a command waits for a leader before it fails.
     pub failover_wait: Duration,
     /// True if the front has the pool secret, which lets it restore the session of any user.
     pub has_secret: bool,

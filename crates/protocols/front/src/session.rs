@@ -79,7 +79,7 @@ struct Session<'a, R, W> {
     replies: Replies<'a, W>,
     journal: &'a Mutex<Journal>,
     options: &'a FrontOptions,
-    /// How long commands had already waited without a leader when the last connection ended.
+    /// Time that commands had already waited without a leader when the last connection ended.
     waited: Duration,
     slot: ClientSlot,
 }
@@ -102,7 +102,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             let run = spoken.run.clone();
             if let Some((lost, ended)) = &before {
                 if *ended == Ended::Lost && *lost == run {
-                    // The leader is still alive. Either it closed the connection deliberately, or it
+                    // The leader is still alive. It either closed the connection deliberately or
                     // may still run the unanswered commands, so replaying them is unsafe.
                     return Ok(());
                 }

@@ -24,7 +24,7 @@ pub(crate) struct Uploader<'a> {
     pub(crate) leader: &'a LeadingProxy,
     /// The client's remote address.
     pub(crate) peer: &'a str,
-    /// How long opening a write waits for a leader.
+    /// Timeout for finding a leader to open a write.
     pub(crate) failover_wait: Duration,
 }
 

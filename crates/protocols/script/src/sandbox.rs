@@ -34,7 +34,7 @@ static PRELUDE: OwnChunk = OwnChunk::new(include_str!("prelude.lua"));
 /// Guards the standard library. The prelude calls it.
 static STANDARD: OwnChunk = OwnChunk::new(include_str!("standard.lua"));
 
-/// How long [`check`] may compile. An ordinary script of a megabyte takes milliseconds.
+/// Compilation timeout of [`check`]. An ordinary script of a megabyte takes milliseconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lua code of the sandbox itself, which is compiled once for all runs.

@@ -18,7 +18,7 @@ const BEGIN: &[u8] = b"#!";
 /// Redis flags that are accepted but have no effect, because one cache serves all keys.
 const WITHOUT_EFFECT: [&str; 3] = ["allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// Parses a script's flags. Returns `None` without a shebang, and an error reply for an invalid one.
+/// Parses a script's flags. Returns `None` without a shebang, or an error reply if it is invalid.
 pub(crate) fn flags(text: &[u8]) -> Result<Option<Flags>, String> {
     if !text.starts_with(BEGIN) {
         return Ok(None);

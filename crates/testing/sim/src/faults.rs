@@ -389,7 +389,7 @@ fn heal(world: &Arc<World>) {
                 None => {
                     start_run(&later);
                 }
-                // Restart a proxy that was fenced by one that has since exited, as an operator would.
+                // Restart a proxy that was fenced by a now dead one, as an operator would.
                 Some(run) if !later.has_replicas() && later.is_fenced(&run) => {
                     end_run(&later, &run);
                 }

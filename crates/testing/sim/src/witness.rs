@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::draw::chance;
 
-/// How long a leader without members can rely on its record in the witness.
+/// Time for which a leader without members can rely on its record in the witness.
 const LEASE: Duration = Duration::from_secs(2);
 
 /// Time after which a lost request fails.

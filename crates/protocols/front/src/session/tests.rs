@@ -59,13 +59,13 @@ impl Served {
     /// Reads until the input ends with `end`. Returns all arguments received.
     // RENAME hears read_until
     async fn hears(&mut self, end: &str) -> String {
-        let (mut heard, end) = (Vec::new(), format!("{end}\r\n"));
-        while !heard.ends_with(end.as_bytes()) {
-            let read = timeout(SOON, self.0.read_buf(&mut heard)).await.unwrap();
-            let text = String::from_utf8_lossy(&heard).into_owned();
+        let (mut received, end) = (Vec::new(), format!("{end}\r\n"));
+        while !received.ends_with(end.as_bytes()) {
+            let read = timeout(SOON, self.0.read_buf(&mut received)).await.unwrap();
+            let text = String::from_utf8_lossy(&received).into_owned();
             assert_ne!(read.unwrap(), 0, "closed after {text:?}, before {end:?}");
         }
-        let text = String::from_utf8(heard).unwrap();
+        let text = String::from_utf8(received).unwrap();
         let words = text
             .split("\r\n")
             .filter(|line| !line.starts_with(['*', '$']));
@@ -153,10 +153,10 @@ impl Client {
     /// Asserts that the next bytes are `expected`.
     // RENAME hears assert_reply
     async fn hears(&mut self, expected: &str) {
-        let mut heard = vec![0; expected.len()];
-        let reading = timeout(SOON, self.socket.read_exact(&mut heard)).await;
+        let mut received = vec![0; expected.len()];
+        let reading = timeout(SOON, self.socket.read_exact(&mut received)).await;
         reading.unwrap().unwrap();
-        assert_eq!(String::from_utf8(heard).unwrap(), expected);
+        assert_eq!(String::from_utf8(received).unwrap(), expected);
     }
 
     /// Reads until the front closes the connection. Returns those bytes and the session's result.
@@ -186,9 +186,9 @@ async fn unanswered_commands_are_replayed_to_the_next_leader() {
     drop(first);
 
     let mut second = proxy.accept("two").await;
-    let heard = second.hears("c").await;
+    let received = second.hears("c").await;
     assert_eq!(
-        heard,
+        received,
         "SELECT 3 IC.AHEAD 1 GET c IC.BEGIN IC.AGAIN 1-5 GET b IC.AGAIN 1-5 GET c"
     );
     second.says("@+0\r\n$3\r\nnew\r\n$-1\r\n@+2\r\n").await;

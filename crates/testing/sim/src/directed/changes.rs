@@ -85,8 +85,8 @@ async fn placed_apart(world: &Arc<World>, run: &Run) -> Barrier {
     before_commit
 }
 
-/// A value is overwritten on other members, and then in place. A link breaks before the old chunk is
-/// freed, and the key is deleted.
+/// A value is overwritten on other members, and then in place. A link breaks before the old chunk
+/// is freed, and the key is deleted.
 pub(super) async fn covered(world: &Arc<World>) {
     let run = begin(world).await;
     drop(placed_apart(world, &run).await);
