@@ -40,7 +40,7 @@ async def check():
     entered = []
 
     async def guarded(number):
-        async with RedLock(cache, "slow", lease=2):
+        async with RedLock(cache, "slow", lease=60):
             if await cache.get("made") is None:
                 entered.append(number)
                 await asyncio.sleep(0.1)

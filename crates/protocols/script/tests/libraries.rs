@@ -20,6 +20,12 @@ struct Redis {
 
 impl Redis {
     fn start() -> Self {
+        let started = (0..10).find_map(|_| Self::try_start());
+        started.expect("redis-server did not start")
+    }
+
+    /// Returns `None` if the server exits, as it does when another process takes its port first.
+    fn try_start() -> Option<Self> {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
         let port = free.unwrap().port();
         let mut process = Command::new("redis-server")
@@ -29,9 +35,12 @@ impl Redis {
             .spawn()
             .expect("redis-server");
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains("Ready to accept connections")));
+        if !lines.any(|line| line.unwrap().contains("Ready to accept connections")) {
+            process.wait().unwrap();
+            return None;
+        }
         let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        Self { process, socket }
+        Some(Self { process, socket })
     }
 
     fn eval(&mut self, script: &str, args: &[Bytes]) -> BytesFrame {

@@ -256,17 +256,21 @@ async fn failover_during_a_partial_reply_ends_the_session() {
 #[tokio::test]
 async fn failover_timeout_fails_commands_but_keeps_the_session() {
     let proxy = FakeProxy::start().await;
-    let address = proxy.address();
-    let mut client = Client::connect(address, Duration::from_millis(200));
+    let (leads, leader) = watch::channel(Some(reach(address(proxy.address()))));
+    let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
     let mut first = proxy.accept("one").await;
+    // The short timeout also applies to the first connection, so wait until it is established.
+    first.hears("IC.BEGIN").await;
     client.asks("SET a 1\r\n").await;
     first.hears("1").await;
+    leads.send_replace(None);
     drop((first, proxy));
     client.hears(&format!("-{IN_DOUBT}\r\n")).await;
     client.asks("SET a 2\r\n").await;
     client.hears(&format!("-{LOADING}\r\n")).await;
 
-    let proxy = FakeProxy(TcpListener::bind(address).await.unwrap());
+    let proxy = FakeProxy::start().await;
+    leads.send_replace(Some(reach(address(proxy.address()))));
     let mut second = proxy.accept("two").await;
     assert_eq!(second.hears("IC.BEGIN").await, "IC.BEGIN");
     client.asks("SET a 3\r\n").await;
@@ -293,6 +297,8 @@ async fn command_times_out_when_no_leader_is_known() {
     let (leads, leader) = watch::channel(Some(reach(address(proxy.address()))));
     let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
     let mut silent = proxy.accept("one").await;
+    // The short timeout also applies to the first connection, so wait until it is established.
+    silent.hears("IC.BEGIN").await;
     client.asks("SET a 1\r\n").await;
     silent.hears("1").await;
     leads.send_replace(None);
