@@ -1,21 +1,21 @@
-//! Delete quorum: when a value, or an earlier expiry of it, is gone for good.
+//! Decides when a delete or an expiry change is durable.
 //!
-//! A value can be found again as long as k of its chunks are. So a delete may be
-//! acknowledged once fewer than k members that count, or may come to count, are
-//! left who have not deleted theirs; and a change of expiry once fewer than k
-//! are left who have not heard of it. A member that does not answer is removed:
-//! then it does not count.
+//! A value can be recovered as long as k of its chunks exist. A delete may therefore be
+//! acknowledged once fewer than k chunks remain on current or potential members, and an expiry
+//! change once fewer than k still have the old expiry. An unresponsive member is removed from the
+//! view, after which its chunk no longer counts.
 
 /// Members that have not acknowledged a change yet.
 #[derive(Clone, Debug)]
 pub struct DeleteQuorum<M> {
-    /// How many chunks make the value.
+    /// The number of chunks required to recover the value (k).
     data: usize,
+    // RENAME left pending
     left: Vec<(u8, M)>,
 }
 
 impl<M: Copy + PartialEq> DeleteQuorum<M> {
-    /// A change that each of `holders` has to make to its chunk; `data` chunks make the value.
+    /// Tracks a change that each of `holders` must apply to its chunk. `data` is the value's k.
     pub fn new(data: usize, holders: impl IntoIterator<Item = (u8, M)>) -> Self {
         Self {
             data,
@@ -23,12 +23,12 @@ impl<M: Copy + PartialEq> DeleteQuorum<M> {
         }
     }
 
-    /// A member made the change to its chunk.
+    /// Records that a member applied the change to its chunk.
     pub fn acknowledged(&mut self, index: u8, member: M) {
         self.left.retain(|it| *it != (index, member));
     }
 
-    /// Whether too few are left who `may_be_member` for the old state to be found again.
+    /// Returns whether the old state is unrecoverable from the holders that `may_be_member`.
     pub fn is_reached(&self, may_be_member: impl Fn(M) -> bool) -> bool {
         if self.left.len() < self.data {
             return true;
@@ -43,12 +43,12 @@ impl<M: Copy + PartialEq> DeleteQuorum<M> {
         indexes.len() < self.data
     }
 
-    /// Whether every member has to acknowledge.
+    /// Returns whether every holder must acknowledge, because each has a full copy.
     pub fn needs_all(&self) -> bool {
         self.data == 1
     }
 
-    /// Who has not answered.
+    /// Returns the chunk indexes and members that have not acknowledged.
     pub fn outstanding(&self) -> impl Iterator<Item = (u8, M)> {
         self.left.iter().copied()
     }
@@ -58,13 +58,13 @@ impl<M: Copy + PartialEq> DeleteQuorum<M> {
 mod tests {
     use super::*;
 
-    /// A value of 3+2, on members 0 to 4.
+    /// Returns the quorum for a 3+2 value on members 0 to 4.
     fn quorum() -> DeleteQuorum<u32> {
         DeleteQuorum::new(3, (0..5).map(|index| (index, u32::from(index))))
     }
 
     #[test]
-    fn a_value_is_gone_when_fewer_than_k_chunks_are_left() {
+    fn reached_when_fewer_than_k_chunks_remain() {
         let mut quorum = quorum();
         for index in 0..3 {
             assert!(!quorum.is_reached(|_| true));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_do_not_count_need_not_answer() {
+    fn non_members_need_not_acknowledge() {
         let mut quorum = quorum();
         quorum.acknowledged(0, 0);
         assert!(!quorum.is_reached(|member| member != 4));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn two_who_hold_the_same_chunk_are_one_chunk() {
+    fn duplicate_holders_count_as_one_chunk() {
         let mut quorum = DeleteQuorum::new(2, [(0, 1), (0, 2), (1, 3)]);
         quorum.acknowledged(0, 1);
         assert!(!quorum.is_reached(|_| true));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_from_another_member_changes_nothing() {
+    fn ack_from_wrong_member_is_ignored() {
         let mut quorum = quorum();
         quorum.acknowledged(0, 4);
         assert_eq!(quorum.outstanding().count(), 5);

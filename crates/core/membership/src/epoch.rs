@@ -1,4 +1,4 @@
-//! Which run of the proxy this is.
+//! The epoch, which identifies and orders the leaders' terms.
 //!
 //! ```text
 //!   63            16 15         0
@@ -7,37 +7,38 @@
 //!   +---------------+-----------+
 //! ```
 //!
-//! Later runs have higher epochs. Two that begin at once, or that both go one
-//! above what they hear of, differ in their lowest bits, but for one pair in 65,536:
-//! nodes then follow one of them, and the other goes above it.
+//! Newer leaders have higher epochs. Two that start simultaneously, or that both raise their epoch
+//! above the same one, differ in the random bits, except with a probability of 1 in 65,536. In that
+//! case the nodes follow one of them, and the other raises its epoch.
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// The number of a run: the one with the highest leads. Clones are the same.
+/// The number of a leader's term. The highest epoch wins. Clones share the value.
 #[derive(Clone, Debug)]
 pub struct Epoch(Arc<AtomicU64>);
 
 impl Epoch {
-    /// A run that begins now.
+    /// Creates the epoch for a term that starts at `now_ms`.
+    // RENAME beginning new
     pub fn beginning(now_ms: u64, random: u16) -> Self {
         Self(Arc::new(AtomicU64::new(now_ms << 16 | u64::from(random))))
     }
 
-    /// Its number.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 
-    /// Makes it higher than one that was heard of; whether it was not.
+    /// Raises the epoch above `observed`, and returns whether it changed.
     ///
-    /// Only before anything has been decided in its name.
-    pub fn raise_above(&self, heard: u64) -> bool {
+    /// Call this only before any decision has been made under the current epoch.
+    pub fn raise_above(&self, observed: u64) -> bool {
         let random = self.get() & 0xffff;
-        let above = ((heard >> 16) + 1) << 16 | random;
-        heard >= self.get() && self.0.fetch_max(above, Relaxed) < above
+        let above = ((observed >> 16) + 1) << 16 | random;
+        observed >= self.get() && self.0.fetch_max(above, Relaxed) < above
     }
 }
 
@@ -46,22 +47,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_exceeds_every_epoch_that_was_heard_of() {
+    fn raise_exceeds_every_observed_epoch() {
         let epoch = Epoch::beginning(10, 7);
         let before = epoch.get();
         assert!(!epoch.raise_above(before - 1));
         assert_eq!(epoch.get(), before);
-        for heard in [before, before + 0x20_0000] {
-            assert!(epoch.raise_above(heard));
-            assert!(epoch.get() > heard);
+        for observed in [before, before + 0x20_0000] {
+            assert!(epoch.raise_above(observed));
+            assert!(epoch.get() > observed);
         }
     }
 
     #[test]
-    fn two_runs_that_exceed_the_same_epoch_differ() {
+    fn epochs_raised_above_the_same_value_differ() {
         let [one, other] = [1, 2].map(|random| Epoch::beginning(10, random));
-        let heard = Epoch::beginning(99, 3).get();
-        assert!(one.raise_above(heard) && other.raise_above(heard));
+        let observed = Epoch::beginning(99, 3).get();
+        assert!(one.raise_above(observed) && other.raise_above(observed));
         assert_ne!(one.get(), other.get());
     }
 }

@@ -1,37 +1,40 @@
-//! The finish quorum of a commit: which members have completed their chunks.
+//! Tracks which members have completed their chunks during a commit.
 
-/// What the members of a write say of their chunks.
+/// The members' replies to the `Finish` requests of one write.
 #[derive(Debug)]
 pub struct FinishQuorum {
     answers: Vec<Option<bool>>,
 }
 
 impl FinishQuorum {
-    /// Every one of `width` members is asked.
+    /// Creates a quorum that awaits a reply from each of `width` members.
     pub fn new(width: usize) -> Self {
         Self {
             answers: vec![None; width],
         }
     }
 
-    /// A member said that its chunk is complete, or that it is not.
+    /// Records a member's reply: whether its chunk is complete.
+    // RENAME answered record_reply
     pub fn answered(&mut self, index: u8, complete: bool) {
         self.answers[usize::from(index)] = Some(complete);
     }
 
-    /// Chunks of which it is not known whether they are complete.
+    /// Returns the chunks whose members have not replied.
+    // RENAME silent unanswered
     pub fn silent(&self) -> impl Iterator<Item = u8> {
         self.those(|answer| answer.is_none())
     }
 
-    /// Chunks that are not known to be complete.
+    /// Returns the chunks that are not known to be complete.
     pub fn incomplete(&self) -> Vec<u8> {
         self.those(|answer| answer != Some(true)).collect()
     }
 
-    fn those(&self, are: impl Fn(Option<bool>) -> bool) -> impl Iterator<Item = u8> {
+    // RENAME those indexes_where
+    fn those(&self, predicate: impl Fn(Option<bool>) -> bool) -> impl Iterator<Item = u8> {
         let answers = (0u8..).zip(&self.answers);
-        answers.filter_map(move |(index, answer)| are(*answer).then_some(index))
+        answers.filter_map(move |(index, answer)| predicate(*answer).then_some(index))
     }
 }
 
@@ -40,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_is_whole_once_all_have_completed() {
+    fn complete_once_all_members_finish() {
         let mut quorum = FinishQuorum::new(3);
         for index in 0..3 {
             assert_eq!(quorum.silent().count(), 3 - usize::from(index));
@@ -51,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_do_not_answer_are_silent_and_incomplete() {
+    fn unanswered_chunks_are_incomplete() {
         let mut quorum = FinishQuorum::new(4);
         quorum.answered(0, true);
         quorum.answered(3, true);
@@ -60,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_its_member_refuses_to_complete_is_incomplete_but_not_silent() {
+    fn rejected_chunk_is_incomplete_but_answered() {
         let mut quorum = FinishQuorum::new(2);
         quorum.answered(0, false);
         quorum.answered(1, true);

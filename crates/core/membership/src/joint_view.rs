@@ -1,24 +1,23 @@
-//! The joint view: the committed membership view, and the one that is proposed.
+//! Changes the membership view by joint consensus of the committed and the proposed view.
 //!
 //! ```text
 //!   committed ──── join, remove ───▶ proposed ──── stored on a quorum of both ───▶ committed
 //! ```
 //!
-//! One change is under way at a time; what is wanted meanwhile makes up the next. A proposal is
-//! sent to the members of both views, and again to those that have not answered. An acknowledgement
-//! to a client may count on a change only when it is committed: from then on every later run of the
-//! proxy hears of it, as long as no more than `parity` members are lost at once.
+//! One change is in progress at a time. Changes requested meanwhile are batched into the next one.
+//! A proposal is sent to the members of both views, and resent to those that have not replied. A
+//! reply to a client may rely on a change only after it is committed. From then on every newer
+//! leader learns of it, provided that at most `parity` members are lost at the same time.
 //!
-//! Members that are known to be gone cannot store anything. Where those that are left are fewer
-//! than the quorum the view goes on with them: no others could store it. This is counted: a member
-//! that was taken for gone, and comes back when the others have gone, might be believed with what
-//! it has missed. A member that said goodbye does not come back: a pool that scales to zero forces
-//! nothing.
+//! Members known to be lost cannot store anything. If fewer than a quorum remain, the change is
+//! committed by those that do. This is counted as an unsafe change: if a member presumed lost
+//! returns after the others have exited, a leader might trust its stale state. A member that left
+//! gracefully never returns, so scaling to zero causes no unsafe changes.
 //!
-//! Quorums and majorities are those of the voters, whom each view names.
+//! Quorums and majorities count only the voters, which each view lists.
 //!
-//! Where there is a witness, a change that no majority of the members before has stored waits for it
-//! to [confirm](JointView::confirm) that no other run leads them.
+//! With a witness, a change that no majority of the previous members has stored waits for the
+//! witness to [confirm](JointView::confirm) that they follow no other leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,30 +34,30 @@ type Members<M> = BTreeSet<M>;
 /// A view that members are asked to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal<M> {
-    /// Later ones have higher numbers.
+    /// The view number, which increases with each proposal.
     pub number: u64,
-    /// Whose chunks are to count.
+    /// The members whose chunks will count for recovery.
     pub members: Members<M>,
-    /// Those of them that are no learners.
+    /// The members that vote. The rest are learners.
     pub voters: Members<M>,
     stored: Members<M>,
 }
 
 impl<M: Copy + Ord> Proposal<M> {
-    /// Whether a majority of the members before has stored it, so that no other run leads them.
+    /// Returns whether a majority of the previous members stored it, which excludes other leaders.
     fn has_majority(&self, old_members: [&Members<M>; 2]) -> bool {
         old_members
             .iter()
             .all(|members| stored(self, members) >= majority(members.len()))
     }
 
-    /// Whether it takes none.
+    /// Returns whether no majority is required, because the witness confirmed it or there is none.
     fn is_confirmed(&self, confirmed: Option<u64>) -> bool {
         confirmed.is_none_or(|number| self.number <= number)
     }
 }
 
-/// The view of a pool, as the leading proxy keeps it.
+/// The membership state that the leader keeps for a pool.
 #[derive(Clone, Debug)]
 pub struct JointView<M> {
     parity: usize,
@@ -67,24 +66,24 @@ pub struct JointView<M> {
     proposal: Option<Proposal<M>>,
     desired: Members<M>,
     gone: Members<M>,
-    /// Of these, who said that it would be.
+    /// The members in `gone` that left gracefully.
     departed: Members<M>,
-    /// Who counted before `committed`, if it is not known to be committed.
+    /// The members of the view before `committed`, if that view may have been only a proposal.
     old_members: Members<M>,
     /// The voters among `committed`, and among `old_members`.
     voters: [Members<M>; 2],
-    /// Of the members that are wanted.
+    /// The classes of the desired members.
     classes: BTreeMap<M, NodeClass>,
-    /// A view is to be sent even if it has the same members as the one committed.
+    /// True if a view must be proposed even though its members equal the committed ones.
     republish: bool,
     unsafe_changes: u64,
-    /// Up to which proposal a witness has said that no majority is needed; `None` if there is no
-    /// witness.
+    /// The highest proposal number that the witness has allowed to commit without a majority, or
+    /// `None` if there is no witness.
     confirmed: Option<u64>,
 }
 
 impl<M: Copy + Ord> JointView<M> {
-    /// A view without members.
+    /// Creates a view without members.
     pub fn new(parity: usize) -> Self {
         Self {
             parity,
@@ -103,7 +102,7 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// The same, where there is a witness.
+    /// Requires confirmation by a witness for changes that have no majority.
     #[must_use]
     pub fn witnessed(self) -> Self {
         Self {
@@ -112,11 +111,10 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// What a run of the proxy begins with that believes `members`, who replaced those
-    /// `old_members`.
+    /// Starts from the view that a new leader recovered: `members`, which replaced `old_members`.
     ///
-    /// Some of them stored an earlier run's view, perhaps only as a proposal to those
-    /// `old_members`: they all have to store one of this run's, though it be the same.
+    /// The previous leader's view may have been only a proposal. Both sets must therefore store a
+    /// view of the new leader, even if its members are the same.
     pub fn inherit(&mut self, members: Members<M>, old_members: Members<M>) {
         self.reset_view();
         self.voters = [members.clone(), old_members.clone()];
@@ -126,24 +124,24 @@ impl<M: Copy + Ord> JointView<M> {
         self.republish = true;
     }
 
-    /// Of the members and the old members that were inherited, only these vote.
+    /// Sets the voters among the inherited members and old members, in that order.
     pub fn inherit_voters(&mut self, voters: [Members<M>; 2]) {
         self.voters = voters;
     }
 
-    /// A member that has just joined is of this class.
+    /// Records the class of a member that has just joined.
     pub fn classify(&mut self, member: M, class: NodeClass) {
         self.classes.insert(member, class);
     }
 
-    /// Who grants the lease.
+    /// Returns the committed voters, which grant the leader's lease.
     pub fn voters(&self) -> &Members<M> {
         &self.voters[0]
     }
 
-    /// It has no members again, and none is asked to store it: what it was made of is out of date.
+    /// Clears all members and any proposal, because the state that they came from is outdated.
     ///
-    /// The numbers go on: some may have stored what was proposed.
+    /// View numbers keep increasing, because some nodes may have stored the last proposal.
     pub fn reset_view(&mut self) {
         *self = Self {
             number: self.number,
@@ -153,19 +151,19 @@ impl<M: Copy + Ord> JointView<M> {
         };
     }
 
-    /// The chunks of an instance shall count.
+    /// Requests that an instance become a member, unless it is known to be lost.
     pub fn join(&mut self, member: M) {
         if !self.gone.contains(&member) {
             self.desired.insert(member);
         }
     }
 
-    /// The chunks of a member shall count no longer.
+    /// Requests that a member be removed from the view.
     pub fn remove(&mut self, member: M) {
         self.desired.remove(&member);
     }
 
-    /// A member is gone for good.
+    /// Records that a member is permanently lost.
     pub fn lost(&mut self, member: M) {
         let counted = self.may_be_member(member) || self.old_members.contains(&member);
         self.remove(member);
@@ -174,7 +172,7 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// A member has said goodbye, and is gone for good.
+    /// Records that a member has left gracefully and permanently.
     pub fn departed(&mut self, member: M) {
         self.lost(member);
         if self.gone.contains(&member) {
@@ -182,7 +180,7 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// A member has stored a view.
+    /// Records that a member has stored the view with this number.
     pub fn stored(&mut self, member: M, number: u64) {
         if let Some(proposal) = &mut self.proposal
             && proposal.number == number
@@ -191,8 +189,8 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// Commits a proposal that enough have stored, and makes a new one of what is wanted.
-    /// Whether anything changed.
+    /// Commits the proposal if enough members have stored it, and proposes the desired members if
+    /// they differ. Returns whether anything changed.
     pub fn advance(&mut self) -> bool {
         let mut changed = false;
         loop {
@@ -237,8 +235,8 @@ impl<M: Copy + Ord> JointView<M> {
         }
     }
 
-    /// The proposal that only the witness can say may be committed: all have stored it who are there,
-    /// and these are no majority of those before.
+    /// Returns the number of a proposal that waits only for the witness: all remaining members have
+    /// stored it, but they are not a majority of the previous members.
     pub fn unconfirmed(&self) -> Option<u64> {
         let old_members = [&self.committed, &self.old_members];
         let proposal = self.proposal.as_ref()?;
@@ -249,7 +247,7 @@ impl<M: Copy + Ord> JointView<M> {
         waits.then_some(proposal.number)
     }
 
-    /// Whether no member is wanted, and none there that counts.
+    /// Returns whether no members are desired and all current and proposed ones are lost.
     pub fn is_about_to_be_empty(&self) -> bool {
         let proposed = self.proposal.iter().flat_map(|it| &it.members);
         let mut all = self
@@ -260,12 +258,12 @@ impl<M: Copy + Ord> JointView<M> {
         self.desired.is_empty() && all.all(|member| self.gone.contains(member))
     }
 
-    /// The witness says that no other run leads the members before this proposal.
+    /// Records the witness's confirmation that the previous members follow no other leader.
     pub fn confirm(&mut self, number: u64) {
         self.confirmed = self.confirmed.map(|confirmed| confirmed.max(number));
     }
 
-    /// What is to be stored, and by whom it has not been.
+    /// Returns the current proposal and the members that have yet to store it.
     pub fn to_send(&self) -> Option<(&Proposal<M>, Vec<M>)> {
         let proposal = self.proposal.as_ref()?;
         let mut to: Members<M> = self.committed.union(&proposal.members).copied().collect();
@@ -274,39 +272,39 @@ impl<M: Copy + Ord> JointView<M> {
         Some((proposal, to.into_iter().collect()))
     }
 
-    /// Whether the chunks of a member are meant to count.
+    /// Returns whether `member` is in the desired view.
     pub fn desires(&self, member: M) -> bool {
         self.desired.contains(&member)
     }
 
-    /// Whether all that is wanted is committed.
+    /// Returns whether the desired view is committed.
     pub fn is_stable(&self) -> bool {
         self.proposal.is_none() && self.desired == self.committed && !self.republish
     }
 
-    /// Whether the chunks of a member count.
+    /// Returns whether `member` is in the committed view.
     pub fn contains(&self, member: M) -> bool {
         self.committed.contains(&member)
     }
 
-    /// Whether the chunks of a member may count by now or soon, for a later run of the proxy.
+    /// Returns whether a newer leader might count the chunks of `member`, now or soon.
     ///
-    /// Only who may not can be left out when a value is to be gone from all who count.
+    /// A delete may skip a member only if this returns false.
     pub fn may_be_member(&self, member: M) -> bool {
         self.contains(member) || self.is_proposed(member) || self.desires(member)
     }
 
-    /// Whose chunks count.
+    /// Returns the members of the committed view.
     pub fn members(&self) -> &Members<M> {
         &self.committed
     }
 
-    /// Which view was proposed last.
+    /// Returns the number of the last proposal.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// How often a change was committed by fewer than a quorum, as no more were left.
+    /// Returns how many changes were committed without a quorum because too few members remained.
     pub fn unsafe_changes(&self) -> u64 {
         self.unsafe_changes
     }
@@ -317,8 +315,8 @@ impl<M: Copy + Ord> JointView<M> {
     }
 }
 
-/// Whether a quorum of those before and one of the new members have stored it, or all of them who
-/// are there.
+/// Returns whether both the previous and the new members have stored `proposal`: a quorum of each,
+/// or all that remain.
 fn is_stored<M: Copy + Ord>(
     proposal: &Proposal<M>,
     old_members: [&Members<M>; 2],
@@ -332,7 +330,7 @@ fn is_stored<M: Copy + Ord>(
         return !proposal.stored.is_empty() || proposal.members.is_empty();
     }
     all.all(|(members, voters)| {
-        // Learners are waited for only where no voter is left.
+        // Wait for learners only if no voter remains.
         let needed = if voters.is_subset(gone) {
             members
         } else {
@@ -345,7 +343,7 @@ fn is_stored<M: Copy + Ord>(
     })
 }
 
-/// How many of `members` have stored it.
+/// Returns how many of `members` have stored `proposal`.
 fn stored<M: Ord>(proposal: &Proposal<M>, members: &Members<M>) -> usize {
     members.intersection(&proposal.stored).count()
 }
@@ -358,7 +356,7 @@ mod tests {
         ids.into_iter().collect()
     }
 
-    /// A view of members 0 to `count`, committed.
+    /// Returns a committed view of members `0..count`.
     fn of(count: u32) -> JointView<u32> {
         let mut view = JointView::new(2);
         (0..count).for_each(|member| view.join(member));
@@ -370,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_members_count_once_more_than_the_parity_have_stored_it() {
+    fn first_view_requires_more_than_parity_acks() {
         let mut view = JointView::new(2);
         (0..3).for_each(|member| view.join(member));
         assert!(view.advance());
@@ -383,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_removed_once_a_majority_has_stored_it() {
+    fn removal_commits_after_majority_ack() {
         let mut view = of(14);
         view.remove(3);
         assert!(view.advance());
@@ -391,7 +389,7 @@ mod tests {
             view.stored(member, 2);
             view.advance();
         }
-        assert!(view.contains(3), "seven of fourteen are no majority");
+        assert!(view.contains(3), "seven of fourteen is not a majority");
         view.stored(8, 2);
         assert!(view.advance());
         assert!(!view.contains(3));
@@ -399,13 +397,17 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_a_change_waits_for_the_witness() {
+    fn change_without_majority_waits_for_witness() {
         let mut view = JointView::new(1).witnessed();
         (0..3).for_each(|member| view.join(member));
         view.advance();
         (0..3).for_each(|member| view.stored(member, 1));
         view.advance();
-        assert_eq!(*view.members(), members(0..3), "there were none before");
+        assert_eq!(
+            *view.members(),
+            members(0..3),
+            "the first view needs no witness"
+        );
 
         view.lost(0);
         view.advance();
@@ -424,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_is_sent_to_who_has_not_stored_it_the_removed_included() {
+    fn proposal_is_sent_to_old_and_new_members() {
         let mut view = of(4);
         view.remove(3);
         view.join(9);
@@ -436,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_is_under_way_at_a_time_and_the_rest_makes_up_the_next() {
+    fn changes_are_batched_while_one_is_pending() {
         let mut view = of(5);
         view.remove(4);
         view.advance();
@@ -454,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_another_proposal_do_not_count() {
+    fn acks_for_other_proposals_are_ignored() {
         let mut view = of(3);
         view.remove(2);
         view.advance();
@@ -464,20 +466,20 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_gone_need_not_store_it() {
+    fn lost_members_need_not_acknowledge() {
         let mut view = of(3);
         view.lost(1);
         view.lost(2);
         view.advance();
-        assert!(view.contains(1), "until the last one has stored it");
+        assert!(view.contains(1), "committed before the last ack");
         view.stored(0, 2);
         assert!(view.advance());
         assert_eq!(*view.members(), members([0]));
-        assert_eq!(view.unsafe_changes(), 1, "three would have had to store it");
+        assert_eq!(view.unsafe_changes(), 1, "the quorum is three");
     }
 
     #[test]
-    fn too_many_losses_at_once_force_the_change_and_are_counted() {
+    fn losing_the_quorum_counts_as_unsafe_change() {
         let mut view = of(5);
         (2..5).for_each(|member| view.lost(member));
         view.advance();
@@ -488,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_say_goodbye_one_after_another_force_nothing() {
+    fn graceful_scale_to_zero_is_safe() {
         let mut view = of(5);
         for member in 0..5 {
             view.departed(member);
@@ -504,20 +506,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_stored_that_has_gone_makes_up_for_no_member_that_is_there() {
+    fn ack_of_departed_member_does_not_replace_live_ack() {
         let mut view = of(1);
         view.join(7);
         view.advance();
         view.stored(0, 2);
         view.departed(0);
-        assert!(!view.advance(), "the one who is there has not stored it");
+        assert!(!view.advance(), "the live member has not stored it");
         view.stored(7, 2);
         assert!(view.advance());
         assert_eq!(view.unsafe_changes(), 0);
     }
 
     #[test]
-    fn goodbyes_do_not_hide_that_others_were_lost() {
+    fn departures_do_not_hide_lost_members() {
         let mut view = of(5);
         view.departed(4);
         (1..4).for_each(|member| view.lost(member));
@@ -527,12 +529,12 @@ mod tests {
         assert_eq!(
             view.unsafe_changes(),
             1,
-            "one and a goodbye are no quorum of five"
+            "one ack and one departure are not a quorum of five"
         );
     }
 
     #[test]
-    fn a_quorum_without_those_that_are_gone_is_not_unsafe() {
+    fn quorum_of_remaining_members_is_safe() {
         let mut view = of(5);
         view.lost(3);
         view.lost(4);
@@ -543,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_loses_all_members_goes_on_with_others() {
+    fn view_continues_after_losing_all_members() {
         let mut view = of(3);
         (0..3).for_each(|member| view.lost(member));
         view.join(5);
@@ -554,11 +556,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_proposed_may_count_already_and_who_is_removed_still() {
+    fn may_be_member_covers_joining_and_leaving() {
         let mut view = of(4);
         view.remove(0);
         view.join(8);
-        assert!(view.may_be_member(8), "it is wanted");
+        assert!(view.may_be_member(8), "it is desired");
         view.advance();
         assert!(view.may_be_member(8) && !view.contains(8));
         assert!(view.may_be_member(0) && view.contains(0));
@@ -569,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_succeeds_another_has_its_members_store_a_view_of_its_own() {
+    fn new_leader_republishes_inherited_view() {
         let mut view = JointView::new(2);
         view.inherit(members(0..3), members([]));
         assert!(view.advance());
@@ -581,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_begins_anew_goes_on_with_its_numbers() {
+    fn view_numbers_continue_after_reset() {
         let mut view = of(3);
         view.remove(0);
         view.advance();
@@ -593,25 +595,25 @@ mod tests {
         assert_eq!(
             view.to_send().unwrap().0.number,
             3,
-            "the second was proposed"
+            "view 2 was already proposed"
         );
     }
 
     #[test]
-    fn what_was_only_proposed_is_stored_by_those_before_too() {
+    fn inherited_proposal_requires_old_quorum() {
         let mut view = JointView::new(1);
         view.inherit(members(0..3), members(3..6));
         view.advance();
         assert_eq!(view.to_send().unwrap().1, [0, 1, 2, 3, 4, 5]);
         (0..4).for_each(|member| view.stored(member, 1));
-        assert!(!view.advance(), "one of three before is no quorum");
+        assert!(!view.advance(), "one of three old members is not a quorum");
         view.stored(4, 1);
         assert!(view.advance());
         assert!(view.is_stable());
     }
 
     #[test]
-    fn a_member_that_is_gone_does_not_join_again() {
+    fn lost_member_cannot_rejoin() {
         let mut view = of(4);
         view.lost(3);
         view.advance();
@@ -622,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn the_voters_that_are_left_do_not_wait_for_a_learner() {
+    fn remaining_voters_do_not_wait_for_learners() {
         let mut view = JointView::new(1);
         view.inherit((0..8).collect(), Members::new());
         view.inherit_voters([(0..4).collect(), Members::new()]);

@@ -1,5 +1,4 @@
-//! The label that a node keeps with a chunk: what the proxy needs to know to tell,
-//! from chunks alone, which objects there are.
+//! The label stored with each chunk, from which a new leader rebuilds the catalog.
 //!
 //! ```text
 //!   0        1        2        3       4       12        20        28         36         40
@@ -9,51 +8,53 @@
 //!      u8       u8       u8       u8      u64    version    u64    u64, 0 never    u32
 //! ```
 //!
-//! `changes` counts how often the expiry of the object had been changed when the
-//! chunk was completed: of several the last one counts, wherever it is kept.
+//! `changes` is the number of expiry changes made before the chunk was completed. Recovery uses the
+//! expiry with the highest count on any member.
 //!
-//! Formats 2 and 3 are for the other [kinds](Kind) of object. They begin with `0, format, data, parity`
-//! and continue as above. A version that knows only format 1 refuses to start when the first byte is
-//! higher than 1, but frees the chunk when it is 0. So after a rollback these objects are misses.
+//! Formats 2 and 3 are for the other [kinds](Kind) of object. They start with
+//! `0, format, data, parity` and continue as above. A release that knows only format 1 refuses to
+//! start if the first byte is greater than 1, but frees the chunk if it is 0. After a rollback
+//! these objects are therefore misses.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_wire::{Version, inventory::Expiry};
 
-/// The layout above.
+/// The format of [`Kind::Value`], shown in the module documentation.
 const FORMAT: u8 = 1;
 
 /// The formats of [`Kind::Internal`] and [`Kind::Head`].
 const INTERNAL: u8 = 2;
 const HEAD_OF_PARTS: u8 = 3;
 
-/// What an object is.
+/// The kind of an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// The whole value of its key.
+    /// The complete value of its key.
     #[default]
     Value,
-    /// An object of the proxy's own, which no client can name.
+    /// An internal object of the proxy, which clients cannot access.
     Internal,
-    /// An empty object that stands for a value made of internal parts. The label has the id of the last
-    /// part in place of the size.
+    /// An empty object that represents a value made of internal parts. Its label stores the ID of
+    /// the last part instead of the size.
     Head(u64),
 }
 
-/// Bytes before the key.
+/// The number of bytes before the key.
+// RENAME HEAD HEADER_LEN
 const HEAD: usize = 40;
 
-/// Length of the label of a chunk of `key`'s value.
+/// Returns the length in bytes of a label for `key`.
 pub fn length(key: &[u8]) -> usize {
     HEAD + key.len()
 }
 
-/// Writes the label of a [`Kind::Value`].
+/// Encodes the label of a [`Kind::Value`].
 pub fn encode(key: &[u8], geometry: &Geometry, version: Version, expiry: Expiry) -> Bytes {
     encode_kind(Kind::Value, key, geometry, version, expiry)
 }
 
-/// Writes the label of any kind of object.
+/// Encodes the label of any kind of object.
 pub fn encode_kind(
     kind: Kind,
     key: &[u8],
@@ -79,37 +80,37 @@ pub fn encode_kind(
     label.freeze()
 }
 
-/// What a label says.
+/// A decoded label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Label {
-    /// What the object is.
+    /// The kind of object.
     pub kind: Kind,
-    /// Whose value the chunk is of.
+    /// The object's key.
     pub key: Bytes,
-    /// How the value is cut into chunks.
+    /// The value's layout in chunks.
     pub geometry: Geometry,
-    /// Which value of the key it is.
+    /// The value's version.
     pub version: Version,
-    /// When the value expires.
+    /// The value's expiry.
     pub expiry: Expiry,
 }
 
-/// Why bytes are not read as a label.
+/// An error from decoding a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LabelError {
-    /// They are of a format that a later version writes: what they are of may be all there is.
-    #[error("label of format {0}, only {FORMAT} is known")]
+    /// The label has a newer release's format. Do not free the chunk: it may be the only copy.
+    #[error("unsupported label format {0}: expected format {FORMAT}")]
     Newer(u8),
-    /// They are no label.
-    #[error("no label")]
+    /// The bytes are not a valid label.
+    #[error("malformed label")]
     Malformed,
 }
 
-/// Reads a label.
+/// Decodes a label.
 ///
 /// # Errors
 ///
-/// If it is none, or of a later version.
+/// Fails if the label is malformed or has a newer format.
 pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     match label.first() {
         Some(&format) if format > FORMAT => return Err(LabelError::Newer(format)),
@@ -143,11 +144,11 @@ pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     })
 }
 
-/// Any bytes are no label, or one that says the same when it is written anew.
+/// Checks that `bytes` either fail to decode or survive a round trip.
 ///
 /// # Panics
 ///
-/// If that is not so.
+/// Panics if the re-encoded label decodes differently.
 #[cfg(fuzzing)]
 pub fn reads_back(bytes: Bytes) {
     if let Ok(label) = decode(bytes) {
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_says_what_the_picture_says() {
+    fn encoding_matches_documented_layout() {
         let geometry = Geometry::new(0x0102, Code::new(10, 2).unwrap());
         let version = Version {
             epoch: 3,
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_begin_with_the_zero_that_makes_earlier_versions_free_them() {
+    fn other_kinds_start_with_zero_for_rollback() {
         let (code, version) = (Code::new(1, 2).unwrap(), Version::default());
         for (kind, size, format) in [(Kind::Internal, 9, 2), (Kind::Head(u64::MAX), 0, 3)] {
             let geometry = Geometry::new(size, code);
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_label_is_not_read_as_one() {
+    fn malformed_labels_are_rejected() {
         let geometry = Geometry::new(1, Code::new(1, 2).unwrap());
         let version = Version {
             epoch: 1,
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_distinguishes_a_label_of_a_later_format_from_what_is_none() {
+    fn newer_format_is_distinguished_from_malformed() {
         for label in [&[2][..], &[9; HEAD]] {
             let newer = Err(LabelError::Newer(label[0]));
             assert_eq!(decode(Bytes::copy_from_slice(label)), newer);

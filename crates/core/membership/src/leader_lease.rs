@@ -1,14 +1,13 @@
-//! The leader's lease: whether this run of the proxy may answer.
+//! The leader's lease, which gives it the right to serve requests.
 //!
-//! A member that answered a request followed this run when that was sent. Another
-//! run takes over only after a majority has turned to it and the leases have ended
-//! that they say they gave. So a run that has heard from a majority within its
-//! lease is the only one that answers. Its times are those of a clock that goes on
-//! while the machine is suspended.
+//! A reply proves that the member still followed this leader when the request was sent. A new
+//! leader takes over only after a majority follows it and the leases that they report have expired.
+//! A leader that has replies from a majority within the lease duration is therefore the only one
+//! serving. All times are on a clock that keeps running while the machine is suspended.
 //!
-//! Members that have all fallen silent may have turned to another run. So a run
-//! that was left without members by that does not answer before one follows it;
-//! nor does one that learns only after a pause that its members have gone.
+//! Members that have all become unresponsive may be following another leader. A leader that lost
+//! its members that way does not serve until a member follows it again. The same applies to a
+//! leader that learns only after a pause that its members have left.
 
 use std::{
     collections::BTreeMap,
@@ -17,21 +16,22 @@ use std::{
 
 use super::quorum::majority;
 
-/// The part of a lease that is relied on: clocks run at slightly different speeds.
+/// The percentage of the lease duration that the leader relies on, to allow for clock drift.
 const RELIED_PERCENT: u32 = 90;
 
-/// The lease of a run.
+/// The lease of one leader.
 #[derive(Clone, Debug)]
 pub struct LeaderLease<M> {
     duration: Duration,
-    /// When the last answered request to each member was sent.
+    /// For each member, the send time of the latest request that it replied to.
+    // RENAME heard last_ack
     heard: BTreeMap<M, Instant>,
-    /// A member fell silent for good, and none was heard of since.
+    /// True if a member was lost and no member has replied to a ping since.
     isolated: bool,
 }
 
 impl<M: Copy + Ord> LeaderLease<M> {
-    /// Each answer is worth `duration`.
+    /// Creates a lease that each reply extends by `duration`, minus a margin for clock drift.
     pub fn new(duration: Duration) -> Self {
         Self {
             duration: duration * RELIED_PERCENT / 100,
@@ -40,74 +40,76 @@ impl<M: Copy + Ord> LeaderLease<M> {
         }
     }
 
-    /// A member answered a ping that was sent at `sent`.
+    /// Records that `member` replied to a ping sent at `sent`.
+    // RENAME heard record_ping
     pub fn heard(&mut self, member: M, sent: Instant) {
         let last = self.heard.entry(member).or_insert(sent);
         *last = sent.max(*last);
         self.isolated = false;
     }
 
-    /// A member that was heard of answered another request, sent at `sent`: that it still follows
-    /// this run, though it says nothing of members that fell silent.
+    /// Records that a known member replied to another request sent at `sent`. This shows that it
+    /// still follows this leader, but does not end isolation.
     pub fn renewed(&mut self, member: M, sent: Instant) {
         if let Some(last) = self.heard.get_mut(&member) {
             *last = sent.max(*last);
         }
     }
 
-    /// Whether a member has answered so lately that it cannot have turned to another run.
+    /// Returns whether `member` replied so recently that it cannot be following another leader.
+    // RENAME hears is_follower
     pub fn hears(&self, member: M, now: Instant) -> bool {
         let sent = self.heard.get(&member);
         sent.is_some_and(|sent| now < *sent + self.duration)
     }
 
-    /// A member is one no longer, as it said itself.
+    /// Removes a member that left gracefully.
     pub fn forget(&mut self, member: M) {
         self.heard.remove(&member);
     }
 
-    /// Every member heard of so far may have turned to another run since.
+    /// Records that all known members may have switched to another leader.
     pub fn isolate(&mut self) {
         self.isolated = true;
     }
 
-    /// A member fell silent for good.
+    /// Removes a member that became permanently unresponsive.
     pub fn lost(&mut self, member: M) {
         self.forget(member);
         self.isolate();
     }
 
-    /// Whether the run may answer, as far as `members` give it the right to.
+    /// Returns the status of the lease granted by a majority of `members`.
     pub fn status<'a>(&self, members: impl IntoIterator<Item = &'a M>) -> LeaseStatus
     where
         M: 'a,
     {
-        let mut heard: Vec<Option<Instant>> = members
+        let mut acks: Vec<Option<Instant>> = members
             .into_iter()
             .map(|member| self.heard.get(member).copied())
             .collect();
-        let Some(needed) = majority(heard.len()).checked_sub(1) else {
+        let Some(needed) = majority(acks.len()).checked_sub(1) else {
             return if self.isolated {
                 LeaseStatus::None
             } else {
                 LeaseStatus::NotNeeded
             };
         };
-        heard.sort_unstable_by(|a, b| b.cmp(a));
-        heard[needed].map_or(LeaseStatus::None, |heard| {
-            LeaseStatus::Until(heard + self.duration)
+        acks.sort_unstable_by(|a, b| b.cmp(a));
+        acks[needed].map_or(LeaseStatus::None, |sent| {
+            LeaseStatus::Until(sent + self.duration)
         })
     }
 }
 
-/// The right to answer.
+/// The state of a leader's right to serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseStatus {
-    /// There are no members that another run could read values from.
+    /// No lease is required, because there are no members that another leader could use.
     NotNeeded,
-    /// It was given until then.
+    /// The lease is valid until this time.
     Until(Instant),
-    /// It was not granted, or the members that granted it have fallen silent.
+    /// No lease was granted, or the members that granted it are unresponsive.
     None,
 }
 
@@ -119,7 +121,7 @@ mod tests {
     const RELIED: Duration = Duration::from_secs(9);
 
     #[test]
-    fn it_lasts_as_long_as_a_majority_was_heard_of_within_it() {
+    fn lease_lasts_while_majority_has_replied() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut lease = LeaderLease::new(DURATION);
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn without_members_there_is_none_and_none_is_needed() {
+    fn no_lease_is_needed_without_members() {
         assert_eq!(
             LeaderLease::<u32>::new(DURATION).status(&[]),
             LeaseStatus::NotNeeded
@@ -149,12 +151,12 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_silent_members_left_has_none_until_it_hears_a_member() {
+    fn isolated_leader_has_no_lease_until_a_reply() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         lease.heard(1, start);
         lease.forget(1);
-        assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded, "it said goodbye");
+        assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded, "graceful exit");
         lease.heard(2, start);
         lease.lost(2);
         assert_eq!(lease.status(&[]), LeaseStatus::None);
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_heard_for_as_long_as_its_answer_can_be_relied_on() {
+    fn member_counts_as_follower_for_relied_duration() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         assert!(!lease.hears(1, start));
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn any_answer_of_a_member_renews_it_and_brings_none_back() {
+    fn renewal_applies_only_to_known_members() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         lease.heard(1, start);
@@ -182,14 +184,14 @@ mod tests {
         lease.renewed(2, start);
         let until = start + DURATION + RELIED;
         assert_eq!(lease.status(&[1]), LeaseStatus::Until(until));
-        assert_eq!(lease.status(&[2]), LeaseStatus::None, "it was not entered");
+        assert_eq!(lease.status(&[2]), LeaseStatus::None, "unknown member");
         lease.lost(1);
         lease.renewed(1, start + DURATION);
         assert_eq!(lease.status(&[]), LeaseStatus::None);
     }
 
     #[test]
-    fn members_that_were_never_heard_of_give_none() {
+    fn members_that_never_replied_grant_no_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         lease.heard(1, start);
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_an_earlier_ping_does_not_shorten_it() {
+    fn reordered_reply_does_not_shorten_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         lease.heard(1, start + DURATION);

@@ -1,20 +1,20 @@
-//! Membership: which instances are members, and which run of the proxy they follow.
+//! Decides which instances are members of a pool, and which leader they follow.
 //!
-//! Everything here is pure: events and the time come in, decisions go out.
-//! Chunks live on members, and outlive the proxy. So that a later run cannot be
-//! misled by what some of them missed, the members keep a numbered list of whose
-//! chunks count; so that an earlier run cannot go on answering beside it, a run
-//! answers only while it holds a lease from a majority.
+//! Everything here is a pure state machine: it takes events and the time, and returns decisions.
 //!
-//! - [`joint_view`]: the list, and when a change of it is committed;
-//! - [`readmission`]: who is off it for a while, and how they come back;
-//! - [`leader_lease`]: whether the run may answer;
-//! - [`quorum_timeout`]: how long members are waited for;
-//! - [`finish_quorum`]: when a value is complete on all of its members;
-//! - [`delete_quorum`]: when a value is gone from all who count;
-//! - [`prepare`]: whom a new run believes, and when it has heard enough;
-//! - [`label`]: what members keep with a chunk, so that they can tell what it is of;
-//! - [`recovered_state`]: which objects there are, from what the members hold.
+//! Chunks live on members and outlive the proxy. The members store a numbered view that lists whose
+//! chunks are valid, so that a new leader is not misled by nodes that missed changes. A leader
+//! serves requests only while it holds a lease from a majority, so that two never serve together.
+//!
+//! - [`joint_view`]: the membership view, and how changes to it are committed;
+//! - [`readmission`]: members that were removed temporarily, and how they rejoin;
+//! - [`leader_lease`]: the leader's right to serve requests;
+//! - [`quorum_timeout`]: how long to wait for members;
+//! - [`finish_quorum`]: when a value is complete on all its members;
+//! - [`delete_quorum`]: when a delete is durable;
+//! - [`prepare`]: which view a new leader trusts, and when it has enough replies;
+//! - [`label`]: the metadata stored with each chunk;
+//! - [`recovered_state`]: rebuilding the set of objects from the members' inventories.
 
 #![forbid(unsafe_code)]
 

@@ -1,30 +1,27 @@
-//! The prepare phase: what a new run of the proxy learns from its members, and when that is enough.
+//! The prepare phase, in which a new leader collects the members' state until it can take over.
 //!
-//! It wakes every name it knows. Each instance that has dialled and follows it tells
-//! of the latest view that it has stored. The latest of these is believed once
+//! The leader wakes every node that it knows. Each instance that connects and follows it reports
+//! the latest view that it has stored. The latest reported view is accepted once:
 //!
-//! - so many of its members were heard that a later committed one would be known;
-//! - so many of them turned to this run, or were replaced, that an earlier run
-//!   can hold no lease, and what they say is left of those that they gave is over;
-//! - those that were not heard are known to be replaced, or time is up.
+//! 1. a read quorum of its members has replied, so any later committed view would be known;
+//! 2. enough of them follow this leader, or were replaced, that no previous leader can obtain a
+//!    lease, and the leases that they report have expired;
+//! 3. the members that have not replied are known to be replaced, or the wait has timed out.
 //!
-//! Time is up after a deadline if values can do without the members that are
-//! missing, and only when these are taken for dead if not. If the first two do not
-//! hold by then either, the run believes no member: what the pool held is lost
-//! to it, and counted.
+//! The wait times out after a deadline if the missing members are within the parity, and otherwise
+//! only when they are presumed dead. If conditions 1 and 2 still do not hold, the leader trusts no
+//! member: the pool's contents are lost, and the loss is counted.
 //!
-//! A node that hears from another run, which leads, says so instead of obeying
-//! this one. A run that still hears that when any lease of a dead run has ended
-//! is one too many, and gives up.
+//! A node that is in contact with another leader reports that instead of following this one. If
+//! such reports continue after any dead leader's lease would have expired, this leader aborts.
 //!
-//! Nodes of another version may speak no protocol that this run does. What they hold is not given
-//! up for that: if values cannot do without them, the run ends instead.
+//! Nodes of another release may have no protocol version in common with this leader. Their data is
+//! not discarded for that reason: if values depend on them, the leader exits instead.
 //!
-//! A platform may tell of all pods there are, those that are about to be stopped
-//! among them. An instance is gone if each pod of its name was heard, as another
-//! instance; or if there is none. A list is of a moment after this run began, so
-//! what is started later knows of no run before it. That says nothing of what
-//! those who are gone may have known: the first of the above is not waived.
+//! Discovery may report all pods, including terminating ones. An instance is known to have exited
+//! if its node has no pod, or if each of its node's pods replied as another instance. The pod list
+//! is taken after this leader started, so pods started later know of no previous leader. The list
+//! does not show what the exited instances knew, so condition 1 still applies.
 
 mod other_leader;
 mod responders;
@@ -46,50 +43,50 @@ use self::{
 };
 use super::quorum::{fence, read_quorum};
 
-/// How long things may take.
+/// The timeouts of the prepare phase.
 #[derive(Clone, Copy, Debug)]
 pub struct PrepareTimeouts {
-    /// How long a lease of an earlier run may last that no node tells of any more, as all have been
-    /// replaced; `None` if that run is known to have ended, with its leases.
+    /// How long a previous leader's lease may last if no node reports it, because all were
+    /// replaced. `None` if that leader is known to have exited, which ends its leases.
     pub lease: Option<Duration>,
-    /// How long a member may still dial after an instance that succeeds it did: it is not woken
-    /// any more, but finds this run by itself.
+    /// How long a member may take to connect after its successor did. It is no longer woken, but
+    /// finds this leader by itself.
     pub straggler_grace: Duration,
-    /// For all of it, if values can do without the members that are missing.
+    /// The timeout of the whole phase if the missing members are within the parity.
     pub deadline: Duration,
-    /// The same if some turn out not to: other members may lack their chunks too.
+    /// Replaces `deadline` if some values are unrecoverable because they were already degraded.
     pub longest_deadline: Duration,
-    /// For members that values cannot do without.
+    /// The timeout for members without which values are lost.
     pub dead_after: Duration,
-    /// For how long nodes may say that another run leads, though it has ended.
+    /// How long nodes may keep reporting another leader after it has exited.
     pub leader_lease: Duration,
-    /// Whether a witness says that there are members: those who know of none are not all there are.
+    /// True if the witness says that members exist, so replies without a view are not conclusive.
     pub has_members: bool,
 }
 
-/// What is to be done now.
+/// The next action in the prepare phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrepareStatus {
-    /// Wait for more, and look again then at the latest.
+    /// Wait for more replies, and check again at this time at the latest.
     Wait(Instant),
-    /// The view is to be believed.
+    /// The view can be accepted.
     Ready,
-    /// So it is, but an earlier run may answer until then: nothing may be changed before.
+    /// The view can be accepted, but a previous leader may serve until then. Change nothing before.
     Leased(Instant),
-    /// There is none: no instance has ever been a member.
+    /// There is no view: no instance has ever been a member.
     Empty,
-    /// Too few were heard in time: others may hold what will be lost to this run.
+    /// Too few members replied in time. Data on the others will be lost.
     NoQuorum,
-    /// Another run leads, and is alive.
+    /// Another leader is alive.
     OtherLeader,
-    /// Nodes that may hold what would be lost speak no protocol that this run does.
+    /// Nodes that may hold required data have no protocol version in common with this leader.
     Incompatible,
 }
 
-/// The pods of names of which the platform has told all: none, if it says that there are none.
+/// The pod names of each node whose pods are all known. The set is empty if it has none.
 pub type Pods = BTreeMap<String, BTreeSet<String>>;
 
-/// The promises of the instances that have dialled.
+/// The state of the prepare phase: the promises of the instances that have connected.
 #[derive(Debug)]
 pub struct Prepare {
     names: usize,
@@ -100,12 +97,12 @@ pub struct Prepare {
     responders: Responders,
     is_closed: bool,
     other_leader: OtherLeader,
-    /// The names of nodes that cannot tell this run anything.
+    /// The names of nodes that use an incompatible protocol.
     incompatible: BTreeSet<String>,
 }
 
 impl Prepare {
-    /// Begins to listen to the instances of `names` nodes, of which values can do without `parity`.
+    /// Starts the phase for a pool of `names` nodes whose values tolerate `parity` losses.
     pub fn new(names: usize, parity: usize, timeouts: PrepareTimeouts, now: Instant) -> Self {
         Self {
             names,
@@ -120,7 +117,8 @@ impl Prepare {
         }
     }
 
-    /// An instance follows this run, and has told what it remembers of those before.
+    /// Records that an instance follows this leader, and what it promised to previous ones.
+    // RENAME heard record_promise
     pub fn heard(
         &mut self,
         node: &str,
@@ -130,7 +128,7 @@ impl Prepare {
         now: Instant,
     ) {
         let lease_ends = self.timeouts.lease.and_then(|_| {
-            // The run that holds it may be set to another length than this one.
+            // Use the reported remainder: the previous leader's lease duration may differ.
             let left = promise.leases.iter().map(|lease| lease.left_ms).max()?;
             Some(now + Duration::from_millis(left))
         });
@@ -144,50 +142,50 @@ impl Prepare {
         self.responders.insert(instance, responder);
     }
 
-    /// A node said that another run, which it hears from, leads.
+    /// Records that a node reported being in contact with another leader.
     pub fn other_leader(&mut self, now: Instant) {
         self.other_leader.heard_of(now);
     }
 
-    /// A node of the pool speaks no protocol that this run does.
+    /// Records that a node has no protocol version in common with this leader.
     pub fn incompatible(&mut self, node: &str) {
         self.incompatible.insert(node.to_owned());
     }
 
-    /// Whether a node said so lately.
+    /// Returns whether a node recently reported another leader.
     pub fn sees_other_leader(&self, now: Instant) -> bool {
         self.other_leader.is_seen(now)
     }
 
-    /// The pool has so many nodes, as is known now, and these pods.
+    /// Updates the pool's number of nodes and their pods.
     pub fn set_expected(&mut self, names: usize, pods: Pods) {
         self.names = names;
         self.pods = pods;
     }
 
-    /// Whether the platform has told of pods.
+    /// Returns whether discovery has reported the pods of any node.
     pub fn knows_pods(&self) -> bool {
         !self.pods.is_empty()
     }
 
-    /// Whether a name is known to have no pod: no instance of it could be heard.
+    /// Returns whether `node` is known to have no pod, so that no instance of it can reply.
     pub fn is_absent(&self, node: &str) -> bool {
         self.pods.get(node).is_some_and(BTreeSet::is_empty)
     }
 
-    /// No member is known to follow this run any more: it goes on under another epoch, or was
-    /// paused for so long that another run may have been followed.
+    /// Discards all promises. Call this when the epoch changes, or after a pause long enough for
+    /// the members to have followed another leader.
     pub fn restart(&mut self, now: Instant) {
         self.responders = Responders::default();
         self.began = now;
     }
 
-    /// It is decided what is believed.
+    /// Marks the phase as decided.
     pub fn close(&mut self) {
         self.is_closed = true;
     }
 
-    /// Values need more than was heard: whether members are missing that have time left to tell.
+    /// Extends the deadline, and returns whether any missing member still has time to reply.
     pub fn wait_longer(&mut self, now: Instant) -> bool {
         let longest = self.timeouts.longest_deadline;
         if self.timeouts.deadline >= longest || fail_point("members_that_values_need") {
@@ -198,7 +196,7 @@ impl Prepare {
         self.view().is_some_and(is_missing) && now < self.began + longest
     }
 
-    /// How many members of a view were not heard, and may still be.
+    /// Returns how many of `members` have not replied but still may.
     fn missing(&self, members: &[ViewMember], now: Instant) -> usize {
         members.iter().filter(|it| self.is_missing(it, now)).count()
     }
@@ -207,22 +205,22 @@ impl Prepare {
         !self.responders.contains(member.instance) && !self.is_replaced(member, now)
     }
 
-    /// Whether it is decided what is believed.
+    /// Returns whether the phase is decided.
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// The latest view that was reported, of those that may have been committed.
+    /// Returns the latest reported view that may have been committed.
     pub fn view(&self) -> Option<MembershipView> {
         self.responders.view()
     }
 
-    /// All instances that were heard.
+    /// Returns all instances that have replied.
     pub fn instances(&self) -> impl Iterator<Item = InstanceId> {
         self.responders.instances()
     }
 
-    /// What is to be done now.
+    /// Returns the next action.
     pub fn status(&self, now: Instant) -> PrepareStatus {
         let status = self.status_alone(now);
         let needs_incompatible = self.needs_incompatible();
@@ -239,32 +237,32 @@ impl Prepare {
         }
     }
 
-    /// Whether something would be lost by doing without the nodes that cannot tell what they hold.
+    /// Returns whether proceeding without the incompatible nodes could lose data.
     fn needs_incompatible(&self) -> bool {
         let Some(view) = self.view() else {
             return !self.incompatible.is_empty();
         };
-        let is_mute = |it: &&ViewMember| {
+        let is_incompatible = |it: &&ViewMember| {
             !self.responders.contains(it.instance) && self.incompatible.contains(&it.node)
         };
-        view.members.iter().filter(is_mute).count() > view.parity
+        view.members.iter().filter(is_incompatible).count() > view.parity
     }
 
-    /// The same, if no other run leads.
+    /// Returns the next action, ignoring other leaders and incompatible nodes.
     fn status_alone(&self, now: Instant) -> PrepareStatus {
         let end = self.began + self.timeouts.deadline;
         let Some(view) = self.view() else {
-            // Without members nothing is learnt, however long it takes.
+            // No instance has reported a view: decide whether the pool is really empty.
             let heard = self.responders.names().len();
             let expected = self.names_expected();
-            // All members may have been replaced within the lease of a run that is still there,
-            // and may be there themselves, with all that they hold.
+            // All members may have been replaced during the lease of a leader that is still
+            // running, and may themselves still be running with all their data.
             let lease_ends = self.began + self.timeouts.lease.unwrap_or_default();
-            let all_told = self
+            let stragglers_end = self
                 .last_straggler()
                 .map_or(lease_ends, |last| last.min(end));
-            let settled = lease_ends.max(all_told);
-            // Where none was there to be heard, the others may be as late as the first.
+            let settled = lease_ends.max(stragglers_end);
+            // Count from the first reply, since the other nodes may start just as slowly.
             let first = self.responders.all().map(|it| it.heard).min();
             let timeout = if !self.timeouts.has_members {
                 self.timeouts.deadline
@@ -287,38 +285,38 @@ impl Prepare {
         };
         let (voters, old_voters) = (voters(&view.members), voters(&view.old_members));
         let knows_latest = self.responders.count(&voters) >= read_quorum(voters.len(), view.parity);
-        let is_alone = [&voters, &old_voters].iter().all(|members| {
+        let is_fenced = [&voters, &old_voters].iter().all(|members| {
             let succeeded = members.iter().filter(|it| self.is_replaced(it, now));
             self.responders.count(members) + succeeded.count() >= fence(members.len())
         });
         let missing = self.missing(&view.members, now);
         let dead = self.began + self.timeouts.dead_after;
         let is_complete = missing == 0;
-        // Members that are known to be gone have nothing to tell, however long it takes.
-        let given_up = if is_complete { end } else { dead };
+        // Members known to have exited will never reply, so do not wait for `dead_after`.
+        let give_up_at = if is_complete { end } else { dead };
         let end = if missing <= view.parity {
             end
         } else if self.missing(&voters, now) <= view.parity {
-            // What is near does not wait until a far class is taken for dead.
+            // Do not keep nearby nodes waiting until a remote class is presumed dead.
             self.began + self.timeouts.longest_deadline
         } else {
             dead
         };
         let leases_end = self.responders.leases_end(&view).unwrap_or(now);
 
-        match (knows_latest && is_alone, is_complete || now >= end) {
+        match (knows_latest && is_fenced, is_complete || now >= end) {
             (true, true) if now >= leases_end => PrepareStatus::Ready,
             (true, true) => PrepareStatus::Leased(leases_end),
-            (false, _) if now >= given_up => PrepareStatus::NoQuorum,
+            (false, _) if now >= give_up_at => PrepareStatus::NoQuorum,
             _ => {
-                let ends = [end, given_up].into_iter().filter(|at| *at > now);
+                let ends = [end, give_up_at].into_iter().filter(|at| *at > now);
                 let next = ends.fold(self.next_look(now), Instant::min);
                 PrepareStatus::Wait(next)
             }
         }
     }
 
-    /// How far it is: members heard, of how many.
+    /// Returns the number of members that have replied, and the number expected.
     pub fn progress(&self) -> (usize, usize) {
         match self.view() {
             Some(view) => (self.responders.count(&view.members), view.members.len()),
@@ -339,7 +337,7 @@ impl Prepare {
         missing.map(|it| it.node).collect()
     }
 
-    /// How many names there are of which an instance may be heard.
+    /// Returns the number of nodes that may have a running instance.
     fn names_expected(&self) -> usize {
         let heard = self.responders.names();
         let absent = self.pods.iter();
@@ -347,8 +345,8 @@ impl Prepare {
         self.names.saturating_sub(absent.count())
     }
 
-    /// Whether a member is known to be gone: it has no pod any more, or another instance of its
-    /// name has been there for a while, and it has not.
+    /// Returns whether a member is known to have exited: it has no pod, or another instance of its
+    /// node replied at least a grace period ago and it has not.
     fn is_replaced(&self, member: &ViewMember, now: Instant) -> bool {
         let straggler_grace = self.timeouts.straggler_grace;
         let successors = || self.responders.successors(member);
@@ -357,7 +355,8 @@ impl Prepare {
         !self.responders.contains(member.instance) && is_gone()
     }
 
-    /// Whether each pod of a name was heard.
+    /// Returns whether every pod of `node` has replied.
+    // RENAME are_pods_heard all_pods_replied
     fn are_pods_heard(&self, node: &str) -> bool {
         let was_heard = |pod: &String| {
             let mut responders = self.responders.all();
@@ -367,13 +366,14 @@ impl Prepare {
         pods.is_some_and(|pods| pods.iter().all(was_heard))
     }
 
-    /// When the grace of a straggler ends next.
+    /// Returns when the next straggler's grace period ends.
+    // RENAME next_look next_check
     fn next_look(&self, now: Instant) -> Instant {
         let next = self.straggler_deadlines().filter(|&at| at > now).min();
         next.unwrap_or(now + self.timeouts.straggler_grace)
     }
 
-    /// When all who may have been replaced have had their time.
+    /// Returns when the last straggler's grace period ends.
     fn last_straggler(&self) -> Option<Instant> {
         self.straggler_deadlines().max()
     }

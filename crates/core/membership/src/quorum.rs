@@ -1,12 +1,12 @@
-//! How many members it takes: to store a view, to know it, to fence an earlier run.
+//! Quorum sizes for storing a view, reading it, and fencing a previous leader.
 
-/// How many of `members` have to store a view before it is committed: a majority, and more
-/// than `parity`, so that the loss of as many cannot make it unknown.
+/// Returns how many of `members` must store a view to commit it: a majority, and more than `parity`
+/// so that the view survives that many losses.
 pub fn write_quorum(members: usize, parity: usize) -> usize {
     majority(members).max((parity + 1).min(members))
 }
 
-/// How many of `members` have to be heard so that one of every [`write_quorum`] is among them.
+/// Returns how many of `members` must reply to overlap with every [`write_quorum`].
 pub fn read_quorum(members: usize, parity: usize) -> usize {
     match members {
         0 => 0,
@@ -14,7 +14,7 @@ pub fn read_quorum(members: usize, parity: usize) -> usize {
     }
 }
 
-/// How many of `members` must not follow an earlier run so that it cannot hold a lease.
+/// Returns how many of `members` must reject a previous leader to deny it a lease.
 pub fn fence(members: usize) -> usize {
     match members {
         0 => 0,
@@ -22,7 +22,7 @@ pub fn fence(members: usize) -> usize {
     }
 }
 
-/// More than half; none of none.
+/// Returns the smallest majority of `members`, or 0 if there are none.
 pub fn majority(members: usize) -> usize {
     match members {
         0 => 0,
@@ -35,12 +35,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quorums_meet_each_other_and_outnumber_the_losses_that_are_borne() {
+    fn quorums_overlap_and_exceed_parity() {
         for parity in 0..5 {
             for members in 1..40 {
                 let (write, read) = (write_quorum(members, parity), read_quorum(members, parity));
                 assert!(write <= members && read <= members);
-                assert!(write + read > members, "a reader meets every writer");
+                assert!(write + read > members, "quorums should overlap");
                 assert!(write > parity.min(members - 1));
                 assert!(members - fence(members) < majority(members));
             }

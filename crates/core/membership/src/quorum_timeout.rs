@@ -1,36 +1,38 @@
-//! The time-out of a quorum call: how long members that were asked the same are waited for.
+//! Decides how long to wait for members that were all sent the same request.
 //!
-//! Under load all of them take long. One that alone keeps the others waiting is
-//! another matter: as many as the code can spare are given up a while after the
-//! last answer. More than that are waited for much longer.
+//! Under load all members are slow, which differs from one member holding up the rest. If the code
+//! tolerates the loss of the stragglers, they time out shortly after the last reply. If there are
+//! more of them, the timeout is much longer.
 
 use std::time::{Duration, Instant};
 
-/// How long those that can be spared may be silent after the last answer of the others.
+/// How long to wait after the last reply for members whose loss is tolerable.
 pub const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time that ran out so long before the caller looked was not the members': the caller was paused,
-/// and their answers may be there unread, or that they have turned to another run.
+/// A timeout noticed later than this means that the caller was paused. The members are not at
+/// fault: their replies, or their reports of another leader, may be waiting unread.
 const PAUSED: Duration = Duration::from_millis(100);
 
-/// How often a wait may begin anew: a caller that is always paused waits long, but not for ever.
+/// The maximum number of restarts, so that a caller that keeps being paused still times out.
+// RENAME MOST_RESTARTS MAX_RESTARTS
 const MOST_RESTARTS: u8 = 5;
 
-/// How long all of it may take.
+/// The timeout of the whole call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A wait for answers.
+/// The timeout of one quorum call.
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumTimeout {
     began: Instant,
-    /// When the last answer came.
+    /// The time of the last reply.
+    // RENAME heard last_reply
     heard: Instant,
-    /// How often it has begun anew.
+    /// The number of restarts so far.
     restarts: u8,
 }
 
 impl QuorumTimeout {
-    /// They were asked just now.
+    /// Starts the timeout for requests sent at `now`.
     pub fn new(now: Instant) -> Self {
         Self {
             began: now,
@@ -39,27 +41,29 @@ impl QuorumTimeout {
         }
     }
 
-    /// One has answered.
+    /// Records a reply.
+    // RENAME heard record_reply
     pub fn heard(&mut self, now: Instant) {
         self.heard = now;
     }
 
-    /// Whether the time is over, now that it seems to be; if not, it begins anew.
+    /// Returns whether the timeout due at `end` counts. If the caller was paused, it restarts.
     pub fn is_over(&mut self, now: Instant, end: Instant) -> bool {
-        let begins_anew = now > end + PAUSED && self.restarts < MOST_RESTARTS;
-        if begins_anew {
+        let should_restart = now > end + PAUSED && self.restarts < MOST_RESTARTS;
+        if should_restart {
             *self = Self {
                 restarts: self.restarts + 1,
                 ..Self::new(now)
             };
         }
-        !begins_anew
+        !should_restart
     }
 
-    /// Until when to wait for `silent` of them, if `spare` can be done without.
-    pub fn ends(&self, silent: usize, spare: usize) -> Instant {
+    /// Returns the deadline for `pending` members, if the loss of `spare` members is tolerable.
+    // RENAME ends deadline
+    pub fn ends(&self, pending: usize, spare: usize) -> Instant {
         let end = self.began + CALL_TIMEOUT;
-        if silent <= spare {
+        if pending <= spare {
             end.min(self.heard + STRAGGLER_TIMEOUT)
         } else {
             end
@@ -72,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_can_be_spared_are_waited_for_a_while_after_the_last_answer() {
+    fn stragglers_time_out_after_last_reply() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
         assert_eq!(timeout.ends(2, 2), start + STRAGGLER_TIMEOUT);
@@ -81,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_was_held_up_waits_anew() {
+    fn timeout_restarts_after_pause() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
         let end = timeout.ends(1, 2);
@@ -92,22 +96,22 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_is_always_held_up_does_not_wait_for_ever() {
+    fn restarts_are_limited() {
         let mut now = Instant::now();
         let mut timeout = QuorumTimeout::new(now);
-        let begins_anew = |_: &usize| {
+        let should_restart = |_: &usize| {
             let end = timeout.ends(1, 2);
             now = end + STRAGGLER_TIMEOUT;
             !timeout.is_over(now, end)
         };
         assert_eq!(
-            (0..100).take_while(begins_anew).count(),
+            (0..100).take_while(should_restart).count(),
             usize::from(MOST_RESTARTS)
         );
     }
 
     #[test]
-    fn the_proxy_waits_longer_for_more_members_but_never_for_ever() {
+    fn members_beyond_spare_get_the_call_timeout() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
         assert_eq!(timeout.ends(3, 2), start + CALL_TIMEOUT);

@@ -1,14 +1,14 @@
-//! Readmission: members that were removed or may have missed changes, and how they come back.
+//! Tracks members that were removed or may have missed changes, until they rejoin.
 //!
 //! ```text
-//!   counts ── removed ───▶ out ── answers again ──▶ returning ── fits the metadata ──▶ counts
-//!     │                                              ▲     │ does not answer
-//!     └──────────── linked anew ─────────────────────┤     ▼
-//!                                                    └──── unfit: until it answers again
+//!   member ── removed ───▶ out ── replies again ──▶ returning ── reconciled ──▶ member
+//!     │                                              ▲     │ does not reply
+//!     └──────────── reconnected ─────────────────────┤     ▼
+//!                                                    └──── unfit: until it replies again
 //! ```
 //!
-//! Who returns has to hear of every change meanwhile. Values must stay recoverable
-//! without all who are out, for they may never come back: no more than the parity of a class are.
+//! A returning member must receive every change. Removed members may never return, so values must
+//! stay recoverable without them: at most `parity` members of each class may be out.
 
 use std::collections::BTreeSet;
 
@@ -18,33 +18,33 @@ use infinicache_wire::NodeClass;
 #[derive(Clone, Debug)]
 pub struct Readmission<M> {
     parity: usize,
-    /// Members that were removed, and are neither back nor gone for good.
+    /// Members that were removed, and have neither rejoined nor been lost.
     out: BTreeSet<M>,
     /// Members that are being reconciled.
     returning: BTreeSet<M>,
-    /// Members that were linked anew meanwhile, and may have missed something since.
+    /// Members that reconnected during reconciliation, and may have missed further changes.
     relinked: BTreeSet<M>,
-    /// Members that did not answer while they were reconciled.
+    /// Members that did not reply during reconciliation.
     unfit: BTreeSet<M>,
 }
 
-/// More members would be out than values can do without.
+/// An error for a removal that would exceed the parity, with the number of members out after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyRemoved(pub usize);
 
 /// The result of reconciling a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadmissionOutcome {
-    /// It may join.
+    /// The member may join.
     Joins,
-    /// It is out, until it answers or is linked anew.
+    /// The member stays out until it replies or reconnects.
     StaysOut,
-    /// It was linked anew meanwhile: what was found before says nothing of what it holds now.
+    /// The member reconnected meanwhile, so the result is stale. Reconcile it again.
     Again,
 }
 
 impl<M: Copy + Ord> Readmission<M> {
-    /// Every member matches; values can do without `parity` of them.
+    /// Creates the state in which all members are up to date. Values tolerate `parity` losses.
     pub fn new(parity: usize) -> Self {
         Self {
             parity,
@@ -55,11 +55,11 @@ impl<M: Copy + Ord> Readmission<M> {
         }
     }
 
-    /// Members are to be removed, because they do not answer.
+    /// Marks unresponsive members as removed.
     ///
     /// # Errors
     ///
-    /// [`TooManyRemoved`], if they cannot be done without; then nothing has changed.
+    /// [`TooManyRemoved`] if that would exceed the parity of a class. Nothing is changed then.
     pub fn remove(
         &mut self,
         members: &[M],
@@ -82,7 +82,8 @@ impl<M: Copy + Ord> Readmission<M> {
         Ok(())
     }
 
-    /// A member is linked anew; whether it is to be reconciled now.
+    /// Records that a member reconnected. Returns whether to start reconciling it.
+    // RENAME returned reconnected
     pub fn returned(&mut self, member: M) -> bool {
         let is_due = self.returning.insert(member);
         if !is_due {
@@ -91,8 +92,9 @@ impl<M: Copy + Ord> Readmission<M> {
         is_due
     }
 
-    /// A member answers, that `may_join` if it is not one at present; whether it is to be
-    /// reconciled now.
+    /// Records a reply from a member, and returns whether to start reconciling it. `may_join` is
+    /// true if it is currently outside the view and eligible to join.
+    // RENAME answered record_reply
     pub fn answered(&mut self, member: M, may_join: bool) -> bool {
         let is_due = may_join || self.unfit.contains(&member);
         let returns = is_due && self.returning.insert(member);
@@ -102,12 +104,13 @@ impl<M: Copy + Ord> Readmission<M> {
         returns
     }
 
-    /// A member was reconciled, or could not be.
+    /// Records the end of a reconciliation, which succeeded if `fits` is true.
+    // RENAME concluded reconciled
     pub fn concluded(&mut self, member: M, fits: bool) -> ReadmissionOutcome {
         if self.relinked.remove(&member) {
             return ReadmissionOutcome::Again;
         }
-        // Unless it was removed meanwhile.
+        // False if the member was removed during reconciliation.
         let may_join = self.returning.remove(&member);
         if !fits {
             self.unfit.insert(member);
@@ -120,7 +123,8 @@ impl<M: Copy + Ord> Readmission<M> {
         }
     }
 
-    /// A member is gone for good.
+    /// Discards the state of a member that is permanently lost.
+    // RENAME gone forget
     pub fn gone(&mut self, member: M) {
         self.out.remove(&member);
         self.returning.remove(&member);
@@ -128,12 +132,12 @@ impl<M: Copy + Ord> Readmission<M> {
         self.unfit.remove(&member);
     }
 
-    /// Whether a member has to hear of every change, though it may not count yet.
+    /// Returns whether `member` is being reconciled, and so must receive every change.
     pub fn is_returning(&self, member: M) -> bool {
         self.returning.contains(&member)
     }
 
-    /// Whether a member was removed, and is neither back nor gone.
+    /// Returns whether `member` was removed, and has neither rejoined nor been lost.
     pub fn is_out(&self, member: M) -> bool {
         self.out.contains(&member)
     }
@@ -144,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_are_out_at_once_than_values_can_do_without() {
+    fn removals_are_limited_to_parity() {
         let mut readmission = Readmission::new(2);
         assert_eq!(readmission.remove(&[1], |_| NodeClass::Memory), Ok(()));
         assert_eq!(
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_out_comes_back_when_it_answers_and_fits() {
+    fn removed_member_rejoins_after_reconciliation() {
         let mut readmission = Readmission::new(1);
         readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
         assert!(readmission.answered(1, true));
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_removed_while_it_returns_does_not_join() {
+    fn member_removed_during_reconciliation_stays_out() {
         let mut readmission = Readmission::new(1);
         assert!(readmission.returned(1));
         readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
@@ -177,20 +181,20 @@ mod tests {
     }
 
     #[test]
-    fn who_could_not_be_made_to_fit_is_tried_again_when_it_answers() {
+    fn failed_reconciliation_is_retried_on_reply() {
         let mut readmission = Readmission::new(1);
         assert!(readmission.returned(1));
         assert_eq!(
             readmission.concluded(1, false),
             ReadmissionOutcome::StaysOut
         );
-        assert!(readmission.answered(1, false), "a member all along");
+        assert!(readmission.answered(1, false), "it was never removed");
         assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::Joins);
         assert!(!readmission.answered(1, false));
     }
 
     #[test]
-    fn what_was_found_over_an_earlier_link_says_nothing_of_a_member() {
+    fn reconnect_invalidates_reconciliation() {
         for fits in [true, false] {
             let mut readmission = Readmission::new(1);
             assert!(readmission.returned(1));
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_out_count_for_their_own_class() {
+    fn removal_limit_is_per_class() {
         let class = |member| {
             if member < 10 {
                 NodeClass::Memory

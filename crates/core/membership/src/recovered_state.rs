@@ -1,10 +1,9 @@
-//! The recovered state: which objects there are, from what the members of the latest view hold.
+//! Determines which objects exist from the inventories of the members of the latest view.
 //!
-//! An overwrite or a delete is acknowledged only when fewer than k chunks of the
-//! old value are left on members, or each has one of the new value beside it. So
-//! the highest version of a key of which k distinct chunks are found was neither
-//! overwritten nor deleted, whatever was not heard. One of which fewer are found
-//! is lost, or was on its way in or out.
+//! An overwrite or delete is acknowledged only when fewer than k chunks of the old value remain on
+//! members, or when each of those members also holds a chunk of the new value. The highest version
+//! of a key with k distinct chunks was therefore neither overwritten nor deleted, whichever members
+//! failed to reply. A version with fewer chunks is lost, or was being written or deleted.
 
 use std::{collections::BTreeSet, hash::BuildHasher, iter::Peekable};
 
@@ -18,51 +17,51 @@ use infinicache_wire::{
 
 use crate::label::{self, Kind, Label, LabelError};
 
-/// An object that was found.
+/// An object found in the inventories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredObject<M> {
-    /// What it is.
+    /// The kind of object.
     pub kind: Kind,
-    /// Whose value it is.
+    /// The object's key.
     pub key: Box<[u8]>,
-    /// The write that its chunks are of.
+    /// The write that created the chunks.
     pub write: WriteId,
-    /// Which value of the key it is.
+    /// The value's version.
     pub version: Version,
-    /// How it is cut into chunks.
+    /// The value's layout in chunks.
     pub geometry: Geometry,
-    /// Milliseconds since 1970.
+    /// The expiry time in Unix milliseconds.
     pub expires_at: Option<u64>,
-    /// How often its expiry was changed.
+    /// The number of times that the expiry was changed.
     pub expiry_sequence: u32,
-    /// Who holds which chunk.
+    /// The holder of each chunk.
     pub holders: Vec<Option<M>>,
 }
 
-/// What is to become of all that was found.
+/// The result of recovery: what to keep and what to delete.
 #[derive(Debug)]
 pub struct RecoveredState<M> {
-    /// The values of keys.
+    /// The current value of each key.
     pub recovered: Vec<RecoveredObject<M>>,
-    /// What was found of other values: it has to be deleted before a client may learn that it is.
+    /// All other objects. They must be deleted before a client may observe their absence.
     pub obsolete: Vec<RecoveredObject<M>>,
-    /// The chunks of those that only a later version hides, each key's oldest first: they go before it does.
+    /// Chunks hidden only by a newer version, oldest first per key. Delete them before it.
     pub superseded: Vec<(M, ChunkId)>,
-    /// Chunks that are there twice, or make no sense.
+    /// Duplicate or invalid chunks.
     pub orphans: Vec<(M, ChunkId)>,
-    /// Keys of which chunks were found, but of no value enough.
+    /// The number of keys that have chunks, but too few of any one version.
     pub lost: usize,
-    /// The format of labels that only a later version reads, if there were any: nothing is to be
-    /// decided without them, and none of them to be freed.
+    /// The highest label format found that requires a newer release. If set, recovery must not
+    /// proceed, and those chunks must not be freed.
     pub newer_labels: Option<u8>,
 }
 
-/// What the members have told so far: of each the pages of its inventory.
+/// The inventory pages received so far, per member.
 #[derive(Debug)]
 pub struct ChunkInventories<M>(Vec<(M, Vec<Vec<InventoryEntry>>)>);
 
 impl<M: Copy> RecoveredObject<M> {
-    /// Who holds which chunk, of those that were found.
+    /// Returns the index and holder of each chunk that was found.
     pub fn held_by(&self) -> impl Iterator<Item = (u8, M)> {
         (0u8..)
             .zip(&self.holders)
@@ -77,18 +76,19 @@ impl<M> Default for ChunkInventories<M> {
 }
 
 impl<M: Copy> ChunkInventories<M> {
-    /// A member holds these complete chunks, which it has told in the order of their writes.
+    /// Adds a member's inventory of complete chunks, which must be sorted by write ID.
+    // RENAME found add
     pub fn found(&mut self, member: M, pages: Vec<Vec<InventoryEntry>>) {
         self.0.push((member, pages));
     }
 
-    /// Decides, as of a time in milliseconds since 1970.
+    /// Computes the recovered state as of `now_ms`, in Unix milliseconds.
     pub fn decide(self, now_ms: u64) -> RecoveredState<M> {
         let flat = |(member, pages): (M, Vec<Vec<_>>)| {
             let entries = pages.into_iter().flatten();
             (member, entries.peekable())
         };
-        let mut told: Vec<_> = self.0.into_iter().map(flat).collect();
+        let mut inventories: Vec<_> = self.0.into_iter().map(flat).collect();
         let mut state = RecoveredState {
             recovered: Vec::new(),
             obsolete: Vec::new(),
@@ -98,11 +98,11 @@ impl<M: Copy> ChunkInventories<M> {
             newer_labels: None,
         };
         let (mut found, mut chunks) = (Vec::new(), Vec::new());
-        // Pages are given back on the way: there may be more of them than memory to spare.
+        // Merge by write ID and free pages as they are consumed, to limit peak memory.
         let head = |all: &mut Peekable<_>| all.peek().map(|it: &InventoryEntry| it.chunk.write);
-        let mut heads: Vec<_> = told.iter_mut().map(|(_, all)| head(all)).collect();
+        let mut heads: Vec<_> = inventories.iter_mut().map(|(_, all)| head(all)).collect();
         while let Some(&write) = heads.iter().flatten().min() {
-            for (next, (member, all)) in heads.iter_mut().zip(&mut told) {
+            for (next, (member, all)) in heads.iter_mut().zip(&mut inventories) {
                 while *next == Some(write) {
                     chunks.extend(all.next().map(|entry| (*member, entry)));
                     *next = head(all);
@@ -120,7 +120,7 @@ impl<M: Copy> ChunkInventories<M> {
 }
 
 impl<M: Copy> RecoveredState<M> {
-    /// Returns the keys whose value may have been lost with `absent` members that were not heard.
+    /// Returns the keys whose value may have been lost with `absent` members that did not reply.
     ///
     /// Unfinished writes and deletes leave too few chunks as well, so a key is returned only if the
     /// absent members could have made its value readable. The caller has to drop the keys that turn
@@ -142,13 +142,14 @@ impl<M: Copy> RecoveredState<M> {
         obsolete.filter(|it| it.has_expired(now_ms)).count()
     }
 
-    /// The object of a write, from all chunks of it.
+    /// Assembles an object from all chunks of one write.
+    // RENAME join assemble
     fn join(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
         let mut object: Option<RecoveredObject<M>> = None;
         let mut last = Expiry::default();
         let mut decoded: Option<(&Bytes, _)> = None;
         for (member, entry) in chunks {
-            // Chunks of a write have the same label, as a rule.
+            // The chunks of a write usually have the same label, so decode it only when it changes.
             decoded.take_if(|(bytes, _)| *bytes != &entry.label);
             let decode = || (&entry.label, label::decode(entry.label.clone()));
             let label = match &decoded.get_or_insert_with(decode).1 {
@@ -166,13 +167,13 @@ impl<M: Copy> RecoveredState<M> {
                 last = label.expiry;
                 RecoveredObject::empty(label, entry.chunk.write)
             });
-            let is_its = label.key == *object.key && label.geometry == object.geometry;
-            if is_its {
-                // A commit that was tried again has another version on those that it reached late.
+            let is_same_object = label.key == *object.key && label.geometry == object.geometry;
+            if is_same_object {
+                // A retried commit gives a higher version to the members that it reached late.
                 object.version = object.version.max(label.version);
                 last = later(later(last, label.expiry), entry.expiry);
             }
-            if !is_its || !object.hold(entry.chunk.index, *member) {
+            if !is_same_object || !object.hold(entry.chunk.index, *member) {
                 self.orphans.push((*member, entry.chunk));
             }
         }
@@ -182,10 +183,10 @@ impl<M: Copy> RecoveredState<M> {
         Some(object)
     }
 
-    /// Which objects are the values of their keys.
+    /// Returns, for each object, whether it is the current value of its key.
     fn choose(&mut self, found: &[RecoveredObject<M>], now_ms: u64) -> Vec<bool> {
         let mut is_value = vec![false; found.len()];
-        // By hash, as that looks at no key. A table of a million would miss the processor's cache for each.
+        // Sorting by hash avoids reading the keys. A large table would miss the CPU cache per key.
         let hasher = HashState::default();
         let mut by_key: Vec<_> = found
             .iter()
@@ -193,15 +194,20 @@ impl<M: Copy> RecoveredState<M> {
             .map(|(at, it)| ((hasher.hash_one(&it.key), &it.key), at))
             .collect();
         by_key.sort_unstable();
-        // A value that was migrating may be there twice.
+        // A value that was being migrated may exist twice.
         let spare = |it: &RecoveredObject<M>| it.held_by().count() - it.geometry.code().data();
-        // A head and the value that was merged from its parts have the same version. The parts may be gone.
+        // A head and the value merged from its parts share a version, but the parts may be deleted.
         let is_value_itself = |it: &RecoveredObject<M>| it.kind == Kind::Value;
         let rank = |it: &RecoveredObject<M>| (it.version, is_value_itself(it), spare(it), it.write);
-        let is_whole: Vec<bool> = found.iter().map(RecoveredObject::is_whole).collect();
+        let is_readable: Vec<bool> = found.iter().map(RecoveredObject::is_whole).collect();
         let mut versions = Vec::new();
         for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
-            versions.extend(of_key.iter().map(|(_, at)| *at).filter(|at| is_whole[*at]));
+            versions.extend(
+                of_key
+                    .iter()
+                    .map(|(_, at)| *at)
+                    .filter(|at| is_readable[*at]),
+            );
             versions.sort_by_key(|at| rank(&found[*at]));
             if versions.len() > 1 && fail_point("highest_version") {
                 versions.reverse();
@@ -227,7 +233,7 @@ impl<M: Copy> RecoveredState<M> {
 }
 
 impl<M: Copy> RecoveredObject<M> {
-    /// One of which no member holds anything yet.
+    /// Creates an object with no holders.
     fn empty(label: &Label, write: WriteId) -> Self {
         Self {
             kind: label.kind,
@@ -241,7 +247,7 @@ impl<M: Copy> RecoveredObject<M> {
         }
     }
 
-    /// Enters who holds a chunk, unless another does.
+    /// Records `member` as the holder of a chunk. Returns false if the chunk already has one.
     fn hold(&mut self, index: u8, member: M) -> bool {
         let mut index = usize::from(index);
         if fail_point("distinct_indexes") {
@@ -259,18 +265,19 @@ impl<M: Copy> RecoveredObject<M> {
         self.expires_at.is_some_and(|at| at <= now_ms)
     }
 
+    // RENAME is_whole is_readable
     fn is_whole(&self) -> bool {
         self.holders.iter().flatten().count() >= self.geometry.code().data()
     }
 }
 
-/// Whether there can be such a chunk of what a label tells.
+/// Returns whether the chunk's index and unit count are consistent with `label`.
 fn is_chunk_of(label: &Label, entry: &InventoryEntry) -> bool {
     let index = usize::from(entry.chunk.index);
     index < label.geometry.code().width() && label.geometry.chunk_units(index) == entry.units
 }
 
-/// The one that was set last. Of two that are as late, both are the same.
+/// Returns the more recently set expiry. Equal sequence numbers imply equal expiries.
 fn later(one: Expiry, other: Expiry) -> Expiry {
     let is_later = if fail_point("expiry_sequence") {
         other.sequence < one.sequence
@@ -288,7 +295,7 @@ mod tests {
 
     const NOW: u64 = 1_000;
 
-    /// A value of 2+2 in four units.
+    /// Returns the geometry of a 2+2 value with four units.
     fn geometry() -> Geometry {
         Geometry::new(100_000, Code::new(2, 2).unwrap())
     }
@@ -321,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_there_if_k_of_its_chunks_are() {
+    fn value_with_k_chunks_is_recovered() {
         let state = decide([(7, entry("key", 1, 0)), (9, entry("key", 1, 3))]);
         let [recovered] = &state.recovered[..] else {
             panic!("{state:?}");
@@ -332,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn remains_are_a_loss_only_if_absent_members_explain_them() {
+    fn partial_value_is_endangered_only_by_absent_members() {
         let mut expired = entry("expired", 2, 0);
         expired.expiry = Expiry {
             at_ms: NOW,
@@ -346,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn with_fewer_it_is_lost_and_what_was_found_has_to_go() {
+    fn value_with_fewer_than_k_chunks_is_lost() {
         let state = decide([(7, entry("key", 1, 0))]);
         assert!(state.recovered.is_empty());
         let other: Vec<_> = state.obsolete[0].held_by().collect();
@@ -355,14 +362,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_chunk_twice_is_one() {
+    fn duplicate_chunk_counts_once() {
         let state = decide([(7, entry("key", 1, 0)), (8, entry("key", 1, 0))]);
         assert!(state.recovered.is_empty());
         assert_eq!(state.orphans, [(8, entry("key", 1, 0).chunk)]);
     }
 
     #[test]
-    fn the_highest_version_that_is_whole_wins() {
+    fn highest_readable_version_wins() {
         let old = (0..4).map(|index| (u32::from(index), entry("key", 1, index)));
         let new = (0..2).map(|index| (u32::from(index) + 4, entry("key", 2, index)));
         let partial = [(9, entry("key", 3, 0))];
@@ -377,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_of_expiry_counts_whichever_member_has_it() {
+    fn latest_expiry_on_any_member_wins() {
         let changed = |sequence, at_ms| InventoryEntry {
             expiry: Expiry { sequence, at_ms },
             ..entry("key", 1, 1)
@@ -393,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_was_rebuilt_after_the_last_change_of_expiry_knows_it() {
+    fn expiry_in_label_of_rebuilt_chunk_is_used() {
         let expiry = Expiry {
             sequence: 2,
             at_ms: NOW + 7,
@@ -413,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_make_no_sense_are_left_over() {
+    fn invalid_chunks_are_orphans() {
         let odd = [
             InventoryEntry {
                 units: 77,
@@ -437,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_whose_labels_a_later_version_wrote_are_neither_understood_nor_left_over() {
+    fn chunks_with_newer_labels_are_not_orphans() {
         let newer = InventoryEntry {
             label: Bytes::from_static(&[7, 1, 2]),
             ..entry("key", 1, 1)
@@ -449,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_was_tried_again_is_one_value() {
+    fn retried_commit_yields_one_value() {
         let again = InventoryEntry {
             label: entry("key", 5, 1).label,
             ..entry("key", 1, 1)
@@ -459,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_a_later_one_hides_go_first_though_it_has_expired() {
+    fn expired_version_still_supersedes_older_ones() {
         let expiry = Expiry {
             sequence: 1,
             at_ms: NOW,

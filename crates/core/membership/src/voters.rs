@@ -1,16 +1,16 @@
-//! Voters and learners: which members quorums are made of.
+//! Divides members into voters, which form quorums, and learners.
 //!
-//! A class of nodes that is far away may fall silent as a whole, and must not take the leader's lease
-//! with it. So members in memory vote. The others are learners, but for as many as it takes for a
-//! majority to outlive the loss of `parity` voters. The `parity + 1` holders of any value in memory are
-//! a quorum by themselves then.
+//! A remote class of nodes may become unreachable all together, which must not cost the leader its
+//! lease. Memory members therefore vote. Other members are learners, except for as many as are
+//! needed for a majority to survive the loss of `parity` voters. The `parity + 1` holders of any
+//! value in memory then form a quorum on their own.
 
 use std::collections::BTreeSet;
 
 use infinicache_host::fail_point;
 use infinicache_wire::NodeClass;
 
-/// The voters among members of these classes.
+/// Returns the voters among `members`, each given with its class.
 pub(crate) fn choose<M: Ord>(
     members: impl Iterator<Item = (NodeClass, M)>,
     parity: usize,
@@ -31,7 +31,7 @@ mod tests {
     use crate::quorum::write_quorum;
 
     #[test]
-    fn voters_outlive_the_parity_and_need_no_far_class_while_memory_holds_a_value() {
+    fn quorum_survives_parity_and_loss_of_remote_class() {
         for parity in 0..4 {
             for near in 0..12 {
                 let class = |member| {

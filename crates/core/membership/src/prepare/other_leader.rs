@@ -1,37 +1,38 @@
-//! Another run that leads, as nodes say that refuse this one.
+//! Tracks reports of another leader from nodes that reject this one.
 
 use std::time::{Duration, Instant};
 
-/// Whether it was heard of, and for how long.
+/// The period during which nodes have reported another leader.
 #[derive(Debug)]
 pub(super) struct OtherLeader {
-    /// For how long nodes may say so, though it has ended.
+    /// How long nodes may keep reporting a leader after it has exited.
     lease: Duration,
-    /// When this run was refused first and last because another leads.
+    /// The times of the first and the last report.
+    // RENAME heard reports
     heard: Option<(Instant, Instant)>,
 }
 
 impl OtherLeader {
-    /// None was heard of; nodes grant it leases of this length.
+    /// Creates a tracker without reports. `lease` is the duration of the other leader's leases.
     pub(super) fn new(lease: Duration) -> Self {
         Self { lease, heard: None }
     }
 
+    // RENAME heard_of record_report
     pub(super) fn heard_of(&mut self, now: Instant) {
         let (first, last) = self.heard.unwrap_or((now, now));
-        // What was said long ago was of a run that has ended since.
+        // Start over after a long gap: the old reports were about a leader that has since exited.
         let first = if self.is_seen(now) { first } else { now };
         self.heard = Some((first, now.max(last)));
     }
 
-    /// Whether it was heard of lately.
+    /// Returns whether another leader was reported recently.
     pub(super) fn is_seen(&self, now: Instant) -> bool {
         let lately = 3 * self.lease;
         self.heard.is_some_and(|(_, last)| now < last + lately)
     }
 
-    /// Whether it was heard of for longer than one that has ended could be taken for one that
-    /// leads.
+    /// Returns whether the reports have lasted longer than a dead leader's lease could.
     pub(super) fn is_alive(&self) -> bool {
         let lease = self.lease;
         self.heard

@@ -1,4 +1,4 @@
-//! The instances that were heard, and what they promised to runs before.
+//! The instances that have replied in the prepare phase, and their promises to previous leaders.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,24 +12,25 @@ use infinicache_wire::{
 
 use crate::quorum::write_quorum;
 
-/// One of them.
+/// An instance that has replied.
 #[derive(Debug)]
 pub(super) struct Responder {
     pub(super) node: String,
-    /// The pod that it runs in, or the empty string.
+    /// The instance's pod, or empty if unknown.
     pub(super) pod: String,
     pub(super) view: Option<MembershipView>,
-    /// When the lease that it gave ends.
+    /// The expiry of the last lease that it granted.
     pub(super) lease_ends: Option<Instant>,
+    // RENAME heard replied_at
     pub(super) heard: Instant,
 }
 
-/// Those that follow this run.
+/// The instances that follow this leader.
 #[derive(Debug, Default)]
 pub(super) struct Responders(BTreeMap<InstanceId, Responder>);
 
 impl Responders {
-    /// One was heard. What happened before this run does not change any more.
+    /// Adds an instance. Only its first reply counts, since earlier promises cannot change.
     pub(super) fn insert(&mut self, instance: InstanceId, responder: Responder) {
         self.0.entry(instance).or_insert(responder);
     }
@@ -42,40 +43,40 @@ impl Responders {
         self.0.keys().copied()
     }
 
-    /// Whether an instance was heard.
+    /// Returns whether `instance` has replied.
     pub(super) fn contains(&self, instance: InstanceId) -> bool {
         self.0.contains_key(&instance)
     }
 
-    /// How many of `members` were heard.
+    /// Returns how many of `members` have replied.
     pub(super) fn count(&self, members: &[ViewMember]) -> usize {
         let heard = members.iter().filter(|it| self.contains(it.instance));
         heard.count()
     }
 
-    /// The names of which an instance was heard.
+    /// Returns the names of the nodes that have replied.
     pub(super) fn names(&self) -> BTreeSet<&str> {
         self.0.values().map(|it| &*it.node).collect()
     }
 
-    /// The other instances of a member's name that were heard.
+    /// Returns the other instances of `member`'s node that have replied.
     pub(super) fn successors(&self, member: &ViewMember) -> impl Iterator<Item = &Responder> {
         let others = self.0.iter().filter(|it| *it.0 != member.instance);
         others.map(|(_, it)| it).filter(|it| it.node == member.node)
     }
 
-    /// When the last of the leases ends that members of a view gave.
+    /// Returns when the last lease granted by the members of `view` expires.
     pub(super) fn leases_end(&self, view: &MembershipView) -> Option<Instant> {
         let members = view.members.iter().chain(&view.old_members);
         let responders = members.filter_map(|it| self.0.get(&it.instance));
         responders.filter_map(|it| it.lease_ends).max()
     }
 
-    /// The latest view that was reported; if it was only proposed, and so many do not know of it
-    /// that it has not been committed, the one before it.
+    /// Returns the latest reported view. If that is a proposal that too few members stored for it
+    /// to have been committed, returns the view before it.
     ///
-    /// A run that is being replaced may take those who turn away from it for silent, and propose
-    /// to do without them.
+    /// A leader that is being replaced may mistake the members that left it for unresponsive, and
+    /// propose to remove them. Accepting that proposal would discard their chunks.
     pub(super) fn view(&self) -> Option<MembershipView> {
         let views = self.0.values().filter_map(|it| it.view.as_ref());
         let latest = views.reduce(|latest, it| if it.supersedes(latest) { it } else { latest })?;
@@ -89,13 +90,14 @@ impl Responders {
         })
     }
 
-    /// Whether a quorum of those before a proposal, and one of its members, may have stored it: a
-    /// member that was heard and reports another never will.
+    /// Returns whether quorums of both the old and the new members may have stored `proposal`. A
+    /// member that replied with another view will never store it.
+    // RENAME may_be_in_force may_be_committed
     fn may_be_in_force(&self, proposal: &MembershipView) -> bool {
         let may_have_stored = |it: &&ViewMember| {
             let responder = self.0.get(&it.instance);
-            let told = responder.map(|it| it.view.as_ref().map(|it| it.id));
-            told.is_none_or(|id| id == Some(proposal.id))
+            let reported = responder.map(|it| it.view.as_ref().map(|it| it.id));
+            reported.is_none_or(|id| id == Some(proposal.id))
         };
         [&proposal.members, &proposal.old_members]
             .map(|it| voters(it))

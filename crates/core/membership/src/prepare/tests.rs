@@ -2,6 +2,7 @@ use infinicache_wire::{ViewId, view::GrantedLease};
 
 use super::*;
 
+// RENAME PATIENCE TIMEOUTS
 const PATIENCE: PrepareTimeouts = PrepareTimeouts {
     lease: Some(LEASE),
     straggler_grace: STRAGGLING,
@@ -33,7 +34,8 @@ fn view(number: u64, members: impl IntoIterator<Item = u64>) -> MembershipView {
     }
 }
 
-/// An instance tells of a view, and of what is left of a lease that it gave.
+/// Records an instance's promise: its view, and the remainder of a lease that it granted.
+// RENAME tell reply
 fn tell(
     prepare: &mut Prepare,
     instance: u64,
@@ -55,7 +57,8 @@ fn pod(instance: u64) -> String {
     format!("pod-{instance}")
 }
 
-/// The platform has told of all pods of `names` nodes: those of these instances.
+/// Returns a complete pod list for `names` nodes, with one pod per `running` instance.
+// RENAME told pod_list
 fn told(names: u64, running: impl IntoIterator<Item = u64>) -> Pods {
     let mut pods: Pods = (0..names)
         .map(|name| (entry(name).node, BTreeSet::new()))
@@ -68,7 +71,7 @@ fn told(names: u64, running: impl IntoIterator<Item = u64>) -> Pods {
     pods
 }
 
-/// A prepare phase of 14 names, of which these instances have told of a view.
+/// Returns a prepare phase for 14 nodes in which the `heard` instances have reported `view`.
 fn prepare(view: &MembershipView, heard: impl IntoIterator<Item = u64>) -> (Prepare, Instant) {
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
@@ -79,14 +82,14 @@ fn prepare(view: &MembershipView, heard: impl IntoIterator<Item = u64>) -> (Prep
 }
 
 #[test]
-fn a_view_all_of_whose_members_were_heard_is_believed_at_once() {
+fn ready_immediately_when_all_members_reply() {
     let (prepare, now) = prepare(&view(1, 0..14), 0..14);
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
     assert_eq!(prepare.view(), Some(view(1, 0..14)));
 }
 
 #[test]
-fn the_latest_view_is_believed_whichever_instance_tells_of_it() {
+fn latest_view_from_any_instance_wins() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
     let latest = view(2, 1..14);
     tell(&mut prepare, 13, Some(&latest), None, now);
@@ -95,7 +98,7 @@ fn the_latest_view_is_believed_whichever_instance_tells_of_it() {
 }
 
 #[test]
-fn a_proposal_that_too_few_know_of_is_not_believed_once_that_is_known() {
+fn provably_uncommitted_proposal_is_ignored() {
     let old_members = view(1, 0..4);
     let proposal = MembershipView {
         old_members: old_members.members.clone(),
@@ -103,21 +106,21 @@ fn a_proposal_that_too_few_know_of_is_not_believed_once_that_is_known() {
     };
     let (mut prepare, now) = prepare(&old_members, 0..1);
     tell(&mut prepare, 1, Some(&proposal), None, now);
-    let told = |prepare: &Prepare| prepare.view().unwrap().members;
+    let members = |prepare: &Prepare| prepare.view().unwrap().members;
     assert_eq!(
-        told(&prepare),
+        members(&prepare),
         proposal.members,
         "three of four may know of it"
     );
     tell(&mut prepare, 2, Some(&old_members), None, now);
-    assert_eq!(told(&prepare), old_members.members);
+    assert_eq!(members(&prepare), old_members.members);
     let settled = view(2, 1..4);
     tell(&mut prepare, 3, Some(&settled), None, now);
-    assert_eq!(told(&prepare), settled.members, "it was committed");
+    assert_eq!(members(&prepare), settled.members, "it was committed");
 }
 
 #[test]
-fn members_that_do_not_dial_are_waited_for_until_the_deadline() {
+fn missing_members_are_awaited_until_deadline() {
     let (prepare, now) = prepare(&view(1, 0..14), 0..12);
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
     assert_eq!(
@@ -127,7 +130,7 @@ fn members_that_do_not_dial_are_waited_for_until_the_deadline() {
 }
 
 #[test]
-fn a_member_whose_name_has_another_instance_is_not_waited_for_long() {
+fn replaced_member_is_awaited_briefly() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
     tell(&mut prepare, 113, None, None, now);
     assert_eq!(prepare.status(now), PrepareStatus::Wait(now + STRAGGLING));
@@ -135,20 +138,20 @@ fn a_member_whose_name_has_another_instance_is_not_waited_for_long() {
 }
 
 #[test]
-fn too_few_members_decide_nothing() {
+fn too_few_replies_end_in_no_quorum() {
     let (prepare, now) = prepare(&view(1, 0..14), 0..6);
     for at in [now, now + PATIENCE.deadline, now + DEAD_AFTER / 2] {
         let status = prepare.status(at);
         assert!(
             matches!(status, PrepareStatus::Wait(until) if until > at),
-            "not looked at again at once: {status:?}"
+            "the next check should be in the future: {status:?}"
         );
     }
     assert_eq!(prepare.status(now + DEAD_AFTER), PrepareStatus::NoQuorum);
 }
 
 #[test]
-fn members_that_values_cannot_do_without_are_waited_for_until_they_are_taken_for_dead() {
+fn members_beyond_parity_are_awaited_until_dead() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..11);
     let late = now + PATIENCE.deadline;
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
@@ -162,7 +165,7 @@ fn members_that_values_cannot_do_without_are_waited_for_until_they_are_taken_for
 }
 
 #[test]
-fn a_run_that_is_led_by_another_is_one_too_many() {
+fn persistent_other_leader_aborts_prepare() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..6);
     let at = |seconds| now + Duration::from_secs(seconds);
     prepare.other_leader(at(1));
@@ -174,7 +177,7 @@ fn a_run_that_is_led_by_another_is_one_too_many() {
 }
 
 #[test]
-fn a_leader_that_was_heard_of_once_may_have_ended_since() {
+fn old_report_of_other_leader_expires() {
     let (mut prepare, now) = prepare(&view(1, 0..14), []);
     let at = |seconds| now + Duration::from_secs(seconds);
     prepare.other_leader(at(1));
@@ -183,7 +186,7 @@ fn a_leader_that_was_heard_of_once_may_have_ended_since() {
 }
 
 #[test]
-fn a_pool_that_another_run_leads_is_not_empty() {
+fn pool_with_other_leader_is_not_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     let late = start + PATIENCE.deadline;
@@ -193,7 +196,7 @@ fn a_pool_that_another_run_leads_is_not_empty() {
 }
 
 #[test]
-fn a_pool_whose_nodes_speak_another_protocol_is_not_empty() {
+fn pool_with_incompatible_nodes_is_not_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     tell(&mut prepare, 0, None, None, start);
@@ -204,7 +207,7 @@ fn a_pool_whose_nodes_speak_another_protocol_is_not_empty() {
 }
 
 #[test]
-fn as_many_members_may_speak_another_protocol_as_values_can_do_without() {
+fn incompatible_members_are_tolerated_up_to_parity() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..11);
     let late = now + DEAD_AFTER;
     prepare.incompatible("node-12");
@@ -215,7 +218,7 @@ fn as_many_members_may_speak_another_protocol_as_values_can_do_without() {
 }
 
 #[test]
-fn one_of_three_decides_when_the_others_were_succeeded() {
+fn one_of_three_suffices_if_others_were_replaced() {
     let (mut prepare, now) = prepare(&view(1, 0..3), 0..1);
     assert_eq!(prepare.status(now + DEAD_AFTER), PrepareStatus::NoQuorum);
     tell(&mut prepare, 101, None, None, now);
@@ -224,11 +227,11 @@ fn one_of_three_decides_when_the_others_were_succeeded() {
 }
 
 #[test]
-fn the_leases_that_members_gave_are_waited_out() {
+fn waits_for_granted_leases_to_expire() {
     let (_, start) = prepare(&view(1, 0..3), []);
     let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
     let view = view(1, 0..3);
-    // The run before was set to longer leases than this one.
+    // The previous leader was configured with longer leases.
     for (instance, left_ms) in [(0, Some(1000)), (1, Some(9000)), (2, None)] {
         tell(&mut prepare, instance, Some(&view), left_ms, start);
     }
@@ -238,7 +241,7 @@ fn the_leases_that_members_gave_are_waited_out() {
 }
 
 #[test]
-fn the_leases_of_a_run_that_is_known_to_have_ended_are_not_waited_out() {
+fn leases_of_exited_leader_are_ignored() {
     let timeouts = PrepareTimeouts {
         lease: None,
         ..PATIENCE
@@ -250,7 +253,7 @@ fn the_leases_of_a_run_that_is_known_to_have_ended_are_not_waited_out() {
 }
 
 #[test]
-fn a_member_that_dials_again_does_not_prolong_its_lease() {
+fn reconnect_does_not_extend_lease() {
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
     let view = view(1, 0..1);
@@ -261,7 +264,7 @@ fn a_member_that_dials_again_does_not_prolong_its_lease() {
 }
 
 #[test]
-fn a_proposal_is_believed_only_if_the_old_members_can_give_no_lease_any_more() {
+fn proposal_requires_fencing_old_members() {
     let proposal = MembershipView {
         old_members: (0..3).map(entry).collect(),
         ..view(2, 3..14)
@@ -276,7 +279,7 @@ fn a_proposal_is_believed_only_if_the_old_members_can_give_no_lease_any_more() {
 }
 
 #[test]
-fn a_pool_that_never_had_a_member_is_empty() {
+fn pool_that_never_had_members_is_empty() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     tell(&mut prepare, 0, None, None, start);
@@ -291,7 +294,7 @@ fn a_pool_that_never_had_a_member_is_empty() {
 }
 
 #[test]
-fn instances_that_know_of_no_member_may_have_succeeded_some_who_do() {
+fn instances_without_view_may_have_predecessors() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     let late = start + LEASE;
@@ -300,15 +303,15 @@ fn instances_that_know_of_no_member_may_have_succeeded_some_who_do() {
     assert_eq!(prepare.status(late), PrepareStatus::Wait(late + STRAGGLING));
     let view = view(1, 100..102);
     let mut straggled = Prepare::new(2, PARITY, PATIENCE, start);
-    for (instance, told) in [(0, None), (1, None), (100, Some(&view)), (101, Some(&view))] {
-        tell(&mut straggled, instance, told, None, start);
+    for (instance, stored) in [(0, None), (1, None), (100, Some(&view)), (101, Some(&view))] {
+        tell(&mut straggled, instance, stored, None, start);
     }
     assert_eq!(straggled.status(late), PrepareStatus::Ready);
     assert_eq!(prepare.status(late + STRAGGLING), PrepareStatus::Empty);
 }
 
 #[test]
-fn nodes_of_a_new_pool_may_start_late_and_one_after_the_other() {
+fn nodes_of_new_pool_may_start_late() {
     let start = Instant::now();
     let mut prepare = Prepare::new(5, PARITY, PATIENCE, start);
     let late = start + 3 * PATIENCE.deadline;
@@ -320,7 +323,7 @@ fn nodes_of_a_new_pool_may_start_late_and_one_after_the_other() {
 }
 
 #[test]
-fn a_pool_without_members_does_without_as_many_names_as_values_do() {
+fn empty_pool_tolerates_missing_nodes_up_to_parity() {
     let start = Instant::now();
     let mut prepare = Prepare::new(5, PARITY, PATIENCE, start);
     let late = start + PATIENCE.deadline;
@@ -336,7 +339,7 @@ fn a_pool_without_members_does_without_as_many_names_as_values_do() {
 }
 
 #[test]
-fn members_that_a_witness_knows_of_are_waited_for_though_others_know_of_none() {
+fn members_known_to_witness_are_awaited() {
     let timeouts = PrepareTimeouts {
         has_members: true,
         ..PATIENCE
@@ -353,7 +356,7 @@ fn members_that_a_witness_knows_of_are_waited_for_though_others_know_of_none() {
 }
 
 #[test]
-fn a_pool_without_pods_is_empty_once_no_earlier_run_can_hold_a_lease() {
+fn pool_without_pods_is_empty_after_lease() {
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
     prepare.set_expected(14, told(14, []));
@@ -364,7 +367,7 @@ fn a_pool_without_pods_is_empty_once_no_earlier_run_can_hold_a_lease() {
 }
 
 #[test]
-fn a_pool_each_of_whose_pods_was_heard_has_no_stragglers() {
+fn no_grace_period_once_all_pods_replied() {
     let start = Instant::now();
     let late = start + LEASE;
     let mut prepare = Prepare::new(3, PARITY, PATIENCE, start);
@@ -379,7 +382,7 @@ fn a_pool_each_of_whose_pods_was_heard_has_no_stragglers() {
 }
 
 #[test]
-fn a_member_that_has_no_pod_is_not_waited_for() {
+fn member_without_pod_is_not_awaited() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..12);
     prepare.set_expected(14, told(14, 0..13));
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
@@ -388,7 +391,7 @@ fn a_member_that_has_no_pod_is_not_waited_for() {
 }
 
 #[test]
-fn a_member_all_of_whose_pods_are_those_of_others_is_not_waited_for() {
+fn member_whose_pod_was_replaced_is_not_awaited() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
     prepare.set_expected(14, told(14, (0..14).chain([113])));
     tell(&mut prepare, 113, None, None, now);
@@ -398,8 +401,8 @@ fn a_member_all_of_whose_pods_are_those_of_others_is_not_waited_for() {
 }
 
 #[test]
-fn what_those_without_a_pod_have_known_is_unknown() {
-    // Those that are gone may have agreed on a view without these.
+fn missing_pods_do_not_waive_read_quorum() {
+    // The exited members may have committed a view that excludes these.
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..6);
     prepare.set_expected(14, told(14, 0..6));
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
@@ -408,7 +411,7 @@ fn what_those_without_a_pod_have_known_is_unknown() {
 }
 
 #[test]
-fn names_of_which_the_platform_has_not_told_are_waited_for() {
+fn nodes_with_unknown_pods_are_awaited() {
     let start = Instant::now();
     let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
     prepare.set_expected(2, told(1, []));
@@ -421,7 +424,7 @@ fn names_of_which_the_platform_has_not_told_are_waited_for() {
 }
 
 #[test]
-fn under_another_epoch_the_run_has_to_hear_every_member_anew() {
+fn restart_discards_promises() {
     let (mut prepare, now) = prepare(&view(1, 0..3), 0..3);
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
     prepare.restart(now);
@@ -429,7 +432,7 @@ fn under_another_epoch_the_run_has_to_hear_every_member_anew() {
 }
 
 #[test]
-fn awaited_nodes_are_those_with_a_pod_that_was_not_heard() {
+fn awaited_lists_nodes_with_unanswered_pods() {
     for heard in [None, Some(view(1, 0..3))] {
         let (mut prepare, now) = prepare(&view(1, 0..3), []);
         tell(&mut prepare, 0, heard.as_ref(), None, now);
