@@ -1,14 +1,14 @@
-//! How nodes are found.
+//! Command-line options for node discovery.
 
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use infinicache_daemon::parse_duration;
 
-/// How nodes are found, besides those that are named.
+/// Options for discovering nodes in addition to those listed explicitly.
 #[derive(Args, Clone, Debug)]
 pub struct Discovery {
-    /// Where nodes are found besides --nodes: kubernetes watches the Knative Services of a namespace
+    /// Discover nodes in addition to --nodes: kubernetes watches the Knative Services in a namespace
     #[arg(
         long,
         env = "INFINICACHE_DISCOVER",
@@ -17,11 +17,11 @@ pub struct Discovery {
     )]
     pub discover: Platform,
 
-    /// The namespace of the nodes' Services; the proxy's own, if not given
+    /// Namespace of the nodes' Services; defaults to the proxy's namespace
     #[arg(long, env = "POD_NAMESPACE", value_name = "NAME")]
     pub namespace: Option<String>,
 
-    /// The labels of the nodes' Services
+    /// Label selector for the nodes' Services
     #[arg(
         long,
         env = "INFINICACHE_SELECTOR",
@@ -31,22 +31,22 @@ pub struct Discovery {
     )]
     pub selector: String,
 
-    /// Give up silent nodes this long after Kubernetes has marked their host unreachable
+    /// Treat unresponsive nodes as lost this long after Kubernetes marks their host unreachable
     #[arg(long, env = "INFINICACHE_HOST_DEAD_AFTER", default_value = "30s", value_parser = parse_duration)]
     pub host_dead_after: Duration,
 }
 
-/// What starts the nodes, and can be asked for them.
+/// The platform on which nodes are discovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Platform {
-    /// No API is asked.
+    /// Disable discovery.
     Off,
-    /// Knative Services and pods, through the API of the cluster.
+    /// Watch Knative Services and pods through the Kubernetes API.
     Kubernetes,
 }
 
 impl Discovery {
-    /// Whether the proxy asks a platform for its nodes.
+    /// Returns whether discovery is enabled.
     pub fn is_on(&self) -> bool {
         self.discover == Platform::Kubernetes
     }

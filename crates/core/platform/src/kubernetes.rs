@@ -1,4 +1,4 @@
-//! The API of a cluster: what is watched there.
+//! Watches Knative Services and pods through the Kubernetes API.
 
 mod cluster;
 mod lease;
@@ -27,17 +27,20 @@ use self::{
 };
 use crate::{config::Discovery, observation::Observation, witness::Witness};
 
-/// How long the API may take to accept a connection.
+/// The timeout for connecting to the API server.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long it may be silent: more than a watch lasts.
+/// The read timeout, which must exceed the duration of a watch.
+// RENAME SILENCE READ_TIMEOUT
 const SILENCE: Duration = Duration::from_secs(90);
 
-/// How often the deadlines of pods are checked.
+/// The interval at which pod deadlines are checked.
+// RENAME DEADLINES_EVERY DEADLINE_CHECK_INTERVAL
 const DEADLINES_EVERY: Duration = Duration::from_secs(1);
 
-/// What is watched.
+/// A watcher for the Services and pods of one pool.
 #[derive(Clone)]
+// RENAME Watched ClusterWatcher
 pub struct Watched {
     client: Client,
     namespace: String,
@@ -46,24 +49,24 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Reaches for the API as the environment says: from within a pod, or by a kubeconfig.
+    /// Creates an API client from the in-cluster configuration or a kubeconfig.
     ///
-    /// Nothing is sent yet.
+    /// No request is sent yet.
     ///
     /// # Errors
     ///
-    /// If the environment does not say.
+    /// Fails if there is no valid Kubernetes configuration.
     pub async fn new(discovery: &Discovery) -> anyhow::Result<Self> {
         let mut config = kube::Config::infer()
             .await
-            .context("no Kubernetes API: neither in a pod nor with a kubeconfig")?;
+            .context("no Kubernetes configuration found: run in a pod or provide a kubeconfig")?;
         config.connect_timeout = Some(CONNECT_DEADLINE);
         config.read_timeout = Some(SILENCE);
-        // Counted from the request, not from when its connection was last used.
+        // Start the read timeout at each request, not at the connection's last use.
         config.reset_reader_on_write = true;
         let namespace = discovery.namespace.clone();
         let namespace = namespace.unwrap_or_else(|| config.default_namespace.clone());
-        let client = Client::try_from(config).context("unusable Kubernetes configuration")?;
+        let client = Client::try_from(config).context("invalid Kubernetes configuration")?;
         Ok(Self {
             client,
             namespace,
@@ -72,19 +75,19 @@ impl Watched {
         })
     }
 
-    /// What says which proxy leads an empty pool: the `Lease` of that name in the nodes' namespace.
+    /// Returns a witness backed by the `Lease` called `name` in the nodes' namespace.
     pub fn witness(&self, name: String) -> impl Witness + use<> {
         LeaseWitness::new(Api::namespaced(self.client.clone(), &self.namespace), name)
     }
 
-    /// Watches for ever, and tells how it all looks whenever that has changed.
+    /// Watches forever, and calls `on_change` whenever the observation changes.
     ///
-    /// The first time when all Services are known, whatever is known of pods. It calls
-    /// `failed` at each failure with the reason, in one word.
+    /// The first call happens once all Services are listed, even if the pods are not. Each failure
+    /// calls `failed` with a one-word reason.
     pub async fn run(
         self,
         failed: impl Fn(&'static str) + Clone + Send,
-        mut tell: impl FnMut(Observation),
+        mut on_change: impl FnMut(Observation),
     ) {
         let services = self.api("serving.knative.dev", "Service");
         let pods = self.api("", "Pod");
@@ -97,7 +100,7 @@ impl Watched {
             watch(Sort::Pod, pods, service::OF_POD),
         );
         let mut cluster = Cluster::default();
-        let mut told = None;
+        let mut reported = None;
         loop {
             tokio::select! {
                 next = events.next() => match next {
@@ -113,9 +116,9 @@ impl Watched {
             let Some(seen) = cluster.observation(at) else {
                 continue;
             };
-            if told.as_ref() != Some(&seen) {
-                tell(seen.clone());
-                told = Some(seen);
+            if reported.as_ref() != Some(&seen) {
+                on_change(seen.clone());
+                reported = Some(seen);
             }
         }
     }

@@ -1,16 +1,25 @@
-//! Finds the nodes of the pool by watching Kubernetes.
+//! The proxy's interface to its environment: node discovery and the leader witness.
 //!
-//! Each node is a Knative Service with the pool's label; the pods behind it tell where it runs, and
-//! that it is about to be stopped some 30 s before SIGTERM. What is seen of both is put together
-//! (`kubernetes::cluster`, pure) and told whenever it has changed.
+//! # Node discovery
 //!
-//! Nothing else of the proxy knows of Kubernetes: what is seen is an [`Observation`]. Without the
-//! feature `kubernetes` nothing can be watched (`unavailable`), and the client of the API need not
-//! be built.
+//! Each node is a Knative Service with the pool's label. Its pods show where it runs, and announce
+//! termination about 30 s before SIGTERM. [`ClusterWatcher`] watches both, and reports an
+//! [`Observation`] whenever they change.
 //!
-//! The API is not needed for traffic. While it cannot be reached the last that
-//! was seen holds; `watch` goes on trying, and a list is only believed once it
-//! is complete, so that an API server that restarts takes no node out of the pool.
+//! Serving requests does not require the Kubernetes API. While it is unreachable, the last
+//! observation remains in effect and the watcher retries. A list takes effect only when it is
+//! complete, so an API server restart does not remove nodes from the pool.
+//!
+//! # The witness
+//!
+//! The [`witness`] is a small record, updated by compare-and-swap, that decides which proxy leads
+//! when the pool has no members to decide. It is a `Lease` on Kubernetes, and a file on a single
+//! machine.
+//!
+//! # Features
+//!
+//! No other part of the proxy depends on Kubernetes. Without the `kubernetes` feature the API
+//! client is not built: discovery is unavailable, and only the file witness remains.
 
 #![forbid(unsafe_code)]
 
@@ -25,7 +34,7 @@ pub mod witness;
 #[cfg(feature = "kubernetes")]
 pub use self::kubernetes::Watched;
 #[cfg(not(feature = "kubernetes"))]
-pub use self::unavailable::Watched;
+pub use self::unavailable::ClusterWatcher;
 pub use self::{
     config::{Discovery, Platform},
     observation::{Observation, PodSeen, ServiceSeen, Site},

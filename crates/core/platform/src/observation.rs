@@ -1,46 +1,48 @@
-//! How the platform looks, in words that know nothing of Kubernetes.
+//! The result of node discovery, in types that are independent of Kubernetes.
 
 use std::collections::BTreeMap;
 
 use http::Uri;
 use infinicache_wire::NodeClass;
 
-/// How the platform looks.
+/// A snapshot of the pool's nodes and pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
     /// The nodes of the pool, by name.
     pub services: BTreeMap<String, ServiceSeen>,
-    /// The pods behind them, by name.
+    /// The nodes' pods, by name.
     pub pods: BTreeMap<String, PodSeen>,
-    /// Whether those are all pods that there are: a whole list of them has been seen.
+    /// True if `pods` is complete, because a full list has been received.
     pub all_pods: bool,
 }
 
-/// A name that the platform can start a process behind.
+/// A node's Service, for which Knative starts instances on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME ServiceSeen ObservedService
 pub struct ServiceSeen {
-    /// Where to POST its wakes.
+    /// The URL to POST wakes to.
     pub url: Uri,
-    /// Its class.
+    /// The node's class.
     pub class: NodeClass,
-    /// Whether the platform says that it can.
+    /// True if the Service is ready to start an instance.
     pub ready: bool,
-    /// How many memory nodes an operator may create for the pool, if this Service says so.
+    /// The maximum number of memory nodes that the operator may create, if this Service states it.
     pub max_nodes: Option<usize>,
 }
 
-/// A process of the platform.
+/// A pod that runs an instance of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME PodSeen ObservedPod
 pub struct PodSeen {
-    /// The name that it is behind.
+    /// The name of the pod's node (its Service).
     pub node: String,
-    /// Where it runs, as far as is known.
+    /// The pod's location, as far as it is known.
     pub site: Site,
-    /// Whether it is about to be stopped.
+    /// True if the pod is terminating.
     pub leaving: bool,
 }
 
-/// Where a process runs: each a failure domain, or the empty string if it is not known.
+/// The failure domains of a process. A field is empty if it is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Site {
     /// The host.

@@ -1,4 +1,4 @@
-//! What stands for the API in a build without Kubernetes.
+//! A stub watcher for builds without the `kubernetes` feature.
 
 use std::convert::Infallible;
 
@@ -6,26 +6,26 @@ use anyhow::bail;
 
 use crate::{config::Discovery, observation::Observation, witness::FileWitness};
 
-/// There is none.
+/// A watcher that cannot be constructed.
 #[derive(Clone)]
-pub struct Watched(Infallible);
+pub struct ClusterWatcher(Infallible);
 
-impl Watched {
-    /// Finds no API.
+impl ClusterWatcher {
+    /// Fails, because Kubernetes support is not compiled in.
     ///
     /// # Errors
     ///
     /// Always.
     pub async fn new(_: &Discovery) -> anyhow::Result<Self> {
-        bail!("this is a build without Kubernetes: it needs the feature `kubernetes`");
+        bail!("this build has no Kubernetes support: rebuild with the `kubernetes` feature");
     }
 
-    /// Is never called.
+    /// Cannot be called, because no value of this type exists.
     pub fn witness(&self, _: String) -> FileWitness {
         match self.0 {}
     }
 
-    /// Is never called.
+    /// Cannot be called, because no value of this type exists.
     pub async fn run(self, _: impl Fn(&'static str) + Clone + Send, _: impl FnMut(Observation)) {
         match self.0 {}
     }

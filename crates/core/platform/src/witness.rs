@@ -1,11 +1,10 @@
-//! The witness: a small record outside the pool that says which run of the proxy leads where no
-//! node can tell.
+//! The witness: a small record outside the pool that identifies the leader when no node can.
 //!
-//! Members know whom they follow, and a majority of them decides who leads. A pool that scales to
-//! zero has no members, and nodes that slept remember nothing. Then the proxies go by a record that
-//! changes by compare and swap only, as a file-share witness does for a cluster of two: a file
-//! under a lock on one machine, a `Lease` of the API on Kubernetes. With members it is written now and then,
-//! and its absence harms nothing.
+//! Normally a majority of the members decides who leads. A pool that has scaled to zero has no
+//! members, and nodes remember nothing after sleeping. The proxies then rely on a record that
+//! changes only by compare-and-swap, like the file share witness of a two-node cluster. It is a
+//! locked file on a single machine, and a `Lease` on Kubernetes. While the pool has members, the
+//! record is written only occasionally and its unavailability is harmless.
 //!
 //! ```text
 //!             first member                    last member leaves

@@ -1,8 +1,8 @@
-//! How the platform looks, put together from what was seen of it: pure.
+//! A pure state machine that combines watch events into an [`Observation`].
 //!
-//! A list comes object by object, and replaces what was there before only once
-//! it is complete. A Service that cannot be read keeps the URL that it had, and
-//! counts as not ready; one that never could be read is left out.
+//! A list arrives one object at a time, and replaces the previous state only when it is complete.
+//! A Service that becomes invalid keeps its last URL and counts as not ready. One that was never
+//! valid is ignored.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -15,12 +15,13 @@ use super::{
 };
 use crate::observation::{Observation, ServiceSeen};
 
-/// What is watched.
+/// A kind of watched resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Sort ResourceKind
 pub(super) enum Sort {
-    /// Knative Services: the names in the pool.
+    /// Knative Services, one for each node of the pool.
     Service,
-    /// Pods: the processes behind them.
+    /// Pods, which run the nodes' instances.
     Pod,
 }
 
@@ -33,7 +34,7 @@ impl fmt::Display for Sort {
     }
 }
 
-/// All that was seen.
+/// The last known Services and pods.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
     services: Listing<ServiceSeen>,
@@ -41,7 +42,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Takes in what was seen of one sort.
+    /// Applies a watch event for one kind of resource.
     pub(super) fn apply(&mut self, sort: Sort, event: Event<DynamicObject>) {
         match sort {
             Sort::Service => self.services.apply(event, |object, known| {
@@ -53,9 +54,9 @@ impl Cluster {
         }
     }
 
-    /// How it all looks, once all Services have been seen.
+    /// Returns the current observation, or `None` until all Services have been listed.
     ///
-    /// Pods of other Services are left out, and so are those without a node process.
+    /// Pods of other Services, and pods without a node process, are omitted.
     pub(super) fn observation(&self, at: Deadlines) -> Option<Observation> {
         if !self.services.is_complete {
             return None;
@@ -66,7 +67,7 @@ impl Cluster {
             .filter(|(_, pod)| services.contains_key(&pod.seen.node) || pod.seen.leaving)
             .map(|(name, pod)| (name.clone(), pod.seen.clone()))
             .collect();
-        // Knative goes on calling such a Service ready, and a write would wait for its wake in vain.
+        // Knative still reports a Service with a stuck pod as ready, but its wakes would hang.
         let all = self.pods.seen.values();
         for blocking in all.filter(|pod| pod.blocks_its_service(at)) {
             let node = &blocking.seen.node;
@@ -87,7 +88,7 @@ impl Cluster {
     }
 }
 
-/// Reads a Service of which perhaps something is known.
+/// Parses a Service. If it is invalid, returns its `known` state marked as not ready.
 fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<ServiceSeen> {
     let error = match read_service(object) {
         Ok(seen) => return Some(seen),
@@ -95,8 +96,10 @@ fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<Servic
     };
     let node = object.name_any();
     match error {
-        Unusable::NoUrl => debug!(node, %error, "service cannot be used"),
-        Unusable::Url(_) | Unusable::Class(_) => warn!(node, %error, "service cannot be used"),
+        Unusable::NoUrl => debug!(node, %error, "Service is not usable as a node"),
+        Unusable::Url(_) | Unusable::Class(_) => {
+            warn!(node, %error, "Service is not usable as a node")
+        }
     }
     known.map(|known| ServiceSeen {
         ready: false,
@@ -104,13 +107,14 @@ fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<Servic
     })
 }
 
-/// The objects of one sort, by name.
+/// The objects of one kind, by name.
 #[derive(Debug)]
 struct Listing<T> {
     seen: BTreeMap<String, T>,
-    /// The list that is under way.
+    /// The list being received.
+    // RENAME coming incoming
     coming: BTreeMap<String, T>,
-    /// Whether there has been a whole one.
+    /// True once a complete list has been received.
     is_complete: bool,
 }
 
@@ -125,7 +129,7 @@ impl<T> Default for Listing<T> {
 }
 
 impl<T> Listing<T> {
-    /// `read` is given an object and what was known of it.
+    /// Applies an event. `read` parses an object, given its previous state.
     fn apply(
         &mut self,
         event: Event<DynamicObject>,
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_before_all_services_were_seen() {
+    fn no_observation_before_services_are_listed() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Pod, [object(pod("a-1", "a"))]);
         cluster.apply(Sort::Service, Event::Init);
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_breaks_off_takes_no_node_out() {
+    fn interrupted_list_removes_no_nodes() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, ["a", "b"].map(ready));
         cluster.apply(Sort::Service, Event::Init);
@@ -250,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn services_come_change_and_go() {
+    fn services_are_added_modified_and_deleted() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         cluster.apply(Sort::Service, Event::Apply(ready("b")));
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_is_being_deleted_is_gone() {
+    fn terminating_service_is_removed() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, ["a", "b"].map(ready));
         let mut deleted = ready("a");
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_cannot_be_read_keeps_what_is_known_of_it() {
+    fn invalid_service_keeps_last_known_state() {
         let unreadable = [
             json!(null),
             json!("ready"),
@@ -307,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_tell_where_they_run_and_that_they_go() {
+    fn pods_report_site_and_termination() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         let mut going = pod("a-1", "a");
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn all_pods_are_known_once_there_was_a_whole_list_of_them() {
+    fn all_pods_is_set_after_complete_list() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         let all_pods = |cluster: &Cluster| cluster.observation(NOW).unwrap().all_pods;
@@ -334,14 +338,14 @@ mod tests {
         assert!(!all_pods(&cluster));
         cluster.apply(Sort::Pod, Event::InitDone);
         assert!(all_pods(&cluster));
-        // A later list that breaks off changes nothing.
+        // A later interrupted list changes nothing.
         cluster.apply(Sort::Pod, Event::Init);
         assert!(all_pods(&cluster));
         assert_eq!(cluster.observation(NOW).unwrap().pods.len(), 1);
     }
 
     #[test]
-    fn a_pod_whose_containers_have_ended_for_good_is_gone() {
+    fn finished_pod_is_removed() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         for phase in ["Failed", "Succeeded", "Running"] {
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_whose_only_pod_cannot_be_scheduled_is_not_ready() {
+    fn service_with_only_unschedulable_pod_is_not_ready() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         let mut pending = pod("a-1", "a");
@@ -369,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_others_are_none_of_ours() {
+    fn unrelated_pods_are_ignored() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, Sort::Service, [ready("a")]);
         let unlabelled = json!({ "metadata": { "name": "web-1" }, "spec": 3 });

@@ -1,10 +1,10 @@
-//! The witness of the proxies on Kubernetes: a `Lease` of the API, as other leaders have one.
+//! A witness backed by a Kubernetes `Lease`.
 //!
-//! Who leads, and since when, stands where `kubectl get lease` shows it; what that means for the pool is in
-//! an annotation. The API changes an object only for who names its last version.
+//! The holder and renewal time are in the spec, where `kubectl get lease` shows them. The full
+//! record is in an annotation. The API's `resourceVersion` check provides compare-and-swap.
 //!
-//! An operator makes the `Lease` before there is a proxy, so that it goes with its cache. Then there is
-//! nothing in it yet, and its owner and labels stay as they are.
+//! The operator creates an empty `Lease` before any proxy starts, so that it is deleted with its
+//! cache. Writes preserve its owner references and labels.
 
 use std::{io, time::Duration};
 
@@ -19,13 +19,13 @@ use tokio::time;
 
 use crate::witness::{Record, Revision, Witness};
 
-/// Where the record is.
+/// The annotation that stores the record.
 const ANNOTATION: &str = "infinicache.io/leader";
 
-/// A write goes through etcd, so there are few.
+/// The lease duration. It is long because each renewal is a write to etcd.
 const LEASE: Duration = Duration::from_secs(6);
 
-/// How long a read or a write may take. The client itself waits for longer than a watch lasts.
+/// The timeout of a read or write. The client's own timeout is sized for watches.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The `Lease` of a cache.
@@ -42,7 +42,7 @@ impl std::fmt::Debug for LeaseWitness {
 }
 
 impl LeaseWitness {
-    /// The one of that `name`, which need not exist yet.
+    /// Creates a witness for the `Lease` called `name`, which need not exist yet.
     pub(super) fn new(api: Api<Lease>, name: String) -> Self {
         Self { api, name }
     }
@@ -88,7 +88,7 @@ impl LeaseWitness {
         };
         match changed {
             Ok(lease) => revision(&lease.metadata).map(Some),
-            // Another client of the API has changed, made or deleted it.
+            // Another API client modified, created or deleted the Lease.
             Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         }
@@ -104,7 +104,7 @@ impl LeaseWitness {
             metadata,
             spec: Some(LeaseSpec {
                 holder_identity: Some(record.run.to_string()),
-                // The API takes no less than one.
+                // The API requires at least one second.
                 lease_duration_seconds: Some((record.lease_ms / 1000).max(1) as i32),
                 renew_time: Some(MicroTime(renewed)),
                 ..LeaseSpec::default()
@@ -113,12 +113,12 @@ impl LeaseWitness {
     }
 }
 
-/// What a proxy has written, if one has.
+/// Returns the serialized record, if a proxy has written one.
 fn written(metadata: &ObjectMeta) -> Option<&String> {
     metadata.annotations.as_ref()?.get(ANNOTATION)
 }
 
-/// All that is known of an object, but for what proxies write: to replace it is to say all of it.
+/// Returns the metadata without the record as a revision, since a replace must resend all of it.
 fn revision(metadata: &ObjectMeta) -> io::Result<Revision> {
     let mut kept = metadata.clone();
     kept.managed_fields = None;
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::witness::Electorate;
 
-    /// The witness of an API server that has this object, or none.
+    /// Returns a witness backed by a mock API server that stores `object`.
     fn witness(object: &Arc<Mutex<Option<Value>>>) -> LeaseWitness {
         let (service, mut handle) = mock::pair::<Request<Body>, Response<Body>>();
         let object = object.clone();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_of_two_writes_the_record_and_then_only_who_has_read_it() {
+    async fn swap_requires_current_revision() {
         let object = Arc::default();
         let (one, other) = (witness(&object), witness(&object));
         assert!(one.read().await.unwrap().is_none());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_that_an_operator_has_made_is_written_into_and_stays_its_own() {
+    async fn operator_created_lease_keeps_its_metadata() {
         let owners =
             json!([{ "apiVersion": "a/v1", "kind": "Cache", "name": "media", "uid": "7" }]);
         let metadata = json!({

@@ -1,7 +1,7 @@
-//! What the status of a pod says about its node process.
+//! Derives the state of a node process from its pod's status.
 //!
-//! A new leader waits for every pod that may hold chunks, so pods that cannot are left out of the
-//! observation: those whose node container does not run, and those on a dead host.
+//! A new leader waits for every pod that may hold chunks, so pods that cannot are omitted from the
+//! observation: those whose node container is not running, and those on a dead host.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::service::read_pod;
 use crate::observation::PodSeen;
 
-/// How long a scheduled pod is expected to start by itself. Its status may lag behind its process.
+/// How long a scheduled pod is assumed to be starting. Its status may lag behind its process.
 const STARTING: Duration = Duration::from_secs(10);
 
 /// The sidecar that Knative adds to each pod.
@@ -28,19 +28,19 @@ pub(super) struct Pod {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PodState {
     Running,
-    /// It has no host yet.
+    /// Not assigned to a host yet.
     Unscheduled,
-    /// The scheduler has found no host for it.
+    /// The scheduler found no host.
     Unschedulable,
-    /// It has a host, but its node container does not run. The time is that of its creation.
+    /// Scheduled, but the node container is not running. Holds the pod's creation time.
     NotRunning(Timestamp),
-    /// Its host stopped reporting at this time.
+    /// The host stopped reporting at this time.
     Unreachable(Timestamp),
-    /// Its host stopped reporting, and Kubernetes has evicted it for that.
+    /// Evicted by Kubernetes because the host stopped reporting.
     Evicted,
 }
 
-/// The time, and how long a host may be unreachable before its pods are given up.
+/// The current time, and how long a host may be unreachable before its pods count as lost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {
     pub(super) now: Timestamp,
@@ -54,7 +54,7 @@ impl Deadlines {
 }
 
 impl Pod {
-    /// Reads a pod. Returns `None` if it belongs to no Service or has ended for good.
+    /// Parses a pod. Returns `None` if it belongs to no Service or has finished.
     pub(super) fn read(object: &DynamicObject) -> Option<Self> {
         let seen = read_pod(object)?;
         let state = state(object, !seen.site.host.is_empty());
@@ -71,7 +71,7 @@ impl Pod {
         }
     }
 
-    /// Returns whether it cannot answer a wake, and keeps Knative from starting a pod that could.
+    /// Returns whether it cannot serve a wake, and keeps Knative from starting a pod that could.
     pub(super) fn blocks_its_service(&self, at: Deadlines) -> bool {
         let is_stuck = matches!(
             self.state,
@@ -116,7 +116,7 @@ fn state(object: &DynamicObject, is_scheduled: bool) -> PodState {
         return PodState::NotRunning(created.map_or(Timestamp::UNIX_EPOCH, |it| it.0));
     }
     // A kubelet clears `Ready` only together with `ContainersReady`, or for a readiness gate. The
-    // controller that finds a host silent clears `Ready` alone.
+    // node controller clears only `Ready` when it finds a host unresponsive.
     let is_by_kubelet = condition("ContainersReady", "False").is_some()
         || object.data["spec"]["readinessGates"][0].is_object();
     let Some(unready) = condition("Ready", "False").filter(|_| !is_by_kubelet) else {
@@ -159,6 +159,7 @@ mod tests {
     }
 
     /// Returns after how many seconds the pod is no longer waited for.
+    // RENAME given_up_after lost_after
     fn given_up_after(pod: &Pod) -> Option<i64> {
         (0..1000).find(|seconds| !pod.may_run(at(*seconds)))
     }
@@ -172,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_without_a_host_is_not_waited_for() {
+    fn unscheduled_pod_is_not_awaited() {
         let new = pod(json!({}), json!({ "phase": "Pending" }));
         assert_eq!(given_up_after(&new), Some(0));
-        assert!(!new.blocks_its_service(at(0)), "each cold start begins so");
+        assert!(!new.blocks_its_service(at(0)), "normal during a cold start");
         let refused = conditions(&[("PodScheduled", "False")]);
         let refused = pod(
             json!({}),
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_container_that_does_not_run_is_waited_for_briefly() {
+    fn stopped_node_container_is_awaited_briefly() {
         let of = |phase: &str, node: &str, sidecar: &str| {
             let containers = json!([
                 { "name": "node", "state": { node: {} } },
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_silent_host_makes_an_unready_pod_count_as_gone() {
+    fn unready_pod_is_lost_only_if_host_is_unreachable() {
         let status = |all: &[_]| json!({ "phase": "Running", "conditions": conditions(all) });
         let silent = [("Ready", "False"), ("ContainersReady", "True")];
         let mut stranded = scheduled(status(&silent));
@@ -213,7 +214,7 @@ mod tests {
         assert!(stranded.may_run(at(-100)), "our clock is behind");
         assert!(!stranded.blocks_its_service(at(29)) && stranded.blocks_its_service(at(30)));
         stranded.seen.leaving = true;
-        assert!(!stranded.blocks_its_service(at(30)), "it gets a successor");
+        assert!(!stranded.blocks_its_service(at(30)), "it will be replaced");
 
         let evicted = [silent[0], silent[1], ("DisruptionTarget", "True")];
         assert_eq!(given_up_after(&scheduled(status(&evicted))), Some(0));
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_status_gives_no_pod_up() {
+    fn malformed_status_counts_as_running() {
         let undated = json!([{ "type": "Ready", "status": "False", "lastTransitionTime": 7 }]);
         for status in [
             json!(null),

@@ -1,4 +1,4 @@
-//! What is read of an object: no more than is used, and nothing taken for granted.
+//! Parses the required fields of Services and pods, tolerating missing or malformed ones.
 
 use http::Uri;
 use infinicache_wire::{
@@ -10,27 +10,29 @@ use serde_json::Value;
 
 use crate::observation::{PodSeen, ServiceSeen, Site};
 
-/// Label of a pod: the Knative Service that it is behind.
+/// The pod label that names its Knative Service.
+// RENAME OF_POD SERVICE_LABEL
 pub(super) const OF_POD: &str = "serving.knative.dev/service";
 
-/// Label of a pod on clusters that copy it from its host.
+/// The pod label for the zone, on clusters that copy it from the host.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Why a Service cannot be used, as it is.
+/// The reason that a Service cannot be used as a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME Unusable ServiceError
 pub(super) enum Unusable {
-    #[error("it has no URL yet")]
+    #[error("the Service has no URL yet")]
     NoUrl,
-    #[error("its URL is {0:?}, one that begins with http:// needed")]
+    #[error("invalid URL {0:?}: expected an http:// URL")]
     Url(String),
-    #[error("its label {CLASS_LABEL} is unusable: {0}")]
+    #[error("invalid label {CLASS_LABEL}: {0}")]
     Class(#[from] ParseClassError),
 }
 
-/// Reads a Knative Service.
+/// Parses a Knative Service.
 pub(super) fn read_service(object: &DynamicObject) -> Result<ServiceSeen, Unusable> {
     let at = |path| object.data.pointer(path).and_then(Value::as_str);
-    // The address is the one within the cluster; the other may lead around by its edge.
+    // Prefer the cluster-local address. `status.url` may route through the ingress.
     let text = at("/status/address/url").or_else(|| at("/status/url"));
     let text = text.ok_or(Unusable::NoUrl)?;
     let url = text.parse().ok().filter(|url: &Uri| {
@@ -53,16 +55,18 @@ pub(super) fn read_service(object: &DynamicObject) -> Result<ServiceSeen, Unusab
 fn is_ready(object: &DynamicObject) -> bool {
     let conditions = object.data.pointer("/status/conditions");
     let conditions = conditions.and_then(Value::as_array);
-    let is_so = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    conditions.is_some_and(|conditions| conditions.iter().any(is_so))
+    let is_ready_true =
+        |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+    conditions.is_some_and(|conditions| conditions.iter().any(is_ready_true))
 }
 
-/// Whether an object is about to be removed.
+/// Returns whether an object is being deleted.
+// RENAME is_leaving is_terminating
 pub(super) fn is_leaving(object: &DynamicObject) -> bool {
     object.metadata.deletion_timestamp.is_some()
 }
 
-/// Reads a pod; `None` if it is behind no Service, or its containers have ended for good.
+/// Parses a pod. Returns `None` if it belongs to no Service or has finished.
 pub(super) fn read_pod(object: &DynamicObject) -> Option<PodSeen> {
     let phase = object.data.pointer("/status/phase");
     if let Some("Failed" | "Succeeded") = phase.and_then(Value::as_str) {

@@ -1,4 +1,4 @@
-//! The watcher against an API server that is a test.
+//! Tests of the watcher against a mock API server.
 
 use std::{
     collections::VecDeque,
@@ -19,20 +19,22 @@ use tower_test::mock::{self, SendResponse};
 
 use super::*;
 
-/// What is answered: a document, or events that come one by one.
+/// A response body: a document or a stream of events.
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// Of a paused clock, which jumps ahead whenever all tasks wait: none of it passes for real.
+/// The timeout for expected events. With the clock paused, it takes no real time.
+// RENAME PATIENCE TIMEOUT
 const PATIENCE: Duration = Duration::from_mins(10);
 
 const SERVICES: &str = "/apis/serving.knative.dev/v1/namespaces/infinicache/services";
 const PODS: &str = "/api/v1/namespaces/infinicache/pods";
 
-/// An API server, and the watcher that talks to it.
+/// A mock API server and the watcher under test.
 struct Server {
     handle: mock::Handle<Request<Body>, Answer>,
-    /// Calls about what is not asked for yet.
+    /// Requests for paths that the test has not handled yet.
     waiting: VecDeque<Call>,
+    // RENAME told observations
     told: mpsc::UnboundedReceiver<Observation>,
     failures: Arc<Mutex<Vec<&'static str>>>,
     watching: JoinHandle<()>,
@@ -44,14 +46,14 @@ impl Drop for Server {
     }
 }
 
-/// A call that is to be answered.
+/// A request awaiting its response.
 struct Call {
     path: String,
     query: String,
     answer: SendResponse<Answer>,
 }
 
-/// A watch that is open.
+/// An open watch.
 struct Watch(mpsc::UnboundedSender<io::Result<Frame<Bytes>>>);
 
 impl Server {
@@ -63,12 +65,12 @@ impl Server {
             selector: "infinicache.io/pool=default".into(),
             host_dead_after: Duration::from_secs(30),
         };
-        let (tell, told) = mpsc::unbounded_channel();
+        let (sender, told) = mpsc::unbounded_channel();
         let failures = Arc::new(Mutex::new(Vec::new()));
         let counted = failures.clone();
         let failed = move |reason| counted.lock().unwrap().push(reason);
         let watching = watched.run(failed, move |seen| {
-            let _ = tell.send(seen);
+            let _ = sender.send(seen);
         });
         Self {
             handle,
@@ -79,14 +81,18 @@ impl Server {
         }
     }
 
-    /// The next call about `path`, which has to come.
+    /// Waits for the next request for `path`.
     async fn call(&mut self, path: &str) -> Call {
         if let Some(index) = self.waiting.iter().position(|call| call.path == path) {
             return self.waiting.remove(index).unwrap();
         }
         let next = async {
             loop {
-                let (request, answer) = self.handle.next_request().await.expect("it goes on");
+                let (request, answer) = self
+                    .handle
+                    .next_request()
+                    .await
+                    .expect("the watcher is running");
                 let call = Call {
                     path: request.uri().path().to_owned(),
                     query: request.uri().query().unwrap_or_default().to_owned(),
@@ -99,10 +105,10 @@ impl Server {
             }
         };
         let call = time::timeout(PATIENCE, next).await;
-        call.unwrap_or_else(|_| panic!("nobody called {path}"))
+        call.unwrap_or_else(|_| panic!("no request for {path}"))
     }
 
-    /// Answers the list that has to be asked for, and the watch after it.
+    /// Expects a list request and the watch that follows it, and serves both.
     async fn listed(&mut self, path: &str, version: &str, items: Vec<Value>) -> Watch {
         let list = self.call(path).await;
         assert!(!list.is_watch(), "{}", list.query);
@@ -110,7 +116,7 @@ impl Server {
         self.watched(path, version).await
     }
 
-    /// Answers the watch that has to be asked for, from `version` on.
+    /// Expects a watch request that starts at `version`, and opens it.
     async fn watched(&mut self, path: &str, version: &str) -> Watch {
         let watch = self.call(path).await;
         assert!(watch.is_watch(), "{}", watch.query);
@@ -122,10 +128,12 @@ impl Server {
         watch.open()
     }
 
-    /// What discovery reports next, which has to be something.
+    /// Waits for the next observation.
+    // RENAME told next_observation
     async fn told(&mut self) -> Observation {
-        let told = time::timeout(PATIENCE, self.told.recv()).await;
-        told.expect("something is told").expect("it goes on")
+        let next = time::timeout(PATIENCE, self.told.recv()).await;
+        next.expect("an observation")
+            .expect("the watcher is running")
     }
 
     fn names(seen: &Observation) -> Vec<&str> {
@@ -183,12 +191,12 @@ impl Watch {
 
     fn raw(&self, text: String) {
         let frame = Frame::data(Bytes::from(text));
-        self.0.send(Ok(frame)).expect("somebody watches");
+        self.0.send(Ok(frame)).expect("the watch is open");
     }
 
     fn breaks(self) {
         let error = io::Error::other("connection reset");
-        self.0.send(Err(error)).expect("somebody watches");
+        self.0.send(Err(error)).expect("the watch is open");
     }
 }
 
@@ -239,7 +247,7 @@ fn pod(name: &str, node: &str, version: &str) -> Value {
     })
 }
 
-/// A pool of nodes `a` and `b` without pods, once discovery has reported it.
+/// Starts a pool of nodes `a` and `b` without pods, and waits until discovery reports it.
 async fn two_nodes() -> (Server, Watch, Watch) {
     let mut server = Server::start();
     let pods = server.listed(PODS, "1", vec![]).await;
@@ -250,7 +258,7 @@ async fn two_nodes() -> (Server, Watch, Watch) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_with_the_label_and_pods_behind_services_are_asked_for() {
+async fn lists_use_label_selectors() {
     let mut server = Server::start();
     let list = server.call(SERVICES).await;
     assert!(
@@ -267,7 +275,7 @@ async fn services_with_the_label_and_pods_behind_services_are_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn discovery_reports_a_list_of_several_pages_at_once() {
+async fn paginated_list_is_reported_once_complete() {
     let mut server = Server::start();
     let list = server.call(SERVICES).await;
     list.answer(&page("5", "more", vec![ksvc("a", "2")]));
@@ -278,7 +286,7 @@ async fn discovery_reports_a_list_of_several_pages_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn discovery_reports_services_that_come_change_and_go() {
+async fn service_changes_are_reported() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ADDED", &ksvc("c", "6"));
     assert_eq!(Server::names(&server.told().await), ["a", "b", "c"]);
@@ -294,7 +302,7 @@ async fn discovery_reports_services_that_come_change_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn discovery_reports_a_deleted_pod_while_it_still_runs() {
+async fn terminating_pod_is_reported() {
     let (mut server, _services, pods) = two_nodes().await;
     pods.event("ADDED", &pod("a-1", "a", "6"));
     let seen = server.told().await;
@@ -311,7 +319,7 @@ async fn discovery_reports_a_deleted_pod_while_it_still_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_ends_is_resumed_where_it_was() {
+async fn ended_watch_resumes_at_last_version() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ADDED", &ksvc("c", "6"));
     server.told().await;
@@ -322,7 +330,7 @@ async fn a_watch_that_ends_is_resumed_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_breaks_is_resumed_and_takes_no_node_out() {
+async fn broken_watch_resumes_and_removes_no_nodes() {
     let (mut server, services, _pods) = two_nodes().await;
     services.breaks();
     let services = server.watched(SERVICES, "5").await;
@@ -333,13 +341,13 @@ async fn a_watch_that_breaks_is_resumed_and_takes_no_node_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_nothing_comes_from_is_taken_for_broken() {
+async fn idle_watch_times_out_and_resumes() {
     let (mut server, _silent, _pods) = two_nodes().await;
     server.watched(SERVICES, "5").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_has_fallen_behind_begins_with_a_list() {
+async fn expired_watch_relists() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ERROR", &failure(410, "Expired"));
     let services = vec![ksvc("b", "3"), ksvc("c", "8")];
@@ -349,7 +357,7 @@ async fn a_watch_that_has_fallen_behind_begins_with_a_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_api_server_that_restarts_takes_no_node_out() {
+async fn api_server_restart_removes_no_nodes() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ERROR", &failure(410, "Expired"));
     for _ in 0..5 {
@@ -368,14 +376,14 @@ async fn an_api_server_that_restarts_takes_no_node_out() {
     assert_eq!(
         Server::names(&server.told().await),
         ["a", "b", "c"],
-        "the same is not told twice"
+        "an unchanged observation should not be reported again"
     );
     assert_eq!(server.counted("unreachable"), 5);
     assert_eq!(server.counted("refused"), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_forbidden_is_tried_again_later_and_later() {
+async fn forbidden_list_is_retried_with_backoff() {
     let mut server = Server::start();
     let mut waits = Vec::new();
     for _ in 0..8 {
@@ -383,7 +391,7 @@ async fn what_is_forbidden_is_tried_again_later_and_later() {
         server.call(SERVICES).await.refuse(403, "Forbidden");
         waits.push(asked.elapsed());
     }
-    // By the paused clock: each wait is at least half of twice the one before.
+    // The backoff doubles on the paused clock, and jitter removes at most half of it.
     let doubled = |wait: u32| Duration::from_millis(250) * 2u32.pow(wait);
     for (wait, failures) in waits[1..].iter().zip(0..) {
         assert!(
@@ -397,7 +405,7 @@ async fn what_is_forbidden_is_tried_again_later_and_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_right_to_see_pods_discovery_reports_services() {
+async fn services_are_reported_without_pod_permissions() {
     let mut server = Server::start();
     server.call(PODS).await.refuse(403, "Forbidden");
     let services = server.listed(SERVICES, "5", vec![ksvc("a", "2")]).await;
@@ -408,7 +416,7 @@ async fn without_a_right_to_see_pods_discovery_reports_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_object_that_makes_no_sense_hides_no_other() {
+async fn invalid_object_does_not_hide_others() {
     let mut server = Server::start();
     let mut wrong = ksvc("b", "3");
     wrong["status"] = json!(["what is this"]);
@@ -423,7 +431,7 @@ async fn one_object_that_makes_no_sense_hides_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_makes_no_sense_is_asked_for_again() {
+async fn malformed_response_is_retried() {
     let mut server = Server::start();
     let list = server.call(SERVICES).await;
     list.answer_with(StatusCode::OK, "<html>captive portal</html>".into());
@@ -440,9 +448,9 @@ async fn an_answer_that_makes_no_sense_is_asked_for_again() {
     assert_eq!(server.counted("malformed"), 3);
 }
 
-/// Runs in real time, because deadlines of pods go by the system's clock.
+/// Runs in real time, because pod deadlines use the system clock.
 #[tokio::test]
-async fn a_pod_on_an_unreachable_host_is_given_up_without_a_further_event() {
+async fn pod_on_unreachable_host_expires_without_event() {
     let mut server = Server::start();
     let since = SystemTime::now() - Duration::from_millis(29_700);
     let since = Timestamp::try_from(since).unwrap().to_string();

@@ -1,9 +1,8 @@
-//! The events of one sort of object, through everything that an API server does.
+//! Streams the events of one kind of resource, recovering from API server failures.
 //!
-//! A watch that ends is resumed; one that has fallen behind (410 Gone) begins
-//! anew with a list; whatever else goes wrong is logged, counted, and tried again
-//! with back-off. The back-off is ours: that of kube begins anew whenever a list
-//! is asked for, so it would not grow while lists are refused.
+//! A watch that ends is resumed, and an expired one (410 Gone) restarts with a list. Any other
+//! failure is logged, counted and retried with backoff. kube's own backoff is not used because it
+//! resets on every list request, so it would not grow while lists are rejected.
 
 use std::time::Duration;
 
@@ -20,17 +19,18 @@ use tracing::{debug, warn};
 
 use super::cluster::Sort;
 
-/// How long a watch lasts, in seconds, before it is resumed. One whose API server has gone
-/// without a word is noticed soon after.
+/// The duration of one watch request in seconds. It bounds how long an API server that disappeared
+/// goes unnoticed.
 const WATCH_SECONDS: u32 = 60;
 
-/// How long is waited after a failure.
+/// The backoff after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
-/// Failures longer ago than this are forgotten.
+/// The backoff resets after this long without a failure.
+// RENAME CALM BACKOFF_RESET
 const CALM: Duration = Duration::from_mins(2);
 
-/// Watches the objects of `api` with the labels of `selector`, for ever.
+/// Watches the objects of `api` that match `selector`, forever.
 pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
     api: Api<DynamicObject>,
     selector: &str,
@@ -45,7 +45,7 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
             loop {
                 match events.next().await? {
                     Ok(event) => {
-                        // That a list begins says nothing of how it goes.
+                        // `Init` is emitted before the list request, so it does not indicate success.
                         if !matches!(event, Event::Init) {
                             failures.count = 0;
                         }
@@ -63,7 +63,7 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
     })
 }
 
-/// Failures in a row.
+/// The backoff state for consecutive failures.
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
@@ -71,13 +71,13 @@ struct Failures {
 }
 
 impl Failures {
-    /// How long to wait after another one.
+    /// Records a failure and returns how long to wait.
     fn wait(&mut self, now: Instant) -> Duration {
         if self.last.is_some_and(|last| now > last + CALM) {
             self.count = 0;
         }
         self.last = Some(now);
-        // The watchers of a cluster do not all come back at once.
+        // Jitter keeps a cluster's watchers from all retrying at the same time.
         let wait = BACKOFF.jittered(self.count, getrandom::u32().unwrap_or(0));
         self.count = self.count.saturating_add(1);
         wait
@@ -87,17 +87,17 @@ impl Failures {
 fn log(sort: Sort, reason: &str, error: &Error) {
     let error = chain(error);
     match reason {
-        "gone" => debug!(%sort, %error, "watch has fallen behind and begins anew"),
+        "gone" => debug!(%sort, %error, "watch expired; listing again"),
         "forbidden" => warn!(
             %sort,
             %error,
-            "not allowed to watch: the proxy's Role must grant get, list and watch; what was seen last holds"
+            "watch forbidden: the proxy's Role must grant get, list and watch; using the last known state"
         ),
-        _ => warn!(%sort, %error, "cannot watch: what was seen last holds"),
+        _ => warn!(%sort, %error, "watch failed; using the last known state"),
     }
 }
 
-/// What went wrong, in one word.
+/// Classifies an error in one word, for use as a metric label.
 fn reason(error: &Error) -> &'static str {
     let failure = match error {
         Error::WatchError(status) => return of_status(status),

@@ -1,4 +1,4 @@
-//! The witness as a file: for proxies of one machine.
+//! A file-based witness for proxies on one machine.
 
 use std::{
     fs::{self, File},
@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Record, Revision, Witness};
 
-/// A write costs next to nothing.
+/// The lease duration. It is short because renewals are cheap.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// A file, changed under the lock of another one beside it.
+/// A witness stored in a file, with writes serialized by a separate lock file.
 #[derive(Clone, Debug)]
 pub struct FileWitness {
     path: PathBuf,
 }
 
-/// What is in the file.
+/// The contents of the file.
 #[derive(Serialize, Deserialize)]
 struct Content {
     revision: u64,
@@ -31,11 +31,12 @@ struct Content {
 }
 
 impl FileWitness {
-    /// The witness at `path`, which need not exist yet. Its folder does.
+    /// Creates a witness at `path`. The file need not exist yet, but its directory must.
     pub fn new(path: PathBuf) -> Self {
         Self { path }
     }
 
+    // RENAME beside path_with_suffix
     fn beside(&self, extension: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(extension);
@@ -44,7 +45,7 @@ impl FileWitness {
 
     fn swap(&self, expected: Option<&Revision>, record: Record) -> io::Result<Option<Revision>> {
         let lock = File::create(self.beside(".lock"))?;
-        // Its holders do no more than what follows.
+        // Blocking is fine: the lock is held only for the rest of this function.
         lock.lock()?;
         let current = load(&self.path)?;
         let found = current.as_ref().map(|it| revision(it.revision));
@@ -56,7 +57,7 @@ impl FileWitness {
             revision: next,
             record,
         };
-        // Readers take no lock: they see the one or the other.
+        // Readers do not lock, so replace the file atomically.
         let draft = self.beside(".new");
         fs::write(&draft, serde_json::to_vec(&content)?)?;
         fs::rename(draft, &self.path)?;
@@ -110,21 +111,21 @@ mod tests {
     use super::*;
     use crate::witness::record::Electorate;
 
-    /// A witness in a folder that goes with it.
+    /// A witness in a temporary directory that is removed on drop.
     struct Temporary(FileWitness);
 
     impl Temporary {
         fn new(name: &str) -> Self {
-            let folder = env::temp_dir().join(format!("witness-{name}-{}", process::id()));
-            fs::create_dir(&folder).unwrap();
-            Self(FileWitness::new(folder.join("leader")))
+            let directory = env::temp_dir().join(format!("witness-{name}-{}", process::id()));
+            fs::create_dir(&directory).unwrap();
+            Self(FileWitness::new(directory.join("leader")))
         }
     }
 
     impl Drop for Temporary {
         fn drop(&mut self) {
-            let folder = self.0.path.parent().unwrap();
-            fs::remove_dir_all(folder).unwrap();
+            let directory = self.0.path.parent().unwrap();
+            fs::remove_dir_all(directory).unwrap();
         }
     }
 
@@ -139,11 +140,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_changes_only_for_who_knows_its_last_state() {
+    async fn swap_requires_current_revision() {
         let Temporary(witness) = &Temporary::new("swap");
         assert_eq!(witness.read().await.unwrap(), None);
         let first = witness.compare_and_swap(None, record(1)).await.unwrap();
-        let first = first.expect("there was none");
+        let first = first.expect("the first write succeeds");
         assert_eq!(
             witness.read().await.unwrap(),
             Some((record(1), first.clone()))
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_many_that_write_at_once_one_does() {
+    async fn exactly_one_concurrent_writer_wins() {
         let Temporary(witness) = &Temporary::new("race");
         let writes = (0..20).map(|epoch| witness.compare_and_swap(None, record(epoch)));
         let written = futures_util::future::join_all(writes).await;
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_is_an_error_and_stays_as_it_is() {
+    async fn corrupt_file_is_an_error_and_is_preserved() {
         let Temporary(witness) = &Temporary::new("garbage");
         fs::write(&witness.path, "{").unwrap();
         assert!(witness.read().await.is_err());

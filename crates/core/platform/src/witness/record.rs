@@ -1,4 +1,4 @@
-//! What the witness says, and where it is kept.
+//! The witness's record, and the trait for storing it.
 
 use std::{fmt::Debug, io, time::Duration};
 
@@ -6,60 +6,59 @@ use futures_util::future::BoxFuture;
 use infinicache_wire::RunId;
 use serde::{Deserialize, Serialize};
 
-/// What the witness says.
+/// The record stored by the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The run of the proxy that leads, by its epoch.
+    /// The leader's epoch.
     pub epoch: u64,
-    /// And by its process.
+    /// The ID of the leader's process.
     pub run: RunId,
-    /// Who else can say so.
+    /// The party that decides who leads.
     pub electorate: Electorate,
-    /// For how long that run relies on the record after it has written it, in milliseconds; 0 once
-    /// it has given up the lead.
+    /// How long the leader relies on the record after writing it, in milliseconds. It is 0 after
+    /// the leader has resigned.
     pub lease_ms: u64,
-    /// The pool's time, in milliseconds since 1970: a later run's clock is not behind it.
+    /// The pool's time in Unix milliseconds. A newer leader keeps its clock at or above this.
     pub told_ms: u64,
 }
 
-/// Who decides which run leads.
+/// The party that decides who leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Electorate {
-    /// There are no members: the witness alone.
+    /// There are no members, so the witness alone decides.
     Nobody,
-    /// The members, who have to be asked.
+    /// The members decide, and must be queried.
     Members,
-    /// Those members that are left: the others are gone, as far as can be known, and were the
-    /// majority.
+    /// The remaining members decide. The majority is presumed lost.
     Minority,
 }
 
-/// Which state of the record was read or written: opaque.
+/// An opaque version of the record, for compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revision(pub String);
 
-/// Where the record is kept.
+/// Storage for the witness's record.
 pub trait Witness: Debug + Send + Sync {
-    /// What it says, and which state that is; `None` if it was never written.
+    /// Returns the record and its revision, or `None` if it was never written.
     ///
     /// # Errors
     ///
-    /// If it cannot be reached, or read.
+    /// Fails if the storage is unreachable or the record is invalid.
     fn read(&self) -> BoxFuture<'_, io::Result<Option<(Record, Revision)>>>;
 
-    /// Writes it if it still is what it was at `expected`; which state that made, or `None` if
-    /// it has changed.
+    /// Writes `record` if the current revision is `expected`. Returns the new revision, or `None`
+    /// if the record has changed.
     ///
     /// # Errors
     ///
-    /// If it cannot be reached: then it may have been written all the same.
+    /// Fails if the storage is unreachable. The record may have been written anyway.
     fn compare_and_swap(
         &self,
         expected: Option<Revision>,
         record: Record,
     ) -> BoxFuture<'_, io::Result<Option<Revision>>>;
 
-    /// For how long a run without members relies on it after it has written it.
+    /// Returns how long a leader without members may rely on a record after writing it.
     fn lease(&self) -> Duration;
 }
