@@ -1,9 +1,8 @@
-//! How two targets compare that were asked for the same in turn.
+//! Compares two targets that ran the same workload in alternating rounds.
 //!
-//! What else runs on a machine comes and goes. So each alternation asks both,
-//! shortly after one another, and its ratio has meaning by itself; how far the
-//! ratios of alternations are apart tells how much the ratio of the medians is
-//! worth.
+//! Background load on a machine varies over time. Each alternation measures both targets back to
+//! back, so its ratio is meaningful on its own. The spread of those ratios shows how reliable the
+//! ratio of the medians is.
 
 use std::time::Duration;
 
@@ -11,30 +10,30 @@ use serde::Serialize;
 
 use crate::tally::{RequestKind, Tally};
 
-/// What one target did in one round.
+/// The results of one target in one round.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// Which target.
+    /// Index of the target.
     pub target: usize,
-    /// How long it took.
+    /// Duration of the round.
     pub took: Duration,
-    /// What happened.
+    /// Request counts and latencies.
     pub tally: Tally,
 }
 
-/// What is compared.
+/// A metric by which targets are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
-    /// Requests that succeeded, a second.
+    /// Successful requests per second.
     Requests,
-    /// Bytes of values, a second.
+    /// Value bytes per second.
     Bytes,
-    /// The time below which this part of the requests of a kind stayed, in thousandths.
+    /// A latency quantile for one kind of request, in thousandths: 990 is p99.
     Latency(RequestKind, u16),
 }
 
 impl Measure {
-    /// All that is compared.
+    /// Returns all measures.
     pub fn all() -> Vec<Self> {
         let latencies = [RequestKind::Get, RequestKind::Set]
             .into_iter()
@@ -45,7 +44,7 @@ impl Measure {
             .collect()
     }
 
-    /// Its name.
+    /// Returns the name shown in reports.
     pub fn name(self) -> String {
         match self {
             Self::Requests => "requests/s".into(),
@@ -57,7 +56,7 @@ impl Measure {
         }
     }
 
-    /// What it was in a round, if there was anything to measure.
+    /// Returns this measure's value in `round`, or `None` if there was nothing to measure.
     pub fn of(self, round: &Round) -> Option<f64> {
         let seconds = round.took.as_secs_f64();
         let value = match self {
@@ -71,7 +70,7 @@ impl Measure {
         (value.is_finite() && value > 0.0).then_some(value)
     }
 
-    /// How many times as good `ours` is as `other`.
+    /// Returns how many times better `ours` is than `other`.
     fn advantage(self, ours: f64, other: f64) -> f64 {
         match self {
             Self::Requests | Self::Bytes => ours / other,
@@ -80,27 +79,27 @@ impl Measure {
     }
 }
 
-/// How the first target compares with the second by one measure.
+/// A comparison of the first target with the second by one measure.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ratio {
-    /// The measure.
+    /// Name of the measure.
     pub measure: String,
-    /// The median of the first target.
+    /// Median of the first target.
     pub first: f64,
-    /// The median of the second.
+    /// Median of the second target.
     pub second: f64,
-    /// How many times as good the first median is: above 1 the first is better.
+    /// Ratio of the medians. Above 1, the first target is better.
     pub ratio: f64,
-    /// The least ratio of an alternation.
+    /// Lowest ratio in any alternation.
     pub least: f64,
-    /// The greatest.
+    /// Highest ratio in any alternation.
     pub most: f64,
-    /// Alternations in which both could be measured.
+    /// Number of alternations in which both targets could be measured.
     pub alternations: usize,
 }
 
-/// Compares the targets 0 and 1 by everything that both were measured by. The
-/// n-th round of one and the n-th of the other are an alternation.
+/// Compares targets 0 and 1 by every measure that both have. The nth round of each forms one
+/// alternation.
 pub fn compare(rounds: &[Round]) -> Vec<Ratio> {
     let of = |target: usize| rounds.iter().filter(move |round| round.target == target);
     let compare = |measure: Measure| {
@@ -126,7 +125,7 @@ pub fn compare(rounds: &[Round]) -> Vec<Ratio> {
     Measure::all().into_iter().filter_map(compare).collect()
 }
 
-/// The median; of an even number the mean of the two in the middle.
+/// Returns the median. For an even count, that is the mean of the two middle values.
 pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_unstable_by(f64::total_cmp);
@@ -143,7 +142,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::request::RequestOutcome;
 
-    /// A round of a second with `count` GETs of 1 KiB that took `micros` each.
+    /// Returns a one-second round with `count` GETs of 1 KiB that took `micros` each.
     pub(crate) fn round(target: usize, count: u64, micros: u64) -> Round {
         let mut tally = Tally::default();
         (0..count).for_each(|_| tally.answer(RequestOutcome::Hit(1024), micros * 1000));
@@ -163,7 +162,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn ratios_are_of_medians_and_their_spread_is_that_of_alternations() {
+    fn ratio_uses_medians_and_spread_uses_alternations() {
         let rounds = [
             round(0, 100, 10),
             round(1, 50, 20),
@@ -187,7 +186,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_round_without_answers_compares_with_nothing() {
+    fn empty_rounds_are_not_compared() {
         let rounds = [
             round(0, 0, 1),
             round(1, 10, 1),
@@ -200,7 +199,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn medians_are_in_the_middle() {
+    fn median_of_odd_and_even_counts() {
         assert_eq!(median([]), None);
         assert_eq!(median([3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median([4.0, 1.0, 2.0, 3.0]), Some(2.5));

@@ -1,8 +1,8 @@
-//! One user at work: closed loop, or open.
+//! Generates the load of one simulated user, in a closed or an open loop.
 //!
-//! In a *closed loop* a user asks again once the last answers have come, as
-//! often as possible. In an *open loop* requests are due at a rate (see
-//! [`crate::schedule`]); those that come late are late from when they were due.
+//! In a *closed loop*, a user sends the next requests as soon as the previous replies arrive. In an
+//! *open loop*, requests are scheduled at a fixed rate (see [`crate::schedule`]), and latency is
+//! measured from the scheduled time.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -23,24 +23,25 @@ use crate::{
     workload::Workload,
 };
 
-/// Answers that are noted before they are counted with those of others.
+/// Number of results that a user buffers before adding them to the shared tally.
+// RENAME NOTES BUFFERED_RESULTS
 const NOTES: usize = 512;
 
-/// What all users of a run share.
+/// State shared by all users during one run of a workload.
 #[derive(Debug)]
 pub struct Run {
     workload: Workload,
     draw: Draw,
-    /// Which run it is: no two draw the same.
+    /// Sequence number of the run, which gives each run a different random stream.
     number: u64,
     began: Instant,
-    /// Requests that were claimed, of those that may be made.
+    /// Number of requests claimed against the workload's limit.
     claimed: AtomicU64,
     tally: Mutex<Tally>,
 }
 
 impl Run {
-    /// A run that begins now.
+    /// Starts a run now.
     pub fn begin(workload: Workload, number: u64) -> Self {
         Self {
             draw: workload.popularity.of(workload.key_count()),
@@ -52,17 +53,17 @@ impl Run {
         }
     }
 
-    /// When it began.
+    /// Returns the start time.
     pub fn began(&self) -> Instant {
         self.began
     }
 
-    /// What happened, once all users have ended.
+    /// Returns the results. Call this after all users have finished.
     pub fn tally(self) -> Tally {
         self.tally.into_inner()
     }
 
-    /// User number `user` at work until the end. `ticks` come when requests are due, if they are sent at a rate.
+    /// Runs user number `user` to the end. In an open loop, `ticks` signals when requests are due.
     pub async fn drive(&self, link: &mut Link, user: u64, ticks: Option<Ticks>) {
         let mut user = User {
             run: self,
@@ -77,7 +78,7 @@ impl Run {
         }
     }
 
-    /// How many requests may be made, of so many that are wanted.
+    /// Claims up to `wanted` requests from the workload's limit. Returns how many were granted.
     fn claim(&self, wanted: u64) -> u64 {
         let most = self.workload.requests.unwrap_or(u64::MAX);
         let before = self.claimed.fetch_add(wanted, Relaxed);
@@ -90,14 +91,14 @@ struct User<'a> {
     number: u64,
     random: Random,
     requests: Vec<Request>,
-    /// From when the time of each request counts, after the start of the run.
+    /// For each request, the offset from the start of the run at which its latency starts.
     since: Vec<Duration>,
 }
 
 impl User<'_> {
     async fn closed_loop(&mut self, link: &mut Link) {
         let run = self.run;
-        let mut notes = Notes::new(&run.tally);
+        let mut results = Notes::new(&run.tally);
         loop {
             let now = run.began.elapsed();
             if now >= run.workload.duration {
@@ -109,7 +110,7 @@ impl User<'_> {
             }
             self.clear();
             (0..count).for_each(|_| self.add(now));
-            self.exchange(link, &mut notes).await;
+            self.exchange(link, &mut results).await;
         }
     }
 
@@ -124,7 +125,7 @@ impl User<'_> {
             ..
         } = run.workload;
         let mut schedule = Schedule::new(rate.unwrap_or(1.0), due, self.number, connections);
-        let mut notes = Notes::new(&run.tally);
+        let mut results = Notes::new(&run.tally);
         while let Some(due) = schedule.next_due() {
             let now = run.began.elapsed();
             if now < due {
@@ -132,7 +133,7 @@ impl User<'_> {
                 continue;
             }
             if now >= duration + timeout {
-                notes.unstarted += schedule.left();
+                results.unstarted += schedule.left();
                 break;
             }
             self.clear();
@@ -140,7 +141,7 @@ impl User<'_> {
                 let Some(due) = schedule.take(now) else { break };
                 self.add(due);
             }
-            self.exchange(link, &mut notes).await;
+            self.exchange(link, &mut results).await;
         }
     }
 
@@ -149,7 +150,7 @@ impl User<'_> {
         self.since.clear();
     }
 
-    /// Makes up a request whose time counts from `since`.
+    /// Generates a random request whose latency is measured from `since`.
     fn add(&mut self, since: Duration) {
         let Self { run, random, .. } = self;
         let workload = &run.workload;
@@ -165,17 +166,18 @@ impl User<'_> {
         self.since.push(since);
     }
 
-    async fn exchange(&self, link: &mut Link, notes: &mut Notes<'_>) {
+    async fn exchange(&self, link: &mut Link, results: &mut Notes<'_>) {
         let began = self.run.began;
-        link.exchange(&self.requests, |place, outcome| {
-            let took = began.elapsed().saturating_sub(self.since[place]);
-            notes.add(&self.requests[place], outcome, took);
+        link.exchange(&self.requests, |index, outcome| {
+            let took = began.elapsed().saturating_sub(self.since[index]);
+            results.add(&self.requests[index], outcome, took);
         })
         .await;
     }
 }
 
-/// What happened lately, and was not counted with the rest yet.
+/// One user's results that have not been added to the shared tally yet.
+// RENAME Notes ResultBuffer
 pub(crate) struct Notes<'a> {
     tally: &'a Mutex<Tally>,
     answers: Vec<(RequestOutcome, u64)>,
@@ -215,6 +217,7 @@ impl<'a> Notes<'a> {
         }
     }
 
+    // RENAME count flush
     fn count(&mut self) {
         let mut tally = self.tally.lock();
         for (outcome, nanos) in self.answers.drain(..) {

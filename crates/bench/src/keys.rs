@@ -1,25 +1,25 @@
-//! The names of keys: a prefix of their own, and a number.
+//! Key names, made of a prefix and a number.
 
-/// How keys are named.
+/// A generator of key names.
 #[derive(Clone, Debug)]
 pub struct Keys {
     prefix: Vec<u8>,
 }
 
 impl Keys {
-    /// Names that begin with `prefix`.
+    /// Creates a generator of names that start with `prefix`.
     pub fn new(prefix: &str) -> Self {
         Self {
             prefix: prefix.as_bytes().to_vec(),
         }
     }
 
-    /// The name of a key.
+    /// Returns the name of key number `key`.
     pub fn name(&self, key: u64) -> Vec<u8> {
         use std::io::Write;
         let mut name = Vec::with_capacity(self.prefix.len() + 20);
         name.extend_from_slice(&self.prefix);
-        write!(name, "{key}").expect("memory to write to");
+        write!(name, "{key}").expect("writing to a Vec cannot fail");
         name
     }
 }
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_named_by_their_numbers() {
+    fn name_is_prefix_plus_number() {
         let keys = Keys::new("bench:");
         assert_eq!(keys.name(0), b"bench:0");
         assert_eq!(keys.name(u64::MAX), b"bench:18446744073709551615");

@@ -1,23 +1,22 @@
-//! Measures caches: a load generator, and the replay of traces.
+//! A load generator and trace replayer for caches.
 //!
-//! It asks a target - any server that speaks RESP, or a cache of ours by its
-//! own protocol - for what a [`workload`] says, times every answer, checks the
-//! bytes of some, and counts what fails. It knows nothing of command lines or
-//! files, and decides nothing about what is good.
+//! It runs a [`workload`] against a target, which is either any RESP server or infinicache through
+//! its native client. It times every reply, verifies a sample of the values, and counts failures.
+//! It knows nothing about command lines or files, and does not judge the results.
 //!
-//! In reading order:
+//! Modules, in reading order:
 //!
-//! - [`target`], [`workload`]: who is asked for what;
-//! - [`weights`], [`popularity`], [`random`]: which of it is next;
-//! - [`value`], [`keys`]: values whose every byte can be checked, and their names;
-//! - [`request`]: what is asked, and what came of it;
-//! - [`resp`] and [`native`]: the two protocols; [`link`]: one user of either;
-//! - [`schedule`] and [`ticker`]: when requests are due that are sent at a rate;
-//! - [`drive`]: a user at work; [`session`]: all users of a target;
-//! - [`tally`]: what happened; [`memory`]: how much of it that took;
-//! - [`plan`]: one target, or two in turn; [`compare`]: how they compare;
-//! - [`report`]: as text, JSON and a page with plots;
-//! - [`mod@replay`]: traces, replayed.
+//! - [`target`], [`workload`]: the server to measure and the requests to send;
+//! - [`weights`], [`popularity`], [`random`]: random choice of the next request;
+//! - [`value`], [`keys`]: verifiable values and their key names;
+//! - [`request`]: requests, outcomes and failures;
+//! - [`resp`] and [`native`]: the two protocols; [`link`]: one user's connection over either;
+//! - [`schedule`] and [`ticker`]: request timing at a fixed rate;
+//! - [`drive`]: one user's request loop; [`session`]: all users of a target;
+//! - [`tally`]: counts and latencies; [`memory`]: the target's memory use;
+//! - [`plan`]: runs workloads on one or two targets; [`compare`]: compares two targets;
+//! - [`report`]: text, JSON and HTML reports;
+//! - [`mod@replay`]: trace replay.
 #![forbid(unsafe_code)]
 
 pub mod compare;

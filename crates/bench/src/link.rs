@@ -1,4 +1,4 @@
-//! One user of a target: asks, waits for the answers, and connects again if that breaks.
+//! One user's connection to a target. Sends requests, awaits replies, and reconnects on failure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,28 +15,28 @@ use crate::{
     value::Pattern,
 };
 
-/// How long is waited after requests of which none succeeded.
+/// Backoff after a batch in which no request succeeded.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
-/// What all users of a target share.
+/// State shared by all users of a target.
 #[derive(Debug)]
 pub struct SharedTarget {
     target: Target,
     timeout: Duration,
-    /// The client, if it is by our protocol.
+    /// The shared client, if the target uses the native protocol.
     client: Option<Client>,
-    /// How keys are named.
+    /// Generates key names.
     pub keys: Keys,
-    /// What values are made of.
+    /// Generates and verifies values.
     pub pattern: Pattern,
 }
 
 impl SharedTarget {
-    /// Prepares to use a target, with `users` at once.
+    /// Prepares a target for `users` concurrent users.
     ///
     /// # Errors
     ///
-    /// If it cannot be reached in time.
+    /// Fails if the target cannot be reached within `timeout`.
     pub async fn open(
         target: Target,
         users: usize,
@@ -66,21 +66,21 @@ impl SharedTarget {
     }
 }
 
-/// One user.
+/// One user's connection to a target.
 #[derive(Debug)]
 pub struct Link {
     shared: Arc<SharedTarget>,
     connection: Option<RespConnection>,
-    /// In a row.
+    /// Number of consecutive batches in which no request succeeded.
     failures: u32,
 }
 
 impl Link {
-    /// Connects.
+    /// Connects to the target.
     ///
     /// # Errors
     ///
-    /// If that fails, or is not done in time.
+    /// Fails if connecting fails or times out.
     pub async fn open(shared: Arc<SharedTarget>) -> Result<Self, Failure> {
         let mut link = Self {
             shared,
@@ -91,18 +91,18 @@ impl Link {
         Ok(link)
     }
 
-    /// Makes requests, and tells of each what came of it, exactly once, by its place among them.
+    /// Sends `requests`, and calls `on_result` exactly once for each, with its index and outcome.
     ///
-    /// All of them together may take as long as one may.
+    /// The timeout applies to the batch as a whole.
     pub async fn exchange(
         &mut self,
         requests: &[Request],
-        mut told: impl FnMut(usize, Result<RequestOutcome, Failure>),
+        mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
     ) {
         let mut succeeded = false;
-        self.attempt(requests, |place, outcome| {
+        self.attempt(requests, |index, outcome| {
             succeeded |= outcome.is_ok();
-            told(place, outcome);
+            on_result(index, outcome);
         })
         .await;
         if succeeded {
@@ -116,39 +116,39 @@ impl Link {
     async fn attempt(
         &mut self,
         requests: &[Request],
-        mut told: impl FnMut(usize, Result<RequestOutcome, Failure>),
+        mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
     ) {
         let shared = self.shared.clone();
         let (keys, pattern) = (&shared.keys, &shared.pattern);
         if let Some(client) = &shared.client {
-            let mut is_told = vec![false; requests.len()];
-            let exchange = native::exchange(client, requests, keys, pattern, |place, outcome| {
-                is_told[place] = true;
-                told(place, outcome);
+            let mut is_reported = vec![false; requests.len()];
+            let exchange = native::exchange(client, requests, keys, pattern, |index, outcome| {
+                is_reported[index] = true;
+                on_result(index, outcome);
             });
             if time::timeout(shared.timeout, exchange).await.is_err() {
-                let rest = (0..requests.len()).filter(|place| !is_told[*place]);
-                rest.for_each(|place| told(place, Err(Failure::TimedOut)));
+                let rest = (0..requests.len()).filter(|index| !is_reported[*index]);
+                rest.for_each(|index| on_result(index, Err(Failure::TimedOut)));
             }
             return;
         }
         let mut answered = 0;
         let exchange = async {
             let connection = self.connect().await?.ok_or(Failure::Protocol)?;
-            let tell = |outcome| {
-                told(answered, outcome);
+            let report = |outcome| {
+                on_result(answered, outcome);
                 answered += 1;
             };
-            connection.exchange(requests, keys, pattern, tell).await
+            connection.exchange(requests, keys, pattern, report).await
         };
         let ended = time::timeout(shared.timeout, exchange).await;
         if let Err(failure) = ended.unwrap_or(Err(Failure::TimedOut)) {
             self.connection = None;
-            (answered..requests.len()).for_each(|place| told(place, Err(failure.clone())));
+            (answered..requests.len()).for_each(|index| on_result(index, Err(failure.clone())));
         }
     }
 
-    /// The connection, which is made if there is none; none if the client makes its own.
+    /// Returns the RESP connection, opening it if necessary. `None` for the native protocol.
     async fn connect(&mut self) -> Result<Option<&mut RespConnection>, Failure> {
         if let (Target::Redis(address), None) = (&self.shared.target, &self.connection) {
             let opening = RespConnection::open(address);

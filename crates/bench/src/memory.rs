@@ -1,4 +1,4 @@
-//! How much memory a target says that it uses.
+//! The memory use that a target reports.
 
 use std::time::Duration;
 
@@ -7,21 +7,22 @@ use tokio::time;
 
 use crate::{request::Failure, resp::connection::RespConnection, target::Target};
 
-/// What `INFO memory` tells, in bytes. What it does not tell is `None`.
+/// Memory use in bytes, from `INFO memory`. Fields that the server omits are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Memory {
-    /// What values take: of Redis all that it has allocated, of ours what the nodes hold.
+    /// Memory for values: everything that Redis has allocated, or what infinicache's nodes store.
     pub used: Option<u64>,
-    /// What the process that answers keeps in memory.
+    /// Resident memory of the process that serves the connection.
     pub resident: Option<u64>,
 }
 
 impl Memory {
-    /// Asks a target.
+    /// Queries a target's memory use.
     ///
     /// # Errors
     ///
-    /// If it does not answer in time, or does not tell.
+    /// Fails if the target does not reply in time or rejects `INFO`.
+    // RENAME of query
     pub async fn of(target: &Target, timeout: Duration) -> Result<Self, Failure> {
         let address = match target {
             Target::Redis(address) => address,
@@ -31,13 +32,14 @@ impl Memory {
             let mut connection = RespConnection::open(address).await?;
             connection.info("memory").await
         };
-        let told = time::timeout(timeout, asking).await;
-        Ok(Self::read(&told.map_err(|_| Failure::TimedOut)??))
+        let info = time::timeout(timeout, asking).await;
+        Ok(Self::read(&info.map_err(|_| Failure::TimedOut)??))
     }
 
-    fn read(told: &str) -> Self {
+    // RENAME read parse
+    fn read(info: &str) -> Self {
         let number = |wanted: &str| {
-            let lines = told.lines().filter_map(|line| line.split_once(':'));
+            let lines = info.lines().filter_map(|line| line.split_once(':'));
             let mut values = lines.filter_map(|(name, value)| (name == wanted).then_some(value));
             values.next()?.trim().parse().ok()
         };
@@ -53,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_that_the_server_reports_are_read_and_the_others_are_left_out() {
-        let told =
+    fn parses_known_fields_and_ignores_others() {
+        let info =
             "# Memory\r\nused_memory:1024\r\nused_memory_human:1K\r\nused_memory_rss:4096\r\n";
         let memory = Memory {
             used: Some(1024),
             resident: Some(4096),
         };
-        assert_eq!(Memory::read(told), memory);
+        assert_eq!(Memory::read(info), memory);
         assert_eq!(Memory::read("used_memory:x\r\n:\r\n"), Memory::default());
     }
 }

@@ -1,4 +1,4 @@
-//! Our own protocol, by the client library, as applications use it.
+//! Sends requests over the native protocol, using the client library as an application would.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::{
     value::Pattern,
 };
 
-/// Memory for the units of all values that are under way.
+/// The client's buffer budget for all values in flight.
 const BUDGET: usize = 512 << 20;
 
-/// Connects one client, which all users of it share.
+/// Connects a single client, which all users share.
 ///
 /// # Errors
 ///
-/// If no proxy can be reached.
+/// Fails if no proxy can be reached.
 pub async fn connect(
     addresses: &[Address],
     users: usize,
@@ -32,21 +32,21 @@ pub async fn connect(
     options.connect(addresses.iter().map(Address::to_url)).await
 }
 
-/// Makes requests at once, and tells of each when it ends: by its place among them.
+/// Sends `requests` concurrently. Calls `on_result` with the index and outcome as each completes.
 pub async fn exchange(
     client: &Client,
     requests: &[Request],
     keys: &Keys,
     pattern: &Pattern,
-    mut told: impl FnMut(usize, Result<RequestOutcome, Failure>),
+    mut on_result: impl FnMut(usize, Result<RequestOutcome, Failure>),
 ) {
     if let [request] = requests {
-        return told(0, one(client, request, keys, pattern).await);
+        return on_result(0, one(client, request, keys, pattern).await);
     }
-    let one = async |(place, request)| (place, one(client, request, keys, pattern).await);
-    let mut under_way: FuturesUnordered<_> = requests.iter().enumerate().map(one).collect();
-    while let Some((place, outcome)) = under_way.next().await {
-        told(place, outcome);
+    let one = async |(index, request)| (index, one(client, request, keys, pattern).await);
+    let mut in_flight: FuturesUnordered<_> = requests.iter().enumerate().map(one).collect();
+    while let Some((index, outcome)) = in_flight.next().await {
+        on_result(index, outcome);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What is measured in one go: workloads one after another, on one target or on two in turn.
+//! Runs a series of workloads on one target, or on two targets in alternating rounds.
 
 use std::time::Duration;
 
@@ -13,59 +13,61 @@ use crate::{
     workload::{OutOfBounds, Workload, within},
 };
 
-/// Most workloads of a plan.
+/// Maximum number of workloads in a plan.
+// RENAME WORKLOADS MAX_WORKLOADS
 const WORKLOADS: u64 = 100;
 
-/// What is measured.
+/// A benchmark plan.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// One target, or two that are compared.
+    /// One target, or two to compare.
     pub targets: Vec<Target>,
-    /// What is asked of each.
+    /// The workloads to run on each target.
     pub workloads: Vec<Workload>,
-    /// How often each workload is measured on each target.
+    /// Number of times each workload is measured on each target.
     pub rounds: u64,
-    /// For how long each is asked before it is measured first.
+    /// How long to run each workload on each target before its first measurement.
     pub warm_up: Duration,
-    /// Threads that ask; see [`TargetSession::open`].
+    /// Number of load generator threads. See [`TargetSession::open`].
     pub threads: Option<usize>,
-    /// What the names of keys begin with.
+    /// Prefix of all key names.
     pub prefix: String,
-    /// Whether values are left where they are.
+    /// If true, the keys are not deleted afterwards.
     pub keep: bool,
 }
 
-/// Why a plan cannot be carried out.
+/// An error that prevents a plan from running.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// It has no end.
+    /// A parameter is out of range.
     #[error(transparent)]
     OutOfBounds(#[from] OutOfBounds),
-    /// A target.
+    /// A target cannot be used.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// Nothing can be got that was not set.
+    /// The target rejected every key, so there is nothing to read.
     #[error("{0}: none of its keys could be set: {1}")]
     Fill(Target, String),
 }
 
-/// What came of a workload.
+/// The results of one workload.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// What was asked.
+    /// The workload that was run.
     pub workload: Workload,
-    /// What each target did in each round, in the order in which they were measured.
+    /// The results of each target in each round, in the order measured.
     pub rounds: Vec<Round>,
-    /// What happened while keys were set before and deleted after, for each target.
+    /// For each target, the results of setting the keys beforehand and deleting them afterwards.
+    // RENAME around setup_and_cleanup
     pub around: Vec<Tally>,
-    /// How much memory each target used once the keys were set, as far as it tells.
+    /// Each target's reported memory use after the keys were set.
     pub memory: Vec<Memory>,
-    /// How the targets compare, if there are two.
+    /// The comparison of the targets, if there are two.
     pub ratios: Vec<Ratio>,
 }
 
 impl Measured {
-    /// All rounds of a target as one.
+    /// Returns the sum of all rounds of a target.
     pub fn total(&self, target: usize) -> Round {
         let mut total = Round {
             target,
@@ -79,7 +81,7 @@ impl Measured {
         total
     }
 
-    /// Requests that failed, on all targets, those before and after included.
+    /// Returns the number of failed requests on all targets, including setup and cleanup.
     pub fn failures(&self) -> u64 {
         let tallies = self
             .rounds
@@ -91,11 +93,11 @@ impl Measured {
 }
 
 impl Plan {
-    /// Checks that it ends.
+    /// Checks that all parameters are within their limits.
     ///
     /// # Errors
     ///
-    /// The first limit that it does not keep.
+    /// Returns the first limit that is violated.
     pub fn check(&self) -> Result<(), OutOfBounds> {
         within(
             "the number of workloads",
@@ -105,7 +107,7 @@ impl Plan {
         )?;
         within("the number of rounds", self.rounds, 1, 1_000)?;
         within("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
-        within("the length of the prefix", self.prefix.len(), 1, 200)?;
+        within("the prefix length", self.prefix.len(), 1, 200)?;
         within(
             "the warm-up in seconds",
             self.warm_up.as_secs_f64(),
@@ -115,17 +117,17 @@ impl Plan {
         self.workloads.iter().try_for_each(Workload::check)
     }
 
-    /// Measures; `told` hears what is done next.
+    /// Runs the plan, passing progress messages to `progress`.
     ///
     /// # Errors
     ///
-    /// If it has no end, or a target cannot be reached or be filled at all.
-    /// Requests that fail are counted, and are no error.
-    pub fn run(&self, mut told: impl FnMut(String)) -> Result<Vec<Measured>, PlanError> {
+    /// Fails if a parameter is out of range, or if a target is unreachable or rejects every key.
+    /// Other failed requests are counted and are not errors.
+    pub fn run(&self, mut progress: impl FnMut(String)) -> Result<Vec<Measured>, PlanError> {
         self.check()?;
         let largest = self.workloads.iter().map(Workload::largest).max();
         let pattern = Pattern::up_to(largest.unwrap_or(0));
-        let measure = |workload| self.measure(workload, &pattern, &mut told);
+        let measure = |workload| self.measure(workload, &pattern, &mut progress);
         self.workloads.iter().map(measure).collect()
     }
 
@@ -133,11 +135,11 @@ impl Plan {
         &self,
         workload: &Workload,
         pattern: &Pattern,
-        told: &mut impl FnMut(String),
+        progress: &mut impl FnMut(String),
     ) -> Result<Measured, PlanError> {
-        told(workload.describe());
+        progress(workload.describe());
         let mut sessions = Vec::new();
-        let mut around = Vec::new();
+        let mut fills = Vec::new();
         let mut memory = Vec::new();
         for target in &self.targets {
             let keys = Keys::new(&self.prefix);
@@ -149,13 +151,13 @@ impl Plan {
                 keys,
                 pattern.clone(),
             )?;
-            told(format!("  {target}: setting {} keys", workload.key_count()));
+            progress(format!("  {target}: setting {} keys", workload.key_count()));
             let filled = session.fill(workload)?;
             if filled.succeeded() == 0 {
                 let why = filled.failed.into_keys().next().unwrap_or_default();
                 return Err(PlanError::Fill(target.clone(), why));
             }
-            around.push(filled);
+            fills.push(filled);
             memory.push(session.memory(target, workload.timeout));
             sessions.push(session);
         }
@@ -176,25 +178,25 @@ impl Plan {
                     took,
                     tally,
                 };
-                told(format!("  {}", self.line(number, &round)));
+                progress(format!("  {}", self.line(number, &round)));
                 rounds.push(round);
             }
         }
         if !self.keep {
-            for (session, around) in sessions.iter_mut().zip(&mut around) {
-                around.merge(&session.delete(workload.key_count())?);
+            for (session, tally) in sessions.iter_mut().zip(&mut fills) {
+                tally.merge(&session.delete(workload.key_count())?);
             }
         }
         Ok(Measured {
             workload: workload.clone(),
             ratios: compare(&rounds),
             rounds,
-            around,
+            around: fills,
             memory,
         })
     }
 
-    /// The target that was first is last the next time, as order may matter.
+    /// Returns the order of the targets in a round. It alternates, since order may affect results.
     fn order(&self, number: u64) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.targets.len()).collect();
         if number % 2 == 1 {
@@ -237,18 +239,18 @@ mod tests {
     }
 
     #[test]
-    fn the_target_that_was_first_is_last_the_next_time() {
+    fn target_order_alternates() {
         let orders = [0, 1, 2].map(|number| plan().order(number));
         assert_eq!(orders, [[0, 1], [1, 0], [0, 1]]);
     }
 
     #[test]
-    fn a_plan_without_an_end_is_refused_before_anything_is_asked() {
+    fn invalid_plan_is_rejected_before_running() {
         let refused = |change: fn(&mut Plan)| {
             let mut plan = plan();
             change(&mut plan);
             matches!(
-                plan.run(|_| panic!("something was done")),
+                plan.run(|_| panic!("an invalid plan started running")),
                 Err(PlanError::OutOfBounds(_))
             )
         };
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_a_target_that_is_not_there() {
+    fn connect_error_names_the_target() {
         let error = plan().run(|_| {}).unwrap_err().to_string();
         assert_eq!(error, "cannot connect to redis://127.0.0.1:1");
     }

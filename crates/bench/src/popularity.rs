@@ -1,19 +1,20 @@
-//! How often each key is asked for: all alike, or few of them most of the time.
+//! Key popularity distributions: uniform and Zipf.
 
 use std::{fmt, str::FromStr};
 
 use crate::random::Random;
 
-/// How popular keys are, written `uniform`, `zipf` or `zipf:1.2`.
+/// A key popularity distribution, written as `uniform`, `zipf` or `zipf:1.2`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Popularity {
-    /// Each as often as any other.
+    /// All keys are equally likely.
     Uniform,
-    /// The key of rank r with a weight of 1 / r^exponent.
+    /// The key with rank r has a weight of 1 / r^exponent.
     Zipf(f64),
 }
 
-/// The exponent of most measured caches is near this one.
+/// The default Zipf exponent, close to that of most measured cache workloads.
+// RENAME USUAL DEFAULT_EXPONENT
 const USUAL: f64 = 0.99;
 
 impl FromStr for Popularity {
@@ -25,9 +26,9 @@ impl FromStr for Popularity {
             ("zipf", "") => Ok(Self::Zipf(USUAL)),
             ("zipf", exponent) => match exponent.parse() {
                 Ok(exponent) if (0.01..=10.0).contains(&exponent) => Ok(Self::Zipf(exponent)),
-                _ => Err("an exponent of 0.01 to 10 is expected".into()),
+                _ => Err("expected an exponent between 0.01 and 10".into()),
             },
-            _ => Err("uniform, zipf or zipf:EXPONENT is expected".into()),
+            _ => Err("expected uniform, zipf or zipf:EXPONENT".into()),
         }
     }
 }
@@ -42,7 +43,8 @@ impl fmt::Display for Popularity {
 }
 
 impl Popularity {
-    /// Draws from keys 0 to `keys` - 1; key 0 is the most popular one.
+    /// Returns a sampler over the keys `0..keys`. Key 0 is the most popular.
+    // RENAME of sampler
     pub fn of(self, keys: u64) -> Draw {
         match self {
             Self::Uniform => Draw::Uniform(keys),
@@ -51,17 +53,18 @@ impl Popularity {
     }
 }
 
-/// A way to draw keys.
+/// A sampler of key numbers.
 #[derive(Clone, Debug)]
+// RENAME Draw KeySampler
 pub enum Draw {
-    /// Of so many keys.
+    /// Uniform over this many keys.
     Uniform(u64),
-    /// By rank.
+    /// Zipf-distributed by rank.
     Zipf(Zipf),
 }
 
 impl Draw {
-    /// The next key.
+    /// Draws a key number.
     pub fn draw(&self, random: &mut Random) -> u64 {
         match self {
             Self::Uniform(keys) => random.below(*keys),
@@ -70,17 +73,17 @@ impl Draw {
     }
 }
 
-/// Draws ranks in constant time and memory, by rejection-inversion (Hörmann and
-/// Derflinger, 1996): the histogram of the weights lies below the integral of
-/// x^-exponent, which is easily inverted; what falls between the two is drawn anew.
+/// A Zipf sampler that uses constant time and memory, by rejection-inversion (Hörmann and
+/// Derflinger, 1996). The histogram of the weights lies below the integral of x^-exponent, which is
+/// easy to invert. A sample that falls between the two is redrawn.
 #[derive(Clone, Debug)]
 pub struct Zipf {
     exponent: f64,
     ranks: f64,
-    /// The integral from where the first rank begins, and to where the last one ends.
+    /// The integral at the start of the first rank. `last` is its value at the end of the last.
     first: f64,
     last: f64,
-    /// So near to its rank a point is never rejected.
+    /// A point within this distance of its rank is never rejected.
     certain: f64,
 }
 
@@ -115,7 +118,7 @@ impl Zipf {
         (-self.exponent * rank.ln()).exp()
     }
 
-    /// The integral of the weight from 1 to `x`: (x^(1-s) - 1) / (1-s), or ln x for s = 1.
+    /// Returns the integral of the weight from 1 to `x`: (x^(1-s) - 1) / (1-s), or ln x for s = 1.
     fn integral(&self, x: f64) -> f64 {
         let log = x.ln();
         let power = (1.0 - self.exponent) * log;
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_come_as_often_as_zipf_says() {
+    fn frequencies_follow_zipf() {
         const DRAWS: u32 = 200_000;
         for exponent in [0.5, 0.99, 1.0, 1.5, 3.0] {
             let draw = Popularity::Zipf(exponent).of(100);
@@ -159,7 +162,7 @@ mod tests {
             for (rank, count) in counts.into_iter().enumerate() {
                 let expected = f64::from(DRAWS) * weight(rank) / sum;
                 let away = (f64::from(count) - expected).abs();
-                // Six standard deviations, and some for the rarest.
+                // Six standard deviations, plus slack for the rarest ranks.
                 assert!(
                     away < 6.0 * expected.sqrt() + 6.0,
                     "{exponent}: rank {rank}: {count}, {expected}"
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_drawn_that_is_not_there() {
+    fn drawn_keys_are_in_range() {
         let mut random = Random::new(3, 4);
         for keys in [1, 2, 3, 1_000_000_000] {
             for popularity in [
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn popularities_are_written_as_they_are_read() {
+    fn parse_and_display_round_trip() {
         for text in ["uniform", "zipf:0.99", "zipf:1.5"] {
             assert_eq!(text.parse::<Popularity>().unwrap().to_string(), text);
         }

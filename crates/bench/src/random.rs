@@ -1,35 +1,35 @@
-//! Numbers that look random and follow from a seed, a few cycles each.
+//! A fast, seeded pseudo-random number generator.
 
-/// A stream of numbers (SplitMix64): the same seed gives the same stream.
+/// A SplitMix64 generator. The same seed always produces the same sequence.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The stream number `stream` of a seed: streams of one seed have nothing in common.
+    /// Creates stream number `stream` of `seed`. The streams of one seed are independent.
     pub fn new(seed: u64, stream: u64) -> Self {
         Self(mix(seed) ^ mix(stream ^ 0x5bd1_e995))
     }
 
-    /// The next number.
+    /// Returns the next random number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a random number in `0..end`. `end` must not be 0.
     pub fn below(&mut self, end: u64) -> u64 {
         // The high half of the product; its bias is at most end / 2^64.
         ((u128::from(self.number()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A number of at least 0 and less than 1.
+    /// Returns a random number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
-        // 53 bits are what a double holds.
+        // An `f64` has 53 bits of precision.
         (self.number() >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
 
-/// Scatters numbers, so that those of neighbours have nothing in common.
+/// Hashes a number, so that consecutive inputs give unrelated outputs.
 pub fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_follows_from_its_seed_and_number() {
+    fn stream_depends_on_seed_and_number() {
         let stream = |seed, number| {
             let mut random = Random::new(seed, number);
             [(); 8].map(|()| random.number())
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_fill_their_range_evenly() {
+    fn numbers_are_uniform() {
         let mut random = Random::new(7, 0);
         let mut counts = [0_u32; 10];
         for _ in 0..100_000 {

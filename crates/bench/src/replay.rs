@@ -1,10 +1,10 @@
-//! A trace, replayed: how a cache does that stands before something slower.
+//! Replays a request trace, using the target as a look-aside cache.
 //!
-//! - [`trace`]: requests that were once made, read from a file;
-//! - [`holdings`]: what the cache holds of them, as far as its user can tell;
-//! - [`play`]: they are made again, in time;
-//! - [`cost`]: what the nodes cost meanwhile, and what another cache would;
-//! - [`outcome`]: what came of it, as text and as a document.
+//! - [`trace`]: reads recorded requests from a file;
+//! - [`holdings`]: estimates how much data the cache holds;
+//! - [`play`]: sends the requests at their recorded times;
+//! - [`cost`]: the memory cost of the nodes, compared with Redis;
+//! - [`outcome`]: the results, as text and JSON.
 
 pub mod cost;
 pub mod holdings;

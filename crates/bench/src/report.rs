@@ -1,9 +1,9 @@
-//! What was measured, for people and for programs.
+//! Benchmark reports.
 //!
-//! - [`document`]: all of it, as JSON;
-//! - [`text`]: what matters, for a terminal;
-//! - [`page`]: all of it with plots, as a page that needs nothing else;
-//! - `curves`: which workloads make a curve; [`plot`] and [`intervals`]: the plots.
+//! - [`document`]: the full results, as JSON;
+//! - [`text`]: a summary for the terminal;
+//! - [`page`]: the full results with plots, as a self-contained HTML page;
+//! - `curves`: groups workloads into curves; [`plot`] and [`intervals`]: SVG rendering.
 
 mod curves;
 pub mod document;

@@ -1,35 +1,35 @@
-//! What is asked, and what came of it.
+//! Requests, their outcomes and their failures.
 
 use std::{io, str::FromStr};
 
 use infinicache_client::{Error, ErrorKind};
 
-/// What can be asked of a cache.
+/// A cache operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// The value of a key.
+    /// Reads a key's value.
     Get,
-    /// A new value for a key.
+    /// Writes a key's value.
     Set,
-    /// No value for a key any more.
+    /// Deletes a key.
     Delete,
 }
 
 impl FromStr for Operation {
     type Err = &'static str;
 
-    /// What a mix may consist of.
+    /// Parses an operation that may appear in a workload's mix.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "get" => Ok(Self::Get),
             "set" => Ok(Self::Set),
-            _ => Err("get or set is expected"),
+            _ => Err("expected get or set"),
         }
     }
 }
 
 impl Operation {
-    /// Its name.
+    /// Returns the operation's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -42,67 +42,67 @@ impl Operation {
 /// One request.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    /// What is asked.
+    /// The operation to perform.
     pub operation: Operation,
-    /// The number of its key.
+    /// The key's number.
     pub key: u64,
-    /// Which value is set.
+    /// Selects the value that a SET writes.
     pub version: u64,
-    /// The bytes that are set, or must be got; `None` if any length will do.
+    /// The size to write, or the size that a GET must return. `None` accepts any size.
     pub size: Option<u64>,
-    /// Whether every byte of what is got is checked.
+    /// True if the returned value is verified byte by byte.
     pub is_verified: bool,
 }
 
-/// What a request that did not fail was.
+/// The outcome of a successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestOutcome {
-    /// A value of so many bytes was got.
+    /// A GET returned a value of this many bytes.
     Hit(u64),
-    /// There was no value to get.
+    /// A GET found no value.
     Miss,
-    /// A value of so many bytes was set.
+    /// A SET stored a value of this many bytes.
     Stored(u64),
-    /// There is no value any more.
+    /// The key was deleted, or did not exist.
     Deleted,
 }
 
-/// Why a request failed. Those that follow on a broken connection fail for the same reason.
+/// The reason why a request failed. A broken connection also fails the rest of its batch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Failure {
-    /// Nothing came in time.
+    /// No reply arrived in time.
     #[error("timed out")]
     TimedOut,
-    /// The connection could not be made, or broke.
+    /// The connection could not be established, or was lost.
     #[error("connection: {0}")]
     Connection(io::ErrorKind),
-    /// The server said no, with this word.
+    /// The server replied with this error code.
     #[error("refused: {0}")]
     Refused(String),
     /// The server rejected the connection setup, for this reason.
     #[error("{0}")]
     Setup(String),
-    /// The server does not speak the protocol.
+    /// The server violated the protocol.
     #[error("protocol violation")]
     Protocol,
-    /// It was not tried, as those before it had failed.
+    /// The request was not sent, because earlier ones kept failing.
     #[error("given up after others failed")]
     GivenUp,
-    /// Some bytes of the value were not those that had been set.
+    /// The value's contents differ from what was written.
     #[error("wrong bytes")]
     WrongBytes,
-    /// The value was longer or shorter than what had been set.
+    /// The value's length differs from what was written.
     #[error("wrong length")]
     WrongLength,
 }
 
 impl Failure {
-    /// Whether nothing else can be asked over the same connection.
+    /// Returns whether the connection is unusable after this failure.
     pub fn is_final(&self) -> bool {
         matches!(self, Self::TimedOut | Self::Connection(_) | Self::Protocol)
     }
 
-    /// The failure for an error reply: its first word, which is the code, as far as it is one.
+    /// Converts an error reply. Keeps only its first word, and only if that is an error code.
     pub fn refused(reply: &str) -> Self {
         let word = reply.split_ascii_whitespace().next().unwrap_or("");
         let is_code = word.len() <= 20 && word.bytes().all(|byte| byte.is_ascii_uppercase());
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_keeps_only_its_code() {
+    fn error_reply_keeps_only_its_code() {
         for (reply, code) in [
             ("OOM command not allowed", "OOM"),
             ("ERR", "ERR"),

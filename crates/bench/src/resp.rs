@@ -1,6 +1,6 @@
-//! RESP, as a client speaks it that is never the bottleneck.
+//! A RESP client designed not to be the bottleneck.
 //!
-//! Values are sent from where they are, and read into a buffer of fixed size
-//! where they are checked and forgotten.
+//! Large values are sent without copying. Replies are read into a fixed-size buffer, verified there
+//! and discarded.
 
 pub mod connection;

@@ -1,27 +1,26 @@
-//! When requests are due that are sent at a rate, whatever becomes of the others.
+//! Schedules requests at a fixed rate, regardless of how long earlier ones take.
 //!
-//! The request number n is due n / rate after the start, and its time is counted
-//! from then, not from when it could be sent. So a server that stands still for
-//! a second has made every request late that was due in it: what a real
-//! population of users would see, and what a generator hides that waits for an
-//! answer before it asks again (*coordinated omission*).
+//! Request n is due n / rate seconds after the start, and its latency is measured from then rather
+//! than from when it was sent. A server that stalls for a second therefore delays every request due
+//! in that second, as it would for real users. A generator that waits for each reply before sending
+//! the next request hides this (*coordinated omission*).
 
 use std::time::Duration;
 
-/// The requests of one connection out of several that keep a rate together.
+/// One connection's share of a schedule that several connections follow together.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    /// The next request, of all connections.
+    /// Number of this connection's next request, counted across all connections.
     next: u64,
-    /// The first that is not to be sent any more.
+    /// Total number of requests across all connections.
     end: u64,
     connections: u64,
     rate: f64,
 }
 
 impl Schedule {
-    /// The schedule of connection number `connection` of `connections`: together
-    /// they send `rate` requests a second, `requests` in all.
+    /// Creates the schedule for connection number `connection` of `connections`. Together they send
+    /// `requests` requests, at `rate` per second.
     pub fn new(rate: f64, requests: u64, connection: u64, connections: u64) -> Self {
         Self {
             next: connection,
@@ -31,19 +30,20 @@ impl Schedule {
         }
     }
 
-    /// When the next request is due, from the start on; `None` after the last.
+    /// Returns when the next request is due, relative to the start. `None` after the last.
     pub fn next_due(&self) -> Option<Duration> {
         (self.next < self.end).then(|| Duration::from_secs_f64(self.next as f64 / self.rate))
     }
 
-    /// Takes the next request, if it is due by `now`, and tells since when.
+    /// Takes the next request if it is due by `now`, and returns its due time.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         let due = self.next_due().filter(|due| *due <= now)?;
         self.next += self.connections;
         Some(due)
     }
 
-    /// How many requests are left.
+    /// Returns the number of remaining requests.
+    // RENAME left remaining
     pub fn left(&self) -> u64 {
         self.end
             .saturating_sub(self.next)
@@ -58,7 +58,7 @@ mod tests {
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     #[test]
-    fn connections_share_the_rate_evenly_and_out_of_step() {
+    fn connections_interleave_evenly() {
         let mut due = Vec::new();
         for connection in 0..4 {
             let mut schedule = Schedule::new(1000.0, 10, connection, 4);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_taken_when_it_is_due_and_not_before() {
+    fn request_is_not_taken_before_it_is_due() {
         let mut schedule = Schedule::new(1000.0, 100, 1, 2);
         assert_eq!(schedule.take(Duration::ZERO), None);
         assert_eq!(schedule.next_due(), Some(MILLISECOND));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_pause_all_that_was_due_in_it_counts_from_when_it_was() {
+    fn delayed_requests_keep_their_due_times() {
         let mut schedule = Schedule::new(1000.0, 1000, 0, 1);
         let mut late = Vec::new();
         while let Some(due) = schedule.take(MILLISECOND * 500) {

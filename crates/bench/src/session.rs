@@ -1,4 +1,4 @@
-//! A target in use: its users, who stay connected between runs.
+//! The users of one target, which stay connected between runs.
 
 use std::{
     io,
@@ -25,27 +25,28 @@ use crate::{
     workload::Workload,
 };
 
-/// Requests that are sent at once to fill and to clear, and bytes of their values.
+/// Maximum requests and value bytes per batch when filling or deleting keys.
 const BATCH: (usize, u64) = (64, 1 << 20);
 
-/// After so many batches in a row of which nothing succeeded a user stops to fill or clear.
+/// A user stops filling or deleting after this many consecutive batches fail entirely.
+// RENAME GIVE_UP MAX_FAILED_BATCHES
 const GIVE_UP: u32 = 8;
 
-/// Why a target cannot be used.
+/// An error that makes a target unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// No threads or no sockets.
-    #[error("cannot start")]
+    /// Threads or sockets could not be created.
+    #[error("failed to start the load generator")]
     Start(#[from] io::Error),
     /// A connection to the target failed.
     #[error("cannot connect to {0}")]
     Connect(Box<Target>, #[source] Failure),
-    /// A user ended that should not have.
-    #[error("a user of the target failed")]
+    /// A user's task panicked or was cancelled.
+    #[error("a load generator task failed")]
     User(#[from] tokio::task::JoinError),
 }
 
-/// A target in use.
+/// A runtime and the connected users of one target.
 #[derive(Debug)]
 pub struct TargetSession {
     runtime: Runtime,
@@ -54,14 +55,15 @@ pub struct TargetSession {
 }
 
 impl TargetSession {
-    /// Connects all users, who share `threads`; as many as fit if not told.
+    /// Connects `users` users, which share `threads` threads.
     ///
-    /// A server that speaks RESP is asked from a single thread, as one is
-    /// enough and hands nothing over; our client, which codes, from all cores.
+    /// By default, a RESP target uses a single thread, which is enough and avoids cross-thread
+    /// handoffs. The native client also does erasure coding, so it uses one thread per core, up to
+    /// 4.
     ///
     /// # Errors
     ///
-    /// If that fails for any of them.
+    /// Fails if any user cannot connect.
     pub fn open(
         target: &Target,
         threads: Option<usize>,
@@ -99,18 +101,18 @@ impl TargetSession {
         })
     }
 
-    /// Asks what the workload says, to its end; tells how long that took, and what happened.
+    /// Runs `workload` to its end. Returns the duration and the results.
     ///
     /// # Errors
     ///
-    /// If it cannot be done, not if requests fail.
+    /// Fails if the load generator itself fails. Failed requests are only counted.
     pub fn measure(&mut self, workload: &Workload) -> Result<(Duration, Tally), SessionError> {
         self.runs += 1;
         let run = Arc::new(Run::begin(workload.clone(), self.runs));
         let due = workload.rate.zip(workload.due());
         let users = self.links.len() as u64;
         let ticker = due.map(|(rate, due)| Ticker::start(run.began(), rate, due, users));
-        let (_metronome, ticks) = ticker.transpose()?.unzip();
+        let (_ticker, ticks) = ticker.transpose()?.unzip();
         let mut ticks = ticks.map(Vec::into_iter);
         let shared = run.clone();
         let took = self.all(move |mut link, user| {
@@ -122,15 +124,15 @@ impl TargetSession {
                 link
             }
         })?;
-        let run = Arc::into_inner(run).expect("all users have ended");
+        let run = Arc::into_inner(run).expect("all users have finished");
         Ok((took, run.tally()))
     }
 
-    /// Gives every key of the workload a value.
+    /// Sets every key of the workload.
     ///
     /// # Errors
     ///
-    /// As of [`TargetSession::measure`].
+    /// Returns the errors of [`TargetSession::measure`].
     pub fn fill(&mut self, workload: &Workload) -> Result<Tally, SessionError> {
         let sizes = workload.clone();
         self.every_key(workload.key_count(), Operation::Set, move |key| {
@@ -138,18 +140,18 @@ impl TargetSession {
         })
     }
 
-    /// How much memory the target uses, as far as it tells.
+    /// Returns the memory use that the target reports.
     pub fn memory(&self, target: &Target, timeout: Duration) -> Memory {
-        // Not every server tells, and what is measured does not depend on it.
+        // Not every server supports this, and the benchmark does not depend on it.
         let asked = self.runtime.block_on(Memory::of(target, timeout));
         asked.unwrap_or_default()
     }
 
-    /// Takes the values of the first `keys` keys away.
+    /// Deletes the first `keys` keys.
     ///
     /// # Errors
     ///
-    /// As of [`TargetSession::measure`].
+    /// Returns the errors of [`TargetSession::measure`].
     pub fn delete(&mut self, keys: u64) -> Result<Tally, SessionError> {
         self.every_key(keys, Operation::Delete, |_| 0)
     }
@@ -182,7 +184,8 @@ impl TargetSession {
         Ok(std::mem::take(&mut *tally))
     }
 
-    /// Has all users do something at once, and takes the time.
+    /// Runs `work` for all users concurrently. Returns the elapsed time.
+    // RENAME all run_users
     pub(crate) fn all<Work: Future<Output = Link> + Send + 'static>(
         &mut self,
         mut work: impl FnMut(Link, u64) -> Work,
@@ -204,13 +207,13 @@ impl TargetSession {
     }
 }
 
-/// Makes requests, some at once; fewer if nothing comes of any.
+/// Sends `requests` in batches. Stops early if too many consecutive batches fail.
 async fn in_batches(
     link: &mut Link,
     requests: impl Iterator<Item = Request> + Send,
     tally: &Mutex<Tally>,
 ) {
-    let mut notes = Notes::new(tally);
+    let mut results = Notes::new(tally);
     let mut requests = requests.peekable();
     let mut failed = 0;
     while requests.peek().is_some() && failed < GIVE_UP {
@@ -225,15 +228,15 @@ async fn in_batches(
         }
         failed += 1;
         let begun = Instant::now();
-        let told = |place: usize, outcome: Result<RequestOutcome, Failure>| {
+        let on_result = |index: usize, outcome: Result<RequestOutcome, Failure>| {
             if outcome.is_ok() {
                 failed = 0;
             }
-            notes.add(&batch[place], outcome, begun.elapsed());
+            results.add(&batch[index], outcome, begun.elapsed());
         };
-        link.exchange(&batch, told).await;
+        link.exchange(&batch, on_result).await;
     }
-    // What was not even tried has failed too.
+    // Requests that were never sent count as failed.
     let rest = requests.count() as u64;
     if rest > 0 {
         let mut tally = tally.lock();

@@ -1,4 +1,4 @@
-//! What happened, counted: every request ends up in exactly one place.
+//! Request counts and latencies. Every request is counted exactly once.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +6,23 @@ use hdrhistogram::Histogram;
 
 use crate::request::{Failure, RequestOutcome};
 
-/// The longest time that a tally distinguishes from longer ones, in nanoseconds: an hour.
+/// The highest latency recorded, in nanoseconds: one hour. Higher ones are clamped.
+// RENAME LONGEST MAX_LATENCY
 const LONGEST: u64 = 3_600_000_000_000;
 
-/// Digits of a time that are kept.
+/// Significant digits of the latency histograms.
 const DIGITS: u8 = 3;
 
-/// How many kinds of failures a tally keeps apart.
+/// Maximum number of distinct failure reasons. Further ones count as "other".
+// RENAME FAILURES MAX_FAILURE_REASONS
 const FAILURES: usize = 32;
 
-/// What requests can turn out to be, as far as a tally keeps their times apart.
+/// A kind of request, each with its own latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RequestKind {
-    /// A GET with a value.
+    /// A GET that returned a value.
     Get,
-    /// A GET without.
+    /// A GET that missed.
     Miss,
     /// A SET.
     Set,
@@ -29,10 +31,10 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 4] = [Self::Get, Self::Miss, Self::Set, Self::Delete];
 
-    /// Its name.
+    /// Returns the name shown in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -43,12 +45,12 @@ impl RequestKind {
     }
 }
 
-/// The requests of one kind that succeeded.
+/// The successful requests of one kind.
 #[derive(Clone, Debug)]
 pub struct Answered {
-    /// Bytes of their values.
+    /// Total size of their values in bytes.
     pub bytes: u64,
-    /// How long each took, in nanoseconds.
+    /// Their latencies in nanoseconds.
     pub latency: Histogram<u64>,
 }
 
@@ -57,26 +59,27 @@ impl Default for Answered {
         let latency = Histogram::new_with_bounds(1, LONGEST, DIGITS);
         Self {
             bytes: 0,
-            latency: latency.expect("bounds that are in order"),
+            latency: latency.expect("the histogram bounds are valid"),
         }
     }
 }
 
-/// All that happened.
+/// The results of a set of requests.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// What succeeded.
+    /// Successful requests, by kind.
     pub answered: BTreeMap<RequestKind, Answered>,
-    /// What failed, by reason.
+    /// Failed requests, by reason.
     pub failed: BTreeMap<String, u64>,
-    /// Values of which every byte was checked, whether right or wrong.
+    /// Number of values verified byte by byte, whether or not they were correct.
     pub verified: u64,
-    /// Requests that were due, and for which no time was left.
+    /// Number of scheduled requests that were not sent before time ran out.
     pub unstarted: u64,
 }
 
 impl Tally {
-    /// Counts an answer that took so many nanoseconds.
+    /// Records a successful request that took `nanos` nanoseconds.
+    // RENAME answer record
     pub fn answer(&mut self, outcome: RequestOutcome, nanos: u64) {
         let (kind, bytes) = match outcome {
             RequestOutcome::Hit(bytes) => (RequestKind::Get, bytes),
@@ -89,7 +92,7 @@ impl Tally {
         answered.latency.saturating_record(nanos.max(1));
     }
 
-    /// Counts `count` failures.
+    /// Records `count` failures.
     pub fn fail(&mut self, failure: &Failure, count: u64) {
         self.fail_as(failure.to_string(), count);
     }
@@ -104,13 +107,13 @@ impl Tally {
         *self.failed.entry(reason).or_default() += count;
     }
 
-    /// Adds what happened elsewhere.
+    /// Adds the results in `other`.
     pub fn merge(&mut self, other: &Self) {
         for (kind, more) in &other.answered {
             let answered = self.answered.entry(*kind).or_default();
             answered.bytes += more.bytes;
             let added = answered.latency.add(&more.latency);
-            added.expect("histograms of the same bounds");
+            added.expect("the histograms have the same bounds");
         }
         for (reason, count) in &other.failed {
             self.fail_as(reason.clone(), *count);
@@ -119,14 +122,14 @@ impl Tally {
         self.unstarted += other.unstarted;
     }
 
-    /// Requests of a kind that succeeded.
+    /// Returns the number of successful requests of `kind`.
     pub fn count(&self, kind: RequestKind) -> u64 {
         self.answered
             .get(&kind)
             .map_or(0, |answered| answered.latency.len())
     }
 
-    /// All requests that succeeded.
+    /// Returns the total number of successful requests.
     pub fn succeeded(&self) -> u64 {
         RequestKind::ALL
             .into_iter()
@@ -134,12 +137,12 @@ impl Tally {
             .sum()
     }
 
-    /// Bytes of all values that came and went.
+    /// Returns the total size of all values read and written.
     pub fn bytes(&self) -> u64 {
         self.answered.values().map(|answered| answered.bytes).sum()
     }
 
-    /// All requests that failed.
+    /// Returns the total number of failed requests.
     pub fn failures(&self) -> u64 {
         self.failed.values().sum()
     }
@@ -162,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tallies_of_parts_make_the_tally_of_the_whole(
+        fn merged_tallies_equal_a_single_tally(
             events in prop::collection::vec((any::<u8>(), 0..1_u64 << 40, 0..1_u64 << 50), 0..50),
             split: prop::sample::Index,
         ) {
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_ways_there_are_to_fail_each_failure_is_counted() {
+    fn excess_failure_reasons_are_still_counted() {
         let mut tally = Tally::default();
         for number in 0..100 {
             tally.fail(&Failure::Refused(number.to_string()), 3);
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn times_beyond_the_longest_are_counted_as_that() {
+    fn extreme_latencies_are_clamped() {
         let mut tally = Tally::default();
         tally.answer(RequestOutcome::Miss, u64::MAX);
         tally.answer(RequestOutcome::Miss, 0);

@@ -1,4 +1,4 @@
-//! Who is measured: a server that speaks RESP, or a cache of ours by its own protocol.
+//! The server to measure: any RESP server, or infinicache over its native protocol.
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
@@ -8,22 +8,22 @@ use infinicache_remote::{Address, ParseAddressError};
 /// or `infinicache://[[user]:password@]host[:port][/database],...`.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Any server that speaks RESP.
+    /// Any RESP server.
     Redis(Address),
-    /// The proxies of a cache of ours.
+    /// One or more infinicache proxies, used through the native client.
     Infinicache(Vec<Address>),
 }
 
-/// Why a text is no target.
+/// An error from parsing a [`Target`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseTargetError {
-    /// It is neither `host:port` nor a URL of a known scheme.
+    /// The text is neither `host:port` nor a URL with a known scheme.
     #[error("expected HOST:PORT, redis://HOST:PORT or infinicache://HOST:PORT")]
     Scheme,
-    /// It asks for TLS.
+    /// The URL requires TLS.
     #[error("TLS (rediss://) is not supported here: use the unencrypted port")]
     Tls,
-    /// What follows is no address.
+    /// The address is invalid.
     #[error(transparent)]
     Address(#[from] ParseAddressError),
 }
@@ -35,7 +35,7 @@ impl Target {
     ///
     /// # Errors
     ///
-    /// If an item is not a valid target.
+    /// Fails if an item is not a valid target.
     pub fn from_servers(text: &str) -> Result<Self, ParseTargetError> {
         if !text.contains(',') {
             return text.parse();
@@ -59,7 +59,7 @@ impl Target {
         }
     }
 
-    /// The protocol: `redis` or `infinicache`.
+    /// Returns the protocol: `redis` or `infinicache`.
     pub fn scheme(&self) -> &'static str {
         match self {
             Self::Redis(_) => "redis",
@@ -103,7 +103,7 @@ impl FromStr for Target {
 }
 
 impl fmt::Display for Target {
-    /// Without passwords.
+    /// Formats the target without its passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Redis(address) => write!(f, "redis://{address}{}", address.path()),
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_tells_its_protocol_and_its_address() {
+    fn parses_protocol_address_and_login() {
         for (text, shown, login) in [
             ("redis://127.0.0.1:6379", "redis://127.0.0.1:6379", None),
             ("redis://[::1]:6379/", "redis://[::1]:6379", None),
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_target_is_refused() {
+    fn invalid_targets_are_rejected() {
         for text in [
             "",
             "cache",
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_told() {
+    fn passwords_are_not_displayed() {
         let target: Target = "redis://me:secret@cache:1".parse().unwrap();
         assert_eq!(
             format!("{target} {target:?}"),

@@ -1,8 +1,8 @@
-//! Tells users when their next request is due.
+//! Wakes users when their next request is due.
 //!
-//! The timers of the runtime tick once a millisecond, which is longer than many
-//! requests take. So a thread of its own sleeps until the next request is due;
-//! the system wakes it within some 0.1 ms. That lateness is counted as well.
+//! Tokio's timers have a resolution of 1 ms, which is longer than many requests take. A dedicated
+//! thread therefore sleeps until the next request is due, and the OS wakes it within about 0.1 ms.
+//! That delay is included in the measured latency.
 
 use std::{
     io,
@@ -18,10 +18,11 @@ use tokio::sync::Notify;
 
 use crate::schedule::Schedule;
 
-/// How soon the thread notices that no user waits any more.
+/// Longest sleep, which bounds how long the thread takes to notice that it should stop.
+// RENAME NAP MAX_SLEEP
 const NAP: Duration = Duration::from_millis(20);
 
-/// The ticks of one user.
+/// One user's wakeup signal.
 #[derive(Debug)]
 pub struct Ticks(Arc<Notify>);
 
@@ -32,7 +33,7 @@ impl Ticks {
     }
 }
 
-/// A thread that ticks. It ends when this is dropped.
+/// A handle to the ticker thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Ticker {
     stop: Arc<AtomicBool>,
@@ -40,11 +41,11 @@ pub struct Ticker {
 }
 
 impl Ticker {
-    /// Begins to tick for `users`, who keep `rate` together from `began` on.
+    /// Starts ticking for `users` users, which together send `rate` requests/s from `began`.
     ///
     /// # Errors
     ///
-    /// If there can be no thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start(
         began: Instant,
         rate: f64,
@@ -97,9 +98,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_user_gets_its_ticks_and_none_too_early() {
+    async fn each_user_gets_its_ticks_on_schedule() {
         let began = Instant::now();
-        let (_metronome, ticks) = Ticker::start(began, 1000.0, 30, 3).unwrap();
+        let (_ticker, ticks) = Ticker::start(began, 1000.0, 30, 3).unwrap();
         for (user, mut ticks) in ticks.into_iter().enumerate() {
             let mut schedule = Schedule::new(1000.0, 30, user as u64, 3);
             let mut taken = 0;

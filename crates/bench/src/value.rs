@@ -1,19 +1,17 @@
-//! Values whose every byte can be checked, and that cost nothing to make.
+//! Values that are free to generate and can be verified byte by byte.
 //!
-//! All values are parts of one endless pattern: a prime number of words that
-//! look random, again and again. Where in the pattern a value begins follows
-//! from its key and version.
+//! Every value is a slice of one repeating pattern, whose period is a prime number of pseudo-random
+//! words. A value's key and version determine where it starts in the pattern.
 //!
 //! ```text
 //! pattern   | w0 w1 w2 ... w131070 | w0 w1 w2 ... w131070 | w0 w1 ...
-//! value                ^ begins at word (mix(key) + version) mod 131071
+//! value                ^ starts at word (mix(key) + version) mod 131071
 //! ```
 //!
-//! So a value is a slice of memory that is there, and checking one is comparing
-//! memory. Bytes at a wrong place of a value are found wherever they are: the
-//! pattern repeats after a length that no two places of a value differ by which
-//! lie a whole number of units apart, up to values of 128 GiB. A value of
-//! another key passes for one of this key in one case of 512.
+//! Generating a value is therefore slicing existing memory, and verifying it is a memory
+//! comparison. Misplaced units are always detected: in values of up to 128 GiB, no two unit
+//! boundaries are a multiple of the period apart. The value of another key passes as valid with a
+//! probability of 1 in 512.
 
 use bytes::Bytes;
 
@@ -21,20 +19,20 @@ use crate::random::mix;
 
 const WORD: usize = 8;
 
-/// Words until the pattern repeats: a prime (2^17 - 1).
+/// The period in words: a prime (2^17 - 1).
 const WORDS: u64 = 131_071;
 
 const PERIOD: usize = WORDS as usize * WORD;
 
-/// Versions of a key that can be told from each other; later ones begin anew.
+/// Number of distinct versions per key. Higher versions wrap around.
 pub const VERSIONS: u64 = 256;
 
-/// The pattern that values are parts of.
+/// The pattern that all values are slices of.
 #[derive(Clone, Debug)]
 pub struct Pattern(Bytes);
 
 impl Pattern {
-    /// A pattern for values of at most `largest` bytes. It takes as much memory, and 1 MiB.
+    /// Creates a pattern for values of up to `largest` bytes. It uses that much memory plus 1 MiB.
     pub fn up_to(largest: u64) -> Self {
         let length = PERIOD + largest as usize;
         let mut bytes = Vec::with_capacity(length);
@@ -48,17 +46,17 @@ impl Pattern {
         Self(bytes.into())
     }
 
-    /// The value of a key's version.
+    /// Returns the value for a version of a key.
     ///
     /// # Panics
     ///
-    /// If it is larger than the pattern is for.
+    /// May panic if `size` exceeds the size that the pattern was created for.
     pub fn value(&self, key: u64, version: u64, size: u64) -> Bytes {
         let start = start(key, version);
         self.0.slice(start..start + size as usize)
     }
 
-    /// Begins to check a value of a key, of which any version will do.
+    /// Starts verifying a value of `key`. Any version is accepted.
     pub fn check(&self, key: u64, size: u64) -> Check<'_> {
         Check {
             pattern: &self.0,
@@ -72,27 +70,28 @@ impl Pattern {
     }
 }
 
-/// Where in the pattern a value begins.
+/// Returns a value's byte offset in the pattern.
 fn start(key: u64, version: u64) -> usize {
     let place = mix(key) % WORDS + version % VERSIONS;
     (place % WORDS) as usize * WORD
 }
 
-/// A value that is checked while it arrives.
+/// An incremental verifier for one value.
 #[derive(Debug)]
 pub struct Check<'a> {
     pattern: &'a [u8],
     key: u64,
     size: u64,
     seen: u64,
-    /// The first bytes, until they tell which version it is.
+    /// The first bytes, collected until they identify the version.
     head: [u8; WORD],
     start: Option<usize>,
+    // RENAME is_sound is_match
     is_sound: bool,
 }
 
 impl Check<'_> {
-    /// Checks the next bytes of it.
+    /// Verifies the next piece of the value.
     pub fn feed(&mut self, mut piece: &[u8]) {
         if self.seen + piece.len() as u64 > self.size {
             self.is_sound = false;
@@ -121,7 +120,8 @@ impl Check<'_> {
         self.seen += piece.len() as u64;
     }
 
-    /// Whether it was a value of its key, all of it.
+    /// Returns whether the value was complete and correct for its key.
+    // RENAME is_whole is_valid
     pub fn is_whole(&self) -> bool {
         self.is_sound && self.seen == self.size
     }
@@ -147,7 +147,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_value_is_known_in_whatever_pieces_it_comes(
+        fn value_verifies_in_pieces_of_any_size(
             key: u64, version: u64, size in 0_u64..3_000_000, pieces in 1_usize..100_000,
         ) {
             let pattern = Pattern::up_to(3_000_000);
@@ -156,7 +156,7 @@ mod tests {
         }
 
         #[test]
-        fn a_wrong_byte_is_found_wherever_it_is(
+        fn any_wrong_byte_is_detected(
             key: u64, version: u64, size in 16_usize..100_000, place: prop::sample::Index, flip in 1_u8..,
         ) {
             let pattern = Pattern::up_to(100_000);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn units_in_the_wrong_order_are_found() {
+    fn swapped_units_are_detected() {
         let pattern = Pattern::up_to(16 << 20);
         let mut value = pattern.value(3, 5, 16 << 20).to_vec();
         let unit = 256 << 10;
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_of_two_versions_is_found() {
+    fn mixed_versions_are_detected() {
         let pattern = Pattern::up_to(1000);
         let (old, new) = (pattern.value(1, 1, 1000), pattern.value(1, 2, 1000));
         let mixed = [&new[..500], &old[500..]].concat();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_long_or_of_another_key_is_no_value() {
+    fn wrong_length_or_key_is_detected() {
         let pattern = Pattern::up_to(1000);
         let value = pattern.value(1, 0, 1000);
         for length in [0, 7, 999] {

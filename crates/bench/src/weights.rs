@@ -1,25 +1,25 @@
-//! Choices with weights, as people write them: `get=80,set=20`.
+//! Weighted choices, written as `get=80,set=20`.
 
 use std::str::FromStr;
 
-/// Most choices.
-const MOST: usize = 16;
+/// Maximum number of choices.
+const MAX_CHOICES: usize = 16;
 
-/// Some choices of which each has a weight; their sum is not 0.
+/// A list of weighted choices. The weights do not sum to 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Weights<T>(Vec<(T, u32)>);
 
-/// Why a text is no choice with weights.
+/// An error from parsing [`Weights`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseWeightsError {
-    /// What is to be chosen cannot be read.
+    /// A choice is invalid.
     #[error("{0:?}: {1}")]
     Choice(String, String),
-    /// A weight is no whole number.
-    #[error("{0:?} is no weight: a whole number below 1,000,000 is expected")]
+    /// A weight is not an integer in the allowed range.
+    #[error("invalid weight {0:?}: expected a whole number below 1,000,000")]
     Weight(String),
-    /// Nothing would ever be chosen, or there is too much to choose from.
-    #[error("1 to {MOST} choices are expected, of which one has a weight")]
+    /// All weights are 0, or there are too many choices.
+    #[error("expected 1 to {MAX_CHOICES} choices, at least one with a weight above 0")]
     Number,
 }
 
@@ -40,10 +40,10 @@ impl<T: FromStr<Err: ToString>> FromStr for Weights<T> {
                 .ok_or_else(|| ParseWeightsError::Weight(weight.into()))?;
             Ok((choice, weight))
         };
-        let parts = text.split(',').take(MOST + 1);
+        let parts = text.split(',').take(MAX_CHOICES + 1);
         let choices = parts.map(choice).collect::<Result<Vec<_>, _>>()?;
         let sum: u32 = choices.iter().map(|(_, weight)| weight).sum();
-        if sum > 0 && choices.len() <= MOST {
+        if sum > 0 && choices.len() <= MAX_CHOICES {
             Ok(Self(choices))
         } else {
             Err(ParseWeightsError::Number)
@@ -52,7 +52,7 @@ impl<T: FromStr<Err: ToString>> FromStr for Weights<T> {
 }
 
 impl<T: Copy> Weights<T> {
-    /// The choice that any number stands for: each for a part of them that is as large as its weight.
+    /// Maps a uniformly random `number` to a choice, in proportion to the weights.
     pub fn choose(&self, number: u64) -> T {
         let sum: u64 = self.0.iter().map(|(_, weight)| u64::from(*weight)).sum();
         // The high half of the product: the number scaled to 0..sum.
@@ -63,16 +63,16 @@ impl<T: Copy> Weights<T> {
                 None => return *choice,
             }
         }
-        unreachable!("a number below the sum of the weights")
+        unreachable!("the scaled number is below the sum of the weights")
     }
 
-    /// What may be chosen.
+    /// Returns the choices whose weight is not 0.
     pub fn choices(&self) -> impl Iterator<Item = T> {
         let chosen = self.0.iter().filter(|(_, weight)| *weight > 0);
         chosen.map(|(choice, _)| *choice)
     }
 
-    /// All of them, told with `name`: `get 80%, set 20%`.
+    /// Formats the choices using `name`, as in `get 80%, set 20%`.
     pub fn describe(&self, name: impl Fn(T) -> String) -> String {
         let sum: u32 = self.0.iter().map(|(_, weight)| weight).sum();
         let chosen = self.0.iter().filter(|(_, weight)| *weight > 0);
@@ -94,7 +94,7 @@ mod tests {
     use crate::random::Random;
 
     #[test]
-    fn choices_come_as_often_as_they_weigh() {
+    fn frequencies_match_the_weights() {
         let weights: Weights<u8> = "1=80, 2=15,3=5,4=0".parse().unwrap();
         let mut random = Random::new(1, 1);
         let mut counts = [0_u32; 5];
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_choice_needs_no_weight() {
+    fn single_choice_needs_no_weight() {
         let weights: Weights<u8> = "7".parse().unwrap();
         assert_eq!(
             [0, u64::MAX / 2, u64::MAX].map(|n| weights.choose(n)),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_chosen_from_is_refused() {
+    fn invalid_weights_are_rejected() {
         for text in [
             "",
             "1=0",
@@ -133,7 +133,7 @@ mod tests {
         ] {
             assert!(text.parse::<Weights<u8>>().is_err(), "{text:?}");
         }
-        let many = ["1"; MOST + 1].join(",");
+        let many = ["1"; MAX_CHOICES + 1].join(",");
         assert_eq!(many.parse::<Weights<u8>>(), Err(ParseWeightsError::Number));
     }
 }

@@ -1,4 +1,4 @@
-//! What is asked, how often and for how long. Nothing of it is without an end.
+//! Workloads: the requests to send, their rate and their duration. Every parameter is bounded.
 
 use std::{fmt::Display, time::Duration};
 
@@ -7,55 +7,55 @@ use serde::Serialize;
 
 use crate::{popularity::Popularity, random::mix, request::Operation, weights::Weights};
 
-/// What is asked of a target.
+/// The load to send to a target.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// How large values are. The size of a key is always the same.
+    /// Value sizes. A given key always has the same size.
     pub sizes: Weights<ByteSize>,
-    /// How many nodes the cache that is asked has, if the plan says so.
+    /// Number of nodes in the target, if known.
     pub nodes: Option<u64>,
-    /// What is asked.
+    /// The mix of operations.
     pub mix: Weights<Operation>,
-    /// How many keys there are; if not told, as many as [`FILL`] bytes hold.
+    /// Number of keys. Defaults to as many as fit in [`FILL`] bytes.
     pub keys: Option<u64>,
-    /// How often each is asked for.
+    /// The key popularity distribution.
     pub popularity: Popularity,
-    /// Connections, or for our own protocol, users of the client.
+    /// Number of connections, or of concurrent users of the native client.
     pub connections: u64,
-    /// Requests that are sent on a connection before the answers to them are awaited.
+    /// Number of requests sent on a connection before waiting for their replies.
     pub pipeline: u64,
-    /// Requests a second, all together; `None` for as many as are answered.
+    /// Total requests per second, or `None` for as fast as the target replies.
     pub rate: Option<f64>,
-    /// How long it goes on.
+    /// Duration of a round.
     pub duration: Duration,
-    /// After how many requests it ends before that.
+    /// Number of requests after which a round ends early.
     pub requests: Option<u64>,
-    /// The part of the values got of which every byte is checked: 0 to 1.
+    /// Fraction of values read that are verified byte by byte, from 0 to 1.
     pub verified: f64,
-    /// How long a request may take.
+    /// Timeout for each request.
     pub timeout: Duration,
-    /// What all that looks random follows from.
+    /// Random seed.
     pub seed: u64,
 }
 
-/// In what workloads may differ whose results make a curve.
+/// A workload parameter that results can be plotted against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Axis {
-    /// Bytes of a value.
+    /// Value size in bytes.
     Size,
-    /// Nodes of the cache.
+    /// Number of cache nodes.
     Nodes,
-    /// Keys that have values.
+    /// Number of keys.
     Keys,
-    /// Connections.
+    /// Number of connections.
     Connections,
-    /// Requests that are sent at once.
+    /// Pipeline depth.
     Pipeline,
 }
 
 impl Axis {
-    /// All there are.
+    /// All axes.
     pub const ALL: [Self; 5] = [
         Self::Size,
         Self::Nodes,
@@ -65,25 +65,26 @@ impl Axis {
     ];
 }
 
-/// Bytes that the keys hold together, if it is not told how many there are.
+/// Total size of all values in bytes, if the number of keys is not specified.
 pub const FILL: u64 = 256 << 20;
 
-/// Most keys, if it is not told how many there are.
+/// Maximum number of keys, if the number is not specified.
 const FILL_KEYS: u64 = 10_000;
 
-/// The largest value: it is kept in memory to be sent.
+/// Maximum value size. The load generator keeps one value of the largest size in memory.
 pub const LARGEST: u64 = 4 << 30;
 
-/// A limit that is not kept.
+/// An error for a parameter that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} must be {least} to {most}")]
+#[error("{what} must be between {least} and {most}")]
 pub struct OutOfBounds {
     what: &'static str,
     least: String,
     most: String,
 }
 
-/// Checks that something is within limits; what cannot be compared is not.
+/// Checks that `value` is in `least..=most`. NaN is out of range.
+// RENAME within check_range
 pub(crate) fn within<T: PartialOrd + Display>(
     what: &'static str,
     value: T,
@@ -102,22 +103,22 @@ pub(crate) fn within<T: PartialOrd + Display>(
 }
 
 impl Workload {
-    /// Checks that it ends, and takes a bounded amount of memory and time.
+    /// Checks that the workload takes a bounded amount of memory and time.
     ///
     /// # Errors
     ///
-    /// The first limit that it does not keep.
+    /// Returns the first limit that is violated.
     pub fn check(&self) -> Result<(), OutOfBounds> {
-        within("the size of a value", self.largest(), 0, LARGEST)?;
+        within("the value size", self.largest(), 0, LARGEST)?;
         within("the number of keys", self.key_count(), 1, 100_000_000)?;
         within("the number of connections", self.connections, 1, 10_000)?;
-        within("the pipeline", self.pipeline, 1, 1_000)?;
+        within("the pipeline depth", self.pipeline, 1, 1_000)?;
         within("the rate", self.rate.unwrap_or(1.0), 0.001, 10_000_000.0)?;
         let requests = self.requests.unwrap_or(1);
         within("the number of requests", requests, 1, 10_000_000_000)?;
         let seconds = self.duration.as_secs_f64();
         within("the duration in seconds", seconds, 0.001, 86_400.0)?;
-        within("the verified part", self.verified, 0.0, 1.0)?;
+        within("the verified fraction", self.verified, 0.0, 1.0)?;
         within(
             "the timeout in seconds",
             self.timeout.as_secs_f64(),
@@ -126,42 +127,44 @@ impl Workload {
         )
     }
 
-    /// The size of the largest value.
+    /// Returns the size of the largest value.
     pub fn largest(&self) -> u64 {
         let sizes = self.sizes.choices().map(|ByteSize(size)| size);
         sizes.max().unwrap_or(0)
     }
 
-    /// The size of a key's values.
+    /// Returns the size of the values of `key`.
     pub fn size_of(&self, key: u64) -> u64 {
-        // Scattered, so that sizes and popularity have nothing to do with each other.
+        // Hash the key, so that size is independent of popularity.
         self.sizes.choose(mix(!key)).0
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn key_count(&self) -> u64 {
         let fit = FILL / self.largest().max(1);
         self.keys.unwrap_or(fit.clamp(1, FILL_KEYS))
     }
 
-    /// How many requests are due, if they are sent at a rate.
+    /// Returns the number of scheduled requests, or `None` if the workload has no fixed rate.
+    // RENAME due scheduled_requests
     pub fn due(&self) -> Option<u64> {
         let due = (self.rate? * self.duration.as_secs_f64()).ceil() as u64;
         Some(due.min(self.requests.unwrap_or(u64::MAX)))
     }
 
-    /// How many bytes all its values have together.
+    /// Returns the total size of all values in bytes.
     pub fn bytes(&self) -> u64 {
         (0..self.key_count()).map(|key| self.size_of(key)).sum()
     }
 
-    /// What it is, in a line.
+    /// Returns a one-line description.
     pub fn describe(&self) -> String {
         let parts = self.parts().into_iter();
         parts.map(|(_, part)| part).collect::<Vec<_>>().join(" · ")
     }
 
-    /// Where it is along an axis; `None` if it is nowhere.
+    /// Returns the workload's position on `axis`, or `None` if it has no single value there.
+    // RENAME place position
     pub fn place(&self, axis: Axis) -> Option<u64> {
         match axis {
             Axis::Size => {
@@ -176,9 +179,10 @@ impl Workload {
         }
     }
 
-    /// What it is, but for where it is along an axis.
+    /// Returns a one-line description that omits the parameter of `axis`.
+    // RENAME besides describe_without
     pub fn besides(&self, axis: Axis) -> String {
-        // How many keys there are follows from the size, if it is not told.
+        // If the number of keys is not specified, it varies with the size.
         let follows = |part| part == Axis::Keys && axis == Axis::Size && self.keys.is_none();
         let stays = |part: &Option<Axis>| !part.is_some_and(|it| it == axis || follows(it));
         let parts = self.parts().into_iter().filter(|(part, _)| stays(part));
@@ -222,7 +226,7 @@ impl Workload {
 pub(crate) mod tests {
     use super::*;
 
-    /// Half a second of something small.
+    /// Returns a half-second workload with small values.
     pub(crate) fn small() -> Workload {
         Workload {
             sizes: "1KiB".parse().unwrap(),
@@ -242,7 +246,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_refused() {
+    fn out_of_range_parameters_are_rejected() {
         assert_eq!(small().check(), Ok(()));
         let refused = |change: fn(&mut Workload)| {
             let mut workload = small();
@@ -269,7 +273,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_sizes_of_keys_are_spread_as_they_weigh() {
+    fn key_sizes_follow_the_weights() {
         let workload = Workload {
             sizes: "1KiB=90,10MiB=10".parse().unwrap(),
             ..small()
@@ -282,7 +286,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_are_few_where_values_are_large() {
+    fn default_key_count_shrinks_with_value_size() {
         let keys = |size: &str| {
             let sizes = size.parse().unwrap();
             Workload {
@@ -298,7 +302,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_rate_and_a_duration_make_a_number_of_requests() {
+    fn rate_and_duration_determine_request_count() {
         let workload = |requests| Workload {
             rate: Some(100.0),
             requests,
@@ -310,7 +314,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_workload_describes_itself_in_a_line() {
+    fn description_lists_the_parameters() {
         assert_eq!(
             small().describe(),
             "1KiB · get 80%, set 20% · 2 connections · 100 keys"

@@ -1,4 +1,4 @@
-//! Whatever a server does wrong is counted, and each request once.
+//! Tests that every kind of server failure is counted, once per request.
 
 mod server;
 
@@ -46,7 +46,7 @@ fn measure(address: &str, workload: Workload) -> Measured {
     plan.run(|_| {}).unwrap().remove(0)
 }
 
-/// What failed in the only round, and how many GETs were answered with a value.
+/// Returns the failures of the only round, and the number of GETs that returned a value.
 fn failed(measured: &Measured) -> (Vec<(&str, u64)>, u64) {
     let tally = &measured.rounds[0].tally;
     let failed = tally
@@ -56,7 +56,7 @@ fn failed(measured: &Measured) -> (Vec<(&str, u64)>, u64) {
     (failed.collect(), tally.count(RequestKind::Get))
 }
 
-/// A server that answers the n-th GET with what `get` says.
+/// Starts a server that replies to the nth GET with the result of `get`.
 fn server(get: impl Fn(u64, Vec<u8>) -> Reply + Send + Sync + 'static) -> String {
     let value = Pattern::up_to(SIZE).value(0, 7, SIZE).to_vec();
     server::start(move |command, number| match command[0].as_slice() {
@@ -66,7 +66,7 @@ fn server(get: impl Fn(u64, Vec<u8>) -> Reply + Send + Sync + 'static) -> String
 }
 
 #[test]
-fn values_with_wrong_bytes_or_of_the_wrong_length_are_counted_as_failures() {
+fn wrong_bytes_and_lengths_count_as_failures() {
     let address = server(|number, mut value| {
         match number % 4 {
             1 => value[1234] ^= 1,
@@ -83,12 +83,12 @@ fn values_with_wrong_bytes_or_of_the_wrong_length_are_counted_as_failures() {
 }
 
 #[test]
-fn a_broken_connection_fails_what_was_under_way_and_is_made_anew() {
+fn broken_connection_fails_its_batch_and_reconnects() {
     let address = server(|number, value| match number {
         2 => Reply::Close,
         _ => Reply::value(&value),
     });
-    // Two of the first four are answered; the other four come over a new connection.
+    // Two of the first four get replies. The next four use a new connection.
     let measured = measure(
         &address,
         Workload {
@@ -112,7 +112,7 @@ fn a_broken_connection_fails_what_was_under_way_and_is_made_anew() {
 }
 
 #[test]
-fn what_is_not_answered_in_time_fails_and_nothing_waits_for_it() {
+fn request_without_a_reply_times_out() {
     let address = server(|number, value| match number {
         1 => Reply::Silence,
         _ => Reply::value(&value),
@@ -128,7 +128,7 @@ fn what_is_not_answered_in_time_fails_and_nothing_waits_for_it() {
 }
 
 #[test]
-fn the_report_keeps_refusals_and_nonsense_apart() {
+fn error_replies_and_protocol_errors_are_distinct() {
     let address = server(|number, value| match number {
         0 => Reply::Bytes(b"-OOM no room\r\n".to_vec()),
         1 => Reply::Bytes(b"*1\r\n".to_vec()),
@@ -143,18 +143,18 @@ fn the_report_keeps_refusals_and_nonsense_apart() {
 }
 
 #[test]
-fn at_a_rate_a_server_that_stands_still_is_charged_for_all_that_was_due_meanwhile() {
-    const STILL: Duration = Duration::from_secs(1);
+fn stall_delays_all_requests_scheduled_during_it() {
+    const STALL: Duration = Duration::from_secs(1);
     let address = server(|number, value| {
         if number == 0 {
-            thread::sleep(STILL);
+            thread::sleep(STALL);
         }
         Reply::value(&value)
     });
-    // Due every 10 ms for 1.5 s.
+    // One request every 10 ms for 1.5 s.
     let workload = Workload {
         rate: Some(100.0),
-        duration: STILL + STILL / 2,
+        duration: STALL + STALL / 2,
         requests: None,
         ..workload(1)
     };
@@ -162,7 +162,7 @@ fn at_a_rate_a_server_that_stands_still_is_charged_for_all_that_was_due_meanwhil
     let tally = &measured.rounds[0].tally;
     let latency = &tally.answered[&RequestKind::Get].latency;
     assert_eq!((latency.len(), tally.unstarted), (150, 0));
-    // Half of what was due in that second was late by more than half of it.
+    // Half of the requests due during the stall were delayed by more than half a second.
     let late = latency.len() - latency.count_between(0, 490_000_000);
     assert!(late >= 50, "{late}");
 }

@@ -1,26 +1,25 @@
-//! What memory costs: bytes that are kept ready, times the seconds for which they are.
+//! Estimates memory cost as provisioned bytes multiplied by seconds.
 //!
-//! Nodes cost while they are awake, whether full or not. A Redis with a replica
-//! is two processes that are always there, and each is as large as what is held
-//! at most.
+//! Nodes cost memory while they are awake, whether or not they are full. The baseline is Redis with
+//! one replica: two processes that always run, each sized for the peak amount of data.
 
 use serde::Serialize;
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
-/// What a proxy tells of its nodes.
+/// The node uptime that a proxy reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct NodeTime {
-    /// Seconds that nodes were awake, all together.
+    /// Seconds that nodes were awake, summed over all nodes.
     pub awake: f64,
-    /// The same if every node always were.
+    /// The value that `awake` would have if every node were always awake.
     pub always_on: f64,
-    /// Their memory in bytes, times those seconds.
+    /// Node memory in bytes, multiplied by the seconds awake.
     pub memory: f64,
 }
 
 impl NodeTime {
-    /// Reads it from the metrics of a proxy; `None` if they are not there.
+    /// Parses a proxy's metrics. Returns `None` if a required metric is missing.
     pub fn read(metrics: &str) -> Option<Self> {
         Some(Self {
             awake: samples(metrics, "infinicache_proxy_node_seconds_total").next()?,
@@ -29,7 +28,7 @@ impl NodeTime {
         })
     }
 
-    /// What has passed since `before`; `None` if the proxy has been another since.
+    /// Returns the increase since `before`, or `None` if the proxy's counters were reset.
     pub fn since(self, before: Self) -> Option<Self> {
         let (awake, always_on) = (self.awake - before.awake, self.always_on - before.always_on);
         (awake >= 0.0 && always_on >= 0.0).then_some(Self {
@@ -40,7 +39,7 @@ impl NodeTime {
     }
 }
 
-/// The samples of a metric, in the text format of OpenMetrics.
+/// Returns the samples of the metric `name`, from text in the OpenMetrics format.
 fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = f64> + 'a {
     metrics.lines().filter_map(move |line| {
         let rest = line.strip_prefix(name)?;
@@ -53,30 +52,30 @@ fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = f64> + '
     })
 }
 
-/// What a replay cost, in GiB of memory times seconds.
+/// The cost of a replay. Memory costs are in GiB-seconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cost {
     /// Seconds that nodes were awake.
     pub node_seconds: Option<f64>,
-    /// The same if all always had been.
+    /// The value that `node_seconds` would have if all nodes were always awake.
     pub always_on_node_seconds: Option<f64>,
-    /// The memory of the nodes that were awake.
+    /// Memory cost of the nodes while they were awake.
     pub nodes: Option<f64>,
-    /// What was held, without what protects it.
+    /// Memory cost of the data alone, without parity or copies.
     pub held: f64,
-    /// A Redis with a replica, each as large as what was held at most.
+    /// Memory cost of Redis with one replica, each sized for the peak amount of data.
     pub redis_with_replica: f64,
 }
 
 impl Cost {
-    /// The cost of `seconds` in which at most `most` bytes were held.
-    pub fn new(nodes: Option<NodeTime>, byte_seconds: f64, most: u64, seconds: f64) -> Self {
+    /// Computes the cost of a replay that took `seconds` and held at most `peak` bytes.
+    pub fn new(nodes: Option<NodeTime>, byte_seconds: f64, peak: u64, seconds: f64) -> Self {
         Self {
             node_seconds: nodes.map(|nodes| nodes.awake),
             always_on_node_seconds: nodes.map(|nodes| nodes.always_on),
             nodes: nodes.map(|nodes| nodes.memory / GIB),
             held: byte_seconds / GIB,
-            redis_with_replica: 2.0 * most as f64 * seconds / GIB,
+            redis_with_replica: 2.0 * peak as f64 * seconds / GIB,
         }
     }
 }
@@ -95,7 +94,7 @@ infinicache_proxy_node_memory_byte_seconds_total{pod=\"a } \"} 200
 ";
 
     #[test]
-    fn node_time_is_read_from_the_metrics() {
+    fn node_time_is_parsed_from_metrics() {
         let time = NodeTime::read(METRICS).unwrap();
         assert_eq!(
             time,
@@ -113,7 +112,7 @@ infinicache_proxy_node_memory_byte_seconds_total{pod=\"a } \"} 200
     }
 
     #[test]
-    fn the_nodes_cost_what_passed_on_them() {
+    fn cost_uses_the_counter_increase() {
         let time = |awake, always_on, memory| NodeTime {
             awake,
             always_on,
@@ -123,7 +122,7 @@ infinicache_proxy_node_memory_byte_seconds_total{pod=\"a } \"} 200
             .since(time(5.0, 60.0, 0.0))
             .unwrap();
         assert_eq!(passed, time(10.0, 140.0, 10.0 * GIB));
-        // A proxy that was restarted counts from 0.
+        // A restarted proxy counts from 0.
         assert_eq!(time(1.0, 1.0, 0.0).since(time(5.0, 60.0, 0.0)), None);
         let cost = Cost::new(Some(passed), GIB, 3 << 30, 10.0);
         assert_eq!(

@@ -1,21 +1,21 @@
-//! What a cache holds, as far as its user can tell: what was set, and neither
-//! deleted nor found missing since.
+//! Estimates the cache's contents from the client side: keys that were set, and have not been
+//! deleted or found missing since.
 
 use std::{collections::HashMap, time::Duration};
 
-/// What a cache holds.
+/// The estimated contents of a cache over time.
 #[derive(Clone, Debug, Default)]
 pub struct Holdings {
     sizes: HashMap<u32, u64>,
     bytes: u64,
     most: u64,
-    /// Bytes held, times the seconds for which they were.
+    /// Bytes held, integrated over time.
     byte_seconds: f64,
     changed: Duration,
 }
 
 impl Holdings {
-    /// A key has a value of so many bytes.
+    /// Records that `key` has a value of `bytes` bytes.
     pub fn set(&mut self, key: u32, bytes: u64, now: Duration) {
         self.pass(now);
         let before = self.sizes.insert(key, bytes).unwrap_or(0);
@@ -23,23 +23,25 @@ impl Holdings {
         self.most = self.most.max(self.bytes);
     }
 
-    /// A key has none.
+    /// Records that `key` has no value.
     pub fn unset(&mut self, key: u32, now: Duration) {
         self.pass(now);
         self.bytes -= self.sizes.remove(&key).unwrap_or(0);
     }
 
-    /// The most bytes that were held at once.
+    /// Returns the peak number of bytes held.
+    // RENAME most peak
     pub fn most(&self) -> u64 {
         self.most
     }
 
-    /// The bytes that were held, times the seconds for which they were, until now.
+    /// Returns the bytes held, integrated over the time up to `now`.
     pub fn byte_seconds(&mut self, now: Duration) -> f64 {
         self.pass(now);
         self.byte_seconds
     }
 
+    // RENAME pass advance
     fn pass(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.changed);
         self.byte_seconds += self.bytes as f64 * passed.as_secs_f64();
@@ -52,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_is_what_was_set_and_not_taken_away() {
+    fn tracks_peak_and_byte_seconds() {
         let second = Duration::from_secs;
         let mut holdings = Holdings::default();
         holdings.set(1, 100, second(0));

@@ -1,4 +1,4 @@
-//! What came of a replay, as a document and as text. Times are in microseconds.
+//! The results of a replay, as JSON and text. Latencies are in microseconds.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -13,62 +13,62 @@ use crate::{
     tally::{RequestKind, Tally},
 };
 
-/// What came of a replay.
+/// The results of a replay.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplayOutcome {
-    /// Who was asked.
+    /// The target that was measured.
     pub target: String,
-    /// Requests of the trace that were made again.
+    /// Number of trace requests replayed.
     pub requests: usize,
-    /// Those that were left out, by operation.
+    /// Number of skipped requests, by operation.
     pub left_out: BTreeMap<String, u64>,
-    /// Values that were larger than is replayed.
+    /// Number of requests whose value size was capped.
     pub cut: u64,
-    /// Seconds that the trace spans, and that it took.
+    /// Seconds from the first request of the trace to the last.
     pub span_seconds: f64,
     /// Seconds that the replay took.
     pub seconds: f64,
-    /// GETs with a value.
+    /// Number of GETs that returned a value.
     pub hits: u64,
-    /// GETs without.
+    /// Number of GETs that missed.
     pub misses: u64,
-    /// The part of the GETs that were hits.
+    /// Fraction of GETs that were hits.
     pub hit_ratio: Option<f64>,
-    /// The part of the bytes asked for that were there.
+    /// Fraction of requested bytes that were hits.
     pub byte_hit_ratio: Option<f64>,
-    /// Bytes that were got.
+    /// Bytes read from the cache.
     pub bytes_out: u64,
-    /// Bytes that were set.
+    /// Bytes written to the cache.
     pub bytes_in: u64,
-    /// The most bytes that were held at once.
+    /// Peak number of bytes held.
     pub most_held_bytes: u64,
-    /// Requests that no user was free for when they were due.
+    /// Number of requests that were delayed because no connection was free.
     pub late: u64,
-    /// Seconds by which the latest of them was late.
+    /// The longest such delay in seconds.
     pub latest_seconds: f64,
-    /// Values of which every byte was checked.
+    /// Number of values that were verified byte by byte.
     pub verified: u64,
-    /// What failed, by reason.
+    /// Failed requests, by reason.
     pub failed: BTreeMap<String, u64>,
-    /// What failed when keys were deleted afterwards.
+    /// Failures while deleting the keys afterwards, by reason.
     pub failed_after: BTreeMap<String, u64>,
-    /// How long requests took, by size.
+    /// Latencies by value size.
     pub classes: Vec<Class>,
-    /// What the memory cost, in GiB times seconds.
+    /// Memory cost in GiB-seconds.
     pub cost: Cost,
 }
 
-/// Values of about the same size.
+/// The latencies of one size class.
 #[derive(Clone, Debug, Serialize)]
 pub struct Class {
-    /// Up to how many bytes; `None` for the largest.
+    /// Upper bound of the class in bytes, or `None` for the largest class.
     pub up_to: Option<u64>,
-    /// How many requests of each kind, and how long they took.
+    /// The count and latency of each kind of request.
     pub kinds: BTreeMap<&'static str, (u64, Latency)>,
 }
 
 impl ReplayOutcome {
-    /// What came of a replay of `trace`.
+    /// Summarizes a replay of `trace`.
     pub fn new(target: String, trace: &Trace, played: &Played, cost: Cost) -> Self {
         let mut all = Tally::default();
         played.by_size.values().for_each(|tally| all.merge(tally));
@@ -105,15 +105,16 @@ impl ReplayOutcome {
         }
     }
 
-    /// Requests that failed.
+    /// Returns the number of failed requests.
     pub fn failures(&self) -> u64 {
         self.failed.values().chain(self.failed_after.values()).sum()
     }
 
-    /// It as text; `bytes` writes a number of bytes.
+    /// Renders the results as text, using `bytes` to format byte counts.
     pub fn text(&self, bytes: impl Fn(u64) -> String) -> String {
         let mut text = String::new();
-        self.write(&mut text, bytes).expect("memory to write to");
+        self.write(&mut text, bytes)
+            .expect("writing to a String cannot fail");
         text
     }
 
@@ -127,15 +128,15 @@ impl ReplayOutcome {
             self.target
         )?;
         for (operation, count) in &self.left_out {
-            writeln!(text, "  {count} left out: {operation}")?;
+            writeln!(text, "  {count} skipped: {operation}")?;
         }
         if self.cut > 0 {
-            writeln!(text, "  {} had larger values than is replayed", self.cut)?;
+            writeln!(text, "  {} capped at the maximum value size", self.cut)?;
         }
         if self.late > 0 {
             writeln!(
                 text,
-                "  {} late, by up to {:.3} s, as all connections were busy",
+                "  {} late, by up to {:.3} s, because all connections were busy",
                 self.late, self.latest_seconds
             )?;
         }
@@ -152,7 +153,7 @@ impl ReplayOutcome {
         let (got, set) = (bytes(self.bytes_out), bytes(self.bytes_in));
         writeln!(
             text,
-            "bytes      {got} got, {set} set, {} held at most",
+            "bytes      {got} read, {set} written, {} peak stored",
             bytes(self.most_held_bytes)
         )?;
         writeln!(text, "verified   {} values", self.verified)?;
@@ -184,7 +185,7 @@ impl Cost {
             (Some(awake), Some(always)) => {
                 writeln!(
                     text,
-                    "nodes      {awake:.1} s awake, of {always:.1} s if all always were"
+                    "nodes      {awake:.1} s awake, compared with {always:.1} s if always on"
                 )?;
             }
             _ => writeln!(text, "nodes      unknown without the proxy's metrics")?,
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn hits_are_counted_by_requests_and_by_bytes() {
+    fn hit_ratios_by_requests_and_bytes() {
         let outcome = outcome();
         assert_eq!(
             (outcome.hits, outcome.misses, outcome.failures()),
@@ -267,15 +268,15 @@ mod tests {
     }
 
     #[test]
-    fn the_text_hides_nothing() {
+    fn text_includes_all_results() {
         let text = outcome().text(|bytes| format!("{bytes} B"));
         for part in [
             "2 requests to redis://127.0.0.1:1 in 1.0 s, recorded in 2.0 s",
-            "1 left out: HEAD",
-            "1 had larger values than is replayed",
+            "1 skipped: HEAD",
+            "1 capped at the maximum value size",
             "2 failed: timed out",
             "hits       66.7% (2 of 3), 75.0% of bytes",
-            "bytes      300 B got, 100 B set, 100 B held at most",
+            "bytes      300 B read, 100 B written, 100 B peak stored",
             "nodes      unknown",
             "up to 1024 B     set           1  p50   2.00",
             "larger           get           1",

@@ -1,9 +1,8 @@
-//! Requests of a trace are made again, each when its time has come.
+//! Sends the requests of a trace at their recorded times.
 //!
-//! Each of some users takes the next request, waits until it is due, makes it,
-//! and if a GET misses sets what it would have fetched from elsewhere. How long
-//! a request takes counts from when it was due if no user was free then: so that
-//! the ones that had to wait behind slow ones are not forgotten.
+//! Each user takes the next request, waits until it is due, and sends it. After a GET miss, it sets
+//! the value as if it had fetched it from the origin. If no user was free when a request was due,
+//! its latency is measured from the due time, so that time queued behind slow requests is included.
 
 use std::{
     collections::BTreeMap,
@@ -33,65 +32,67 @@ use crate::{
     workload::{OutOfBounds, within},
 };
 
-/// How a trace is replayed.
+/// Options for replaying a trace.
 #[derive(Clone, Debug)]
 pub struct Replay {
-    /// By whom.
+    /// The server to replay against.
     pub target: Target,
-    /// How many times as fast as it was recorded; `None` if as fast as possible.
+    /// Speed relative to the recording, or `None` for as fast as possible.
     pub speed: Option<f64>,
-    /// How many requests can be under way at once.
+    /// Maximum number of concurrent requests.
     pub connections: u64,
-    /// How long a request may take.
+    /// Timeout for each request.
     pub timeout: Duration,
-    /// The part of the values got of which every byte is checked.
+    /// Fraction of values read that are verified byte by byte.
     pub verified: f64,
-    /// Threads that ask; see [`TargetSession::open`].
+    /// Number of load generator threads. See [`TargetSession::open`].
     pub threads: Option<usize>,
-    /// What the names of keys begin with.
+    /// Prefix of all key names.
     pub prefix: String,
-    /// Whether values are left where they are.
+    /// If true, the keys are not deleted afterwards.
     pub keep: bool,
-    /// What all that looks random follows from.
+    /// Random seed.
     pub seed: u64,
 }
 
-/// What came of it.
+/// The raw measurements of a replay.
 #[derive(Clone, Debug, Default)]
 pub struct Played {
-    /// How long it took.
+    /// Duration of the replay.
     pub took: Duration,
-    /// What happened, by the size up to which values belong together.
+    /// Results by size class, keyed by the class's upper bound.
     pub by_size: BTreeMap<u64, Tally>,
-    /// Bytes of the values that were missed.
+    /// Total size of the values that missed.
     pub missed_bytes: u64,
-    /// Requests that no user was free for when they were due, and how late the latest was.
+    /// Number of requests that were delayed because no user was free.
     pub late: u64,
-    /// How late the latest of them was.
+    /// The longest such delay.
+    // RENAME latest max_delay
     pub latest: Duration,
-    /// The most bytes that were held at once.
+    /// Peak number of bytes held.
     pub most_held: u64,
-    /// Bytes that were held, times seconds.
+    /// Bytes held, integrated over time.
     pub byte_seconds: f64,
-    /// What failed when keys were deleted afterwards.
+    /// Results of deleting the keys afterwards.
+    // RENAME around cleanup
     pub around: Tally,
 }
 
-/// Why a trace cannot be replayed.
+/// An error that prevents a replay.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// It would take too long.
+    /// A parameter is out of range, or the replay would take too long.
     #[error(transparent)]
     OutOfBounds(#[from] OutOfBounds),
-    /// The target.
+    /// The target cannot be used.
     #[error(transparent)]
     Session(#[from] SessionError),
 }
 
-/// The sizes up to which values belong together.
+/// Upper bounds of the size classes.
 const CLASSES: [u64; 6] = [1 << 10, 16 << 10, 256 << 10, 1 << 20, 10 << 20, 100 << 20];
 
-/// The size up to which a value belongs together with others.
+/// Returns the upper bound of the size class that `bytes` falls into.
 pub fn class_of(bytes: u64) -> u64 {
     CLASSES
         .into_iter()
@@ -100,22 +101,17 @@ pub fn class_of(bytes: u64) -> u64 {
 }
 
 impl Replay {
-    /// Checks that it ends.
+    /// Checks that all parameters, and the replay's duration, are within their limits.
     ///
     /// # Errors
     ///
-    /// The first limit that it does not keep.
+    /// Returns the first limit that is violated.
     pub fn check(&self, trace: &Trace) -> Result<(), OutOfBounds> {
         within("the number of connections", self.connections, 1, 10_000)?;
         within("the speed", self.speed.unwrap_or(1.0), 1e-6, 1e9)?;
         let seconds = trace.span().as_secs_f64() / self.speed.unwrap_or(f64::INFINITY);
-        within(
-            "the time that the replay takes, in seconds,",
-            seconds,
-            0.0,
-            86_400.0,
-        )?;
-        within("the verified part", self.verified, 0.0, 1.0)?;
+        within("the replay's duration in seconds", seconds, 0.0, 86_400.0)?;
+        within("the verified fraction", self.verified, 0.0, 1.0)?;
         within(
             "the timeout in seconds",
             self.timeout.as_secs_f64(),
@@ -123,15 +119,15 @@ impl Replay {
             3_600.0,
         )?;
         within("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
-        within("the length of the prefix", self.prefix.len(), 1, 200)
+        within("the prefix length", self.prefix.len(), 1, 200)
     }
 
-    /// Replays a trace to its end.
+    /// Replays `trace` to its end.
     ///
     /// # Errors
     ///
-    /// If that takes too long, or the target cannot be reached. Requests that
-    /// fail are counted, and are no error.
+    /// Fails if [`check`](Self::check) fails or the target is unreachable. Failed requests are
+    /// counted and are not errors.
     pub fn run(&self, trace: Trace) -> Result<Played, ReplayError> {
         self.check(&trace)?;
         let keys = u64::from(trace.keys);
@@ -144,7 +140,7 @@ impl Replay {
             Keys::new(&self.prefix),
             pattern,
         )?;
-        let stage = Arc::new(Stage {
+        let state = Arc::new(Stage {
             trace,
             speed: self.speed,
             verified: self.verified,
@@ -152,18 +148,18 @@ impl Replay {
             began: Instant::now(),
             ledger: Mutex::default(),
         });
-        let (shared, seed) = (stage.clone(), self.seed);
+        let (shared, seed) = (state.clone(), self.seed);
         let took = session.all(move |mut link, user| {
-            let stage = shared.clone();
+            let state = shared.clone();
             async move {
-                stage.play(&mut link, Random::new(seed, user)).await;
+                state.play(&mut link, Random::new(seed, user)).await;
                 link
             }
         })?;
         let Ledger {
             mut played,
             mut holdings,
-        } = std::mem::take(&mut *stage.ledger());
+        } = std::mem::take(&mut *state.ledger());
         played.took = took;
         played.byte_seconds = holdings.byte_seconds(took);
         played.most_held = holdings.most();
@@ -174,7 +170,8 @@ impl Replay {
     }
 }
 
-/// What all users share.
+/// State shared by all users during a replay.
+// RENAME Stage ReplayState
 struct Stage {
     trace: Trace,
     speed: Option<f64>,
@@ -184,7 +181,7 @@ struct Stage {
     ledger: Mutex<Ledger>,
 }
 
-/// What has happened so far.
+/// The results so far.
 #[derive(Default)]
 struct Ledger {
     played: Played,
@@ -202,7 +199,7 @@ impl Stage {
                 .ask(link, entry, entry.operation, version, is_verified, since)
                 .await;
             if outcome == Ok(RequestOutcome::Miss) {
-                // Fetched from elsewhere in no time.
+                // Model a fetch from the origin that takes no time.
                 let since = self.began.elapsed();
                 let _ = self
                     .ask(link, entry, Operation::Set, version, false, since)
@@ -211,7 +208,7 @@ impl Stage {
         }
     }
 
-    /// Waits until a request is due, and tells from when its time counts.
+    /// Waits until a request is due. Returns the time from which its latency is measured.
     async fn wait_for(&self, entry: &Entry) -> Duration {
         let Some(speed) = self.speed else {
             return self.began.elapsed();
@@ -220,7 +217,7 @@ impl Stage {
         let late = self.began.elapsed().saturating_sub(due);
         if late.is_zero() {
             time::sleep_until((self.began + due).into()).await;
-            // That a timer was late is not the cache's fault.
+            // Do not charge the timer's imprecision to the cache.
             return self.began.elapsed();
         }
         let mut ledger = self.ledger();
@@ -229,6 +226,7 @@ impl Stage {
         due
     }
 
+    // RENAME ask send
     async fn ask(
         &self,
         link: &mut Link,
@@ -242,7 +240,7 @@ impl Stage {
             operation,
             key: entry.key.into(),
             version,
-            // What is got may have been set with another size.
+            // The value may have been set with a different size.
             size: (operation == Operation::Set).then_some(entry.bytes),
             is_verified,
         };
@@ -255,6 +253,7 @@ impl Stage {
         answer
     }
 
+    // RENAME note record
     fn note(
         &self,
         entry: &Entry,
@@ -301,7 +300,7 @@ mod tests {
     use crate::replay::trace::TraceLimits;
 
     #[test]
-    fn sizes_belong_to_the_least_class_that_holds_them() {
+    fn size_maps_to_the_smallest_class() {
         assert_eq!(
             [0, 1024, 1025, 1 << 20, 1 << 40].map(class_of),
             [1 << 10, 1 << 10, 16 << 10, 1 << 20, u64::MAX]
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_that_would_take_days_is_refused_before_anything_is_asked() {
+    fn overlong_replay_is_rejected_before_running() {
         let text = "timestamp_ms,op,key,bytes\n0,GET,a,1\n604800000,GET,a,1\n";
         let limits = TraceLimits {
             requests: 10,

@@ -1,4 +1,4 @@
-//! Traces: one request a line, in order of time.
+//! Reads request traces: CSV files with one request per line, sorted by time.
 //!
 //! ```text
 //! timestamp_ms,op,key,bytes
@@ -6,9 +6,9 @@
 //! 975,PUT,d5fe32c1,676
 //! ```
 //!
-//! GET, SET or PUT, and DEL or DELETE are replayed; other operations (HEAD, COPY) are counted and
-//! left out. A trace is read as a whole before the first request, so that an invalid line is reported
-//! immediately. `rows` handles the CSV dialects.
+//! GET, SET or PUT, and DEL or DELETE are replayed. Other operations (HEAD, COPY) are counted and
+//! skipped. The whole trace is read before the first request is sent, so that an invalid line is
+//! reported immediately. `rows` handles the CSV dialects.
 
 mod error;
 mod rows;
@@ -28,41 +28,42 @@ use self::{
 };
 use crate::request::Operation;
 
-/// Operations that are left out and told from each other.
+/// Maximum number of skipped operations that are counted separately.
+// RENAME OTHERS MAX_SKIPPED_OPERATIONS
 const OTHERS: usize = 16;
 
-/// How much of a trace is read.
+/// Limits on how much of a trace is read.
 #[derive(Clone, Copy, Debug)]
 pub struct TraceLimits {
-    /// Requests; those after them are left out.
+    /// Maximum number of requests. The rest of the trace is ignored.
     pub requests: usize,
-    /// Bytes of a value; larger ones are replayed as values of this size.
+    /// Maximum value size in bytes. Larger values are replayed at this size.
     pub largest: u64,
 }
 
-/// A request of a trace.
+/// One request in a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// When, after the first one.
+    /// Time since the first request.
     pub at: Duration,
-    /// What.
+    /// The operation to perform.
     pub operation: Operation,
-    /// The number of its key, in the order in which keys appear.
+    /// The key's number. Keys are numbered in order of first appearance.
     pub key: u32,
-    /// How large its value is.
+    /// Value size in bytes.
     pub bytes: u64,
 }
 
-/// A trace.
+/// A parsed trace.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
-    /// What is replayed, in order of time.
+    /// The requests to replay, in time order.
     pub entries: Vec<Entry>,
-    /// How many keys there are.
+    /// Number of distinct keys.
     pub keys: u32,
-    /// What is left out, by operation.
+    /// Number of skipped requests, by operation.
     pub others: BTreeMap<String, u64>,
-    /// Requests whose values are larger than is replayed.
+    /// Number of requests whose value size was capped.
     pub cut: u64,
 }
 
@@ -71,7 +72,7 @@ impl Trace {
     ///
     /// # Errors
     ///
-    /// The first line that is wrong, and why; or if there is nothing to replay.
+    /// Returns an error for the first invalid line, or if there is nothing to replay.
     pub fn read(from: impl Read, limits: TraceLimits) -> Result<Self, TraceError> {
         let mut rows = Rows::new(from)?;
         let mut reader = TraceReader {
@@ -96,12 +97,12 @@ impl Trace {
         Ok(reader.trace)
     }
 
-    /// The time from the first request to the last.
+    /// Returns the time from the first request to the last.
     pub fn span(&self) -> Duration {
         self.entries.last().map_or(Duration::ZERO, |entry| entry.at)
     }
 
-    /// The largest value.
+    /// Returns the size of the largest value.
     pub fn largest(&self) -> u64 {
         self.entries
             .iter()
@@ -111,7 +112,7 @@ impl Trace {
     }
 }
 
-/// A trace, as far as it was read.
+/// The state of a partially read trace.
 #[derive(Debug)]
 struct TraceReader {
     trace: Trace,
@@ -159,6 +160,7 @@ impl TraceReader {
         Ok(())
     }
 
+    // RENAME leave_out count_skipped
     fn leave_out(&mut self, operation: &str) {
         let others = &mut self.trace.others;
         let name = if others.contains_key(operation) || others.len() < OTHERS {
@@ -182,7 +184,7 @@ impl TraceReader {
 
 /// Parses a whole number without a sign, also as pandas and R write one: `10.0`, `1e+05`.
 fn whole_number(field: &[u8]) -> Option<u64> {
-    /// Floating point numbers below this are exact.
+    /// Integers below this are exact as floating-point numbers.
     const EXACT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
     let text = str::from_utf8(field).ok()?;
     // `1.000` may mean a thousand.

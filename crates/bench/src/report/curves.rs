@@ -1,7 +1,7 @@
-//! How throughput and memory go with what workloads differ in.
+//! Plots throughput and memory use against a workload parameter.
 //!
-//! Workloads that differ in one thing only, and in that by numbers, are the
-//! points of a curve: sizes, nodes, keys, connections, pipelines.
+//! Workloads that differ in exactly one numeric parameter form the points of a curve. That
+//! parameter is the value size, the number of nodes, keys or connections, or the pipeline depth.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,16 @@ use super::{
 };
 use crate::workload::Axis;
 
-/// A plot, and what it shows.
+/// A plot and its title.
 pub(super) struct Curve {
     pub(super) title: String,
     pub(super) plot: Plot,
 }
 
-/// Workloads by where they are along an axis.
+/// Workloads by their position on an axis.
 type Places<'a> = BTreeMap<u64, &'a WorkloadDocument>;
 
-/// All curves that have two points or more.
+/// Returns all curves that have at least two points.
 pub(super) fn curves(document: &Document) -> Vec<Curve> {
     let mut groups: BTreeMap<(Axis, &str), Places<'_>> = BTreeMap::new();
     for workload in &document.workloads {
@@ -40,8 +40,8 @@ pub(super) fn curves(document: &Document) -> Vec<Curve> {
             title: title("Memory"),
             plot: memory(*axis, places, &document.targets),
         };
-        let is_told = memory.plot.series.iter().any(|it| !it.points.is_empty());
-        [Some(throughput), is_told.then_some(memory)]
+        let has_data = memory.plot.series.iter().any(|it| !it.points.is_empty());
+        [Some(throughput), has_data.then_some(memory)]
     };
     groups.iter().flat_map(of).flatten().collect()
 }
@@ -58,11 +58,11 @@ fn name(axis: Axis) -> &'static str {
 
 fn label(axis: Axis) -> &'static str {
     match axis {
-        Axis::Size => "bytes of a value",
+        Axis::Size => "value size, bytes",
         Axis::Nodes => "nodes",
         Axis::Keys => "keys",
         Axis::Connections => "connections",
-        Axis::Pipeline => "requests sent at once",
+        Axis::Pipeline => "pipeline depth",
     }
 }
 
@@ -83,8 +83,8 @@ fn throughput(axis: Axis, places: &Places<'_>, targets: &[String]) -> Plot {
     }
 }
 
-/// Where values are large or spread, what they take; where there are many of something, what the
-/// server needs for that.
+/// Plots memory use: storage overhead for the size and node axes, and the server's resident memory
+/// for the others.
 fn memory(axis: Axis, places: &Places<'_>, targets: &[String]) -> Plot {
     let of_values = matches!(axis, Axis::Size | Axis::Nodes);
     let taken = |workload: &WorkloadDocument, target: usize| {
@@ -96,9 +96,9 @@ fn memory(axis: Axis, places: &Places<'_>, targets: &[String]) -> Plot {
         }
     };
     let what = if of_values {
-        "bytes used a byte of value"
+        "bytes used per value byte"
     } else {
-        "MB of the process asked"
+        "server resident memory, MB"
     };
     Plot {
         x: (label(axis), Scale::Log),
@@ -107,7 +107,7 @@ fn memory(axis: Axis, places: &Places<'_>, targets: &[String]) -> Plot {
     }
 }
 
-/// One line for each target.
+/// Returns one series per target.
 fn series(
     places: &Places<'_>,
     targets: &[String],
@@ -133,7 +133,7 @@ mod tests {
     use crate::report::document::tests::report;
 
     #[test]
-    fn workloads_that_differ_in_one_thing_make_a_curve_of_throughput_and_one_of_memory() {
+    fn one_varying_parameter_gives_two_curves() {
         let curves = curves(&report());
         let titles = curves.iter().map(|curve| curve.title.as_str());
         let besides = "get 80%, set 20% · 2 connections · 100 keys";
@@ -154,11 +154,14 @@ mod tests {
             .collect();
         assert_eq!(places, [1024.0, 1048576.0]);
         assert_eq!(memory.plot.series[0].points[0], (1024.0, 10.24));
-        assert!(memory.plot.series[1].points.is_empty(), "it does not tell");
+        assert!(
+            memory.plot.series[1].points.is_empty(),
+            "the second target reports no memory use"
+        );
     }
 
     #[test]
-    fn workloads_that_differ_in_more_are_on_no_curve() {
+    fn two_varying_parameters_give_no_curve() {
         let mut document = report();
         for along in &mut document.workloads[0].along {
             along.besides.push_str(" · something else");

@@ -1,4 +1,4 @@
-//! What was measured, as a document. Times are in microseconds.
+//! The JSON report. Latencies are in microseconds.
 
 use std::{
     collections::BTreeMap,
@@ -16,118 +16,118 @@ use crate::{
     workload::Axis,
 };
 
-/// A whole report.
+/// A complete report.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// What measured.
+    /// Name and version of the program that made the report.
     pub generator: String,
-    /// When, in seconds since 1970.
+    /// Creation time in Unix seconds.
     pub made_at: u64,
-    /// Cores of the machine that measured.
+    /// Number of cores on the machine that generated the load.
     pub cores: usize,
-    /// Who was measured.
+    /// The targets that were measured.
     pub targets: Vec<String>,
-    /// What was asked, and what came of it.
+    /// The workloads and their results.
     pub workloads: Vec<WorkloadDocument>,
 }
 
-/// A workload.
+/// The results of one workload.
 #[derive(Clone, Debug, Serialize)]
 pub struct WorkloadDocument {
-    /// What it is, in a line.
+    /// One-line description of the workload.
     pub name: String,
-    /// Where it is among workloads that differ in one thing.
+    /// The workload's position on each axis.
     pub along: Vec<Along>,
-    /// Bytes that its values have together.
+    /// Total size of its values in bytes.
     pub bytes: u64,
     /// `closed` or `open`.
     pub r#loop: &'static str,
-    /// The rate of an open loop.
+    /// Requests per second, for an open loop.
     pub rate: Option<f64>,
-    /// Seconds that a round was to last.
+    /// Configured duration of a round in seconds.
     pub duration: f64,
-    /// The part of the values got that is verified.
+    /// Fraction of values read that are verified.
     pub verified_part: f64,
-    /// What all that looks random followed from.
+    /// Random seed.
     pub seed: u64,
     /// Each round of each target, in order.
     pub rounds: Vec<RoundDocument>,
-    /// All rounds of each target together.
+    /// The sum of all rounds, for each target.
     pub totals: Vec<RoundDocument>,
-    /// Failures while keys were set before and deleted after, by target.
+    /// Failures while setting the keys beforehand and deleting them afterwards, for each target.
     pub failed_around: Vec<BTreeMap<String, u64>>,
-    /// Memory of each target once the keys were set.
+    /// Each target's memory use after the keys were set.
     pub memory: Vec<Memory>,
-    /// How the first target compares with the second.
+    /// The comparison of the first target with the second.
     pub ratios: Vec<Ratio>,
 }
 
-/// The place of a workload on a curve.
+/// A workload's position on a curve.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Along {
-    /// In what the workloads of the curve differ.
+    /// The parameter that varies along the curve.
     pub axis: Axis,
-    /// Where on it.
+    /// This workload's value of that parameter.
     pub place: u64,
-    /// What is the same for all, in a line.
+    /// One-line description of the other parameters, which all points of the curve share.
     pub besides: String,
 }
 
-/// What a target did.
+/// The results of one target in one round, or in all rounds.
 #[derive(Clone, Debug, Serialize)]
 pub struct RoundDocument {
-    /// Which target, counted from 0.
+    /// Index of the target, starting at 0.
     pub target: usize,
-    /// How long it took.
+    /// Duration in seconds.
     pub seconds: f64,
-    /// Requests that succeeded, a second.
+    /// Successful requests per second.
     pub requests_per_second: f64,
-    /// Bytes of values, a second.
+    /// Value bytes per second.
     pub bytes_per_second: f64,
-    /// What succeeded, by kind: get, miss, set, delete.
+    /// Successful requests, by kind: get, miss, set, delete.
     pub answered: BTreeMap<&'static str, AnsweredDocument>,
-    /// What failed, by reason.
+    /// Failed requests, by reason.
     pub failed: BTreeMap<String, u64>,
-    /// Values of which every byte was checked.
+    /// Number of values that were verified byte by byte.
     pub verified: u64,
-    /// Requests that were due, and for which no time was left.
+    /// Number of scheduled requests that were not sent before time ran out.
     pub unstarted: u64,
 }
 
-/// The requests of one kind that succeeded.
+/// The successful requests of one kind.
 #[derive(Clone, Debug, Serialize)]
 pub struct AnsweredDocument {
-    /// How many.
+    /// Number of requests.
     pub count: u64,
-    /// Bytes of their values.
+    /// Total size of their values in bytes.
     pub bytes: u64,
-    /// How long they took.
+    /// Their latency distribution.
     pub latency: Latency,
 }
 
-/// How long requests took, in microseconds.
+/// A latency distribution, in microseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Latency {
-    /// The shortest.
+    /// Minimum.
     pub min: f64,
-    /// The mean.
+    /// Mean.
     pub mean: f64,
-    /// Half of them took no longer.
+    /// Median.
     pub p50: f64,
-    /// Nine of ten.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 of 100.
+    /// 99th percentile.
     pub p99: f64,
-    /// 999 of 1,000.
+    /// 99.9th percentile.
     pub p999: f64,
-    /// The longest.
+    /// Maximum.
     pub max: f64,
-    /// The part of them that took no longer than so many microseconds.
+    /// Pairs of a quantile, from 0 to 1, and the latency at that quantile.
     pub curve: Vec<(f64, f64)>,
 }
 
 impl Document {
-    /// The report on what was measured of these targets.
+    /// Builds the report from the measurements of `targets`.
     pub fn new(targets: Vec<String>, measured: &[Measured]) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let workload = |measured| workload(measured, targets.len());
@@ -217,11 +217,11 @@ fn kind_document(answered: &Answered) -> AnsweredDocument {
     }
 }
 
-/// What the report shows of a histogram of nanoseconds.
+/// Summarizes a histogram of nanoseconds.
 pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
     let micros = |nanos: u64| nanos as f64 / 1e3;
     let at = |part: f64| micros(histogram.value_at_quantile(part));
-    // Each step covers a tenth of the rest that the one before it left, or less.
+    // Twelve points for each additional nine (90%, 99%, ...), as far as the samples resolve them.
     let steps = (0..60).map(|step| 1.0 - 10_f64.powf(-f64::from(step) / 12.0));
     let resolved = |part: &f64| (1.0 - part) * histogram.len() as f64 >= 1.0;
     let curve = steps.take_while(resolved).chain([1.0]);
@@ -246,7 +246,7 @@ pub(crate) mod tests {
         workload::{Workload, tests::small},
     };
 
-    /// A report on two sizes at two targets, one of which is twice as fast, and fails once.
+    /// Returns a report of two sizes on two targets. The second is half as fast and fails once.
     pub(crate) fn report() -> Document {
         let targets = ["redis://127.0.0.1:1", "infinicache://127.0.0.1:2"].map(String::from);
         let measured = |size: &str| {
@@ -278,7 +278,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn everything_that_was_measured_is_in_the_document() {
+    fn document_contains_all_measurements() {
         let json = serde_json::to_value(report()).unwrap();
         let workload = &json["workloads"][1];
         assert_eq!(workload["along"][0]["axis"], "size");
@@ -302,13 +302,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_latency_curve_tells_no_more_than_was_measured() {
+    fn latency_curve_is_limited_by_sample_count() {
         let mut histogram = Histogram::new(3).unwrap();
         (1..=1000).for_each(|n| histogram.record(n * 1000).unwrap());
         let latency = latency(&histogram);
-        let told = [latency.min, latency.p50, latency.p90, latency.max];
-        for (time, expected) in told.into_iter().zip([1.0, 500.0, 900.0, 1000.0]) {
-            assert!((time / expected - 1.0).abs() < 0.001, "{told:?}");
+        let actual = [latency.min, latency.p50, latency.p90, latency.max];
+        for (time, expected) in actual.into_iter().zip([1.0, 500.0, 900.0, 1000.0]) {
+            assert!((time / expected - 1.0).abs() < 0.001, "{actual:?}");
         }
         assert_eq!(latency.curve[0].0, 0.0);
         assert_eq!(latency.curve.last().unwrap().0, 1.0);

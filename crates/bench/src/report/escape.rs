@@ -1,6 +1,6 @@
-//! Text within markup.
+//! HTML escaping.
 
-/// Makes any text harmless within a page.
+/// Escapes `text` for use in HTML or SVG.
 pub(super) fn escape(text: &str) -> String {
     let escaped = text.replace('&', "&amp;").replace('<', "&lt;");
     escaped.replace('>', "&gt;").replace('"', "&quot;")

@@ -1,5 +1,5 @@
-//! Ratios with their spread, as SVG: a mark for the ratio of the medians, a bar
-//! from the least to the greatest, and a line where both are equal.
+//! Draws ratios and their spread as SVG: a dot for the ratio of the medians, a bar from the lowest
+//! ratio to the highest, and a vertical line at 1x.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ const LEFT: f64 = 130.0;
 const RIGHT: f64 = 70.0;
 const ROW: f64 = 24.0;
 
-/// The drawing of some ratios, one a row.
+/// Returns an SVG drawing of `ratios`, one per row.
 pub fn svg(ratios: &[Ratio]) -> String {
     if ratios.is_empty() {
         return "<p class=\"none\">Nothing to compare.</p>".into();
@@ -19,7 +19,7 @@ pub fn svg(ratios: &[Ratio]) -> String {
     let bounds = ratios
         .iter()
         .flat_map(|ratio| [ratio.least, ratio.most, ratio.ratio]);
-    // Twice as fast is as far to the right as half as fast is to the left.
+    // Use a log scale, so that 2x and 0.5x are equally far from the center.
     let reach = bounds
         .map(|bound| bound.ln().abs())
         .fold(2_f64.ln(), f64::max)
@@ -31,7 +31,7 @@ pub fn svg(ratios: &[Ratio]) -> String {
     let height = ROW * (ratios.len() as f64 + 1.0);
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">");
     let written = draw(&mut svg, ratios, x, height);
-    written.expect("memory to write to");
+    written.expect("writing to a String cannot fail");
     svg.push_str("</svg>");
     svg
 }
@@ -59,7 +59,7 @@ fn draw(
     for (row, ratio) in ratios.iter().enumerate() {
         let y = (row as f64 + 0.5) * ROW;
         let (least, most, middle) = (x(ratio.least), x(ratio.most), x(ratio.ratio));
-        let colour = if ratio.ratio >= 1.0 { "c0" } else { "c1" };
+        let color = if ratio.ratio >= 1.0 { "c0" } else { "c1" };
         write!(
             svg,
             "<text class=\"end\" x=\"{}\" y=\"{:.1}\">{}</text>",
@@ -69,11 +69,11 @@ fn draw(
         )?;
         write!(
             svg,
-            "<path class=\"bar {colour}\" d=\"M{least:.1} {y:.1}H{most:.1}\"/>"
+            "<path class=\"bar {color}\" d=\"M{least:.1} {y:.1}H{most:.1}\"/>"
         )?;
         write!(
             svg,
-            "<circle class=\"dot {colour}\" cx=\"{middle:.1}\" cy=\"{y:.1}\" r=\"5\"/>"
+            "<circle class=\"dot {color}\" cx=\"{middle:.1}\" cy=\"{y:.1}\" r=\"5\"/>"
         )?;
         write!(
             svg,
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_is_in_the_middle_and_better_is_to_the_right() {
+    fn equal_is_centered_and_better_is_right() {
         let ratio = |ratio: f64| Ratio {
             measure: "requests/s".into(),
             first: ratio,

@@ -1,5 +1,4 @@
-//! A report as a page that needs nothing else: no scripts, no fonts, no pictures
-//! from elsewhere.
+//! Renders a report as a self-contained HTML page, without scripts or external fonts and images.
 
 use std::fmt::Write;
 
@@ -25,9 +24,9 @@ svg{width:100%;max-width:640px;display:block;margin:1em 0}text{font:12px system-
 .dot{stroke:none}.dot.c0{fill:var(--c0)}.dot.c1{fill:var(--c1)}.dot.c2{fill:var(--c2)}.dot.c3{fill:var(--c3)}\
 .bad{color:#dc2626}.none{opacity:.6}";
 
-/// A time in seconds since 1970, as people write it, in UTC.
+/// Formats a Unix time in seconds as a UTC date and time.
 fn date(seconds: u64) -> String {
-    // The civil calendar in eras of 400 years that begin in March.
+    // Convert days to a civil date, using 400-year eras whose years start in March.
     let (days, minutes) = (seconds / 86_400 + 719_468, seconds % 86_400 / 60);
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -47,11 +46,11 @@ fn date(seconds: u64) -> String {
     )
 }
 
-/// The page of a report.
+/// Renders `document` as an HTML page.
 pub fn page(document: &Document) -> String {
     let mut page = String::new();
     let written = write_page(&mut page, document);
-    written.expect("memory to write to");
+    written.expect("writing to a String cannot fail");
     page
 }
 
@@ -112,7 +111,7 @@ fn write_workload(
         if total.unstarted > 0 {
             write!(
                 page,
-                "<p class=\"bad\">{}: {} were due and never sent</p>",
+                "<p class=\"bad\">{}: {} scheduled requests were never sent</p>",
                 escape(who),
                 total.unstarted
             )?;
@@ -127,7 +126,7 @@ fn write_workload(
         )?;
         write!(
             page,
-            "<p>Ratios of medians; the bars span the alternations; right of 1x the first is better.</p>"
+            "<p>Dots are ratios of medians, and bars show the range across rounds. Above 1x, the first target is better.</p>"
         )?;
         page.push_str(&intervals::svg(&workload.ratios));
     }
@@ -184,7 +183,7 @@ fn write_table(
     Ok(())
 }
 
-/// How long requests took, by the part of them that took no longer.
+/// Plots latency by percentile.
 fn latency(workload: &WorkloadDocument, targets: &[String]) -> Plot {
     let of_target = |total: &RoundDocument| {
         let target = total.target;
@@ -201,13 +200,13 @@ fn latency(workload: &WorkloadDocument, targets: &[String]) -> Plot {
         series.collect::<Vec<_>>()
     };
     Plot {
-        x: ("part of the requests", Scale::Nines),
+        x: ("percentile", Scale::Nines),
         y: ("latency, µs", Scale::Log),
         series: workload.totals.iter().flat_map(of_target).collect(),
     }
 }
 
-/// Throughput round by round.
+/// Plots the throughput of each round.
 fn rounds(workload: &WorkloadDocument, targets: &[String]) -> Plot {
     let of_target = |(target, name): (usize, &String)| {
         let of = workload

@@ -1,10 +1,10 @@
-//! Curves, as SVG.
+//! Renders line plots as SVG.
 
 use std::fmt::Write;
 
 use super::{escape::escape, text::figure};
 
-/// Pixels of a plot, and of the margins around its frame.
+/// Size of a plot and of the margins around its frame, in pixels.
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 320.0;
 const LEFT: f64 = 70.0;
@@ -12,59 +12,63 @@ const RIGHT: f64 = 32.0;
 const TOP: f64 = 16.0;
 const BOTTOM: f64 = 44.0;
 
-/// How numbers become places on an axis.
+/// The mapping from values to positions on an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// Evenly, from 0 on.
+    /// Linear, starting at 0.
     Linear,
-    /// By their logarithm; numbers that are not above 0 have no place.
+    /// Logarithmic. Values of 0 or less are omitted.
     Log,
-    /// Parts of a whole by the logarithm of what they leave: 0, 90 %, 99 %, ...
+    /// For quantiles: 0, 90%, 99% and so on are evenly spaced.
     Nines,
 }
 
-/// Some points with a name, joined by a line.
+/// A named series of points, joined by a line.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// Its name in the legend.
+    /// Name shown in the legend.
     pub name: String,
-    /// Which colour: of the same target, the same.
+    /// Color index. All series of one target share it.
+    // RENAME colour color
     pub colour: usize,
-    /// Whether the line is dashed.
+    /// True if the line is dashed.
     pub is_dashed: bool,
-    /// Its points, from left to right.
+    /// The points, from left to right.
     pub points: Vec<(f64, f64)>,
 }
 
-/// A plot.
+/// A line plot.
 #[derive(Clone, Debug)]
 pub struct Plot {
-    /// What is to the right.
+    /// Label and scale of the x-axis.
     pub x: (&'static str, Scale),
-    /// What is up.
+    /// Label and scale of the y-axis.
     pub y: (&'static str, Scale),
-    /// The curves.
+    /// The series to draw.
     pub series: Vec<Series>,
 }
 
-/// The class of a colour; the style of the page knows them.
+/// Maps a color index to one of the four color classes in the page's stylesheet.
+// RENAME colour color_class
 pub(super) fn colour(number: usize) -> usize {
     number % 4
 }
 
 impl Scale {
-    /// The place of a number, in units of its own.
+    /// Returns the position of `number` in axis units, or `None` if it cannot be shown.
+    // RENAME place position
     fn place(self, number: f64) -> Option<f64> {
         let place = match self {
             Self::Linear => number,
             Self::Log => number.log10(),
-            // The last of all has no place of its own; it is put at the edge.
+            // The 100th percentile would be at infinity, so clamp it to the edge.
             Self::Nines => -(1.0 - number).max(1e-5).log10(),
         };
         place.is_finite().then_some(place)
     }
 
-    /// Marks between two places: where, and what is written there.
+    /// Returns the position and label of each tick mark between `low` and `high`.
+    // RENAME marks ticks
     fn marks(self, low: f64, high: f64) -> Vec<(f64, String)> {
         match self {
             Self::Linear => (0..=4)
@@ -90,7 +94,7 @@ impl Scale {
         }
     }
 
-    /// The places that an axis spans.
+    /// Returns the range of positions that an axis needs to show `numbers`.
     fn span(self, numbers: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
         let places: Vec<f64> = numbers.filter_map(|number| self.place(number)).collect();
         let low = places.iter().copied().reduce(f64::min)?;
@@ -104,7 +108,7 @@ impl Scale {
 }
 
 impl Plot {
-    /// The plot as SVG; a note if there is nothing to draw.
+    /// Renders the plot as SVG, or a placeholder if there is nothing to draw.
     pub fn svg(&self) -> String {
         let points = || self.series.iter().flat_map(|series| &series.points);
         let across = self.x.1.span(points().map(|(x, _)| *x));
@@ -119,7 +123,7 @@ impl Plot {
             HEIGHT + legend
         );
         let written = self.draw(&mut svg, &frame);
-        written.expect("memory to write to");
+        written.expect("writing to a String cannot fail");
         svg.push_str("</svg>");
         svg
     }
@@ -185,10 +189,10 @@ impl Plot {
         write!(svg, "<path class=\"{}\" d=\"{path}\"/>", class(series))?;
         if places.len() <= 20 {
             for (x, y) in places {
-                let colour = colour(series.colour);
+                let color = colour(series.colour);
                 write!(
                     svg,
-                    "<circle class=\"dot c{colour}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>",
+                    "<circle class=\"dot c{color}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>",
                     frame.x(x),
                     frame.y(y)
                 )?;
@@ -203,7 +207,7 @@ fn class(series: &Series) -> String {
     format!("line c{}{dashed}", colour(series.colour))
 }
 
-/// The places that the axes span.
+/// The range of positions on each axis.
 struct Frame {
     across: (f64, f64),
     up: (f64, f64),
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn points_are_where_their_numbers_put_them() {
+    fn points_are_positioned_on_log_axes() {
         let svg = plot(
             Scale::Log,
             Scale::Log,
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn nines_are_as_far_apart_as_tens() {
+    fn nines_are_evenly_spaced() {
         let places = [0.0, 0.9, 0.99, 0.999, 1.0].map(|part| Scale::Nines.place(part).unwrap());
         for (place, expected) in places.into_iter().zip([0.0, 1.0, 2.0, 3.0, 5.0]) {
             assert!((place - expected).abs() < 1e-9);
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_without_a_place_are_left_out() {
+    fn unplottable_values_are_omitted() {
         let svg = plot(
             Scale::Linear,
             Scale::Log,

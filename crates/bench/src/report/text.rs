@@ -1,16 +1,16 @@
-//! A report for a terminal.
+//! Renders a report as text for the terminal.
 
 use std::fmt::Write;
 
 use super::document::{AnsweredDocument, Document, RoundDocument, WorkloadDocument};
 use crate::memory::Memory;
 
-/// What matters of a report.
+/// Returns a text summary of `document`.
 pub fn text(document: &Document) -> String {
     let mut text = String::new();
     for workload in &document.workloads {
         let written = write_workload(&mut text, workload, &document.targets);
-        written.expect("memory to write to");
+        written.expect("writing to a String cannot fail");
     }
     text
 }
@@ -35,7 +35,7 @@ fn write_workload(
         for (reason, count) in failed {
             writeln!(
                 text,
-                "  {}: before or after: {count} failed: {reason}",
+                "  {}: setup or cleanup: {count} failed: {reason}",
                 targets[target]
             )?;
         }
@@ -82,7 +82,7 @@ fn times(answered: &AnsweredDocument) -> String {
     )
 }
 
-/// Formats microseconds in the unit that suits them: `950 µs`, `18.4 ms`, `2.50 s`.
+/// Formats microseconds in a suitable unit: `950 µs`, `18.4 ms`, `2.50 s`.
 fn duration(micros: f64) -> String {
     match micros {
         1e6.. => format!("{} s", figure(micros / 1e6)),
@@ -95,15 +95,15 @@ fn write_memory(text: &mut String, memory: &Memory, bytes: u64) -> std::fmt::Res
     let Memory { used, resident } = memory;
     let used = used.map(|used| {
         let each = used as f64 / bytes.max(1) as f64;
-        format!("{}B used, {each:.2} a byte of value", figure(used as f64))
+        format!("{}B used, {each:.2} per value byte", figure(used as f64))
     });
     let resident =
         resident.map(|it| format!("{}B resident in the server process", figure(it as f64)));
-    let told: Vec<String> = [used, resident].into_iter().flatten().collect();
-    if told.is_empty() {
+    let parts: Vec<String> = [used, resident].into_iter().flatten().collect();
+    if parts.is_empty() {
         Ok(())
     } else {
-        writeln!(text, "    memory {}", told.join(", "))
+        writeln!(text, "    memory {}", parts.join(", "))
     }
 }
 
@@ -114,14 +114,15 @@ fn write_failures(text: &mut String, total: &RoundDocument) -> std::fmt::Result 
     if total.unstarted > 0 {
         writeln!(
             text,
-            "    {} were due and never sent: the rate is too high",
+            "    {} scheduled requests were never sent: the rate is too high",
             total.unstarted
         )?;
     }
     Ok(())
 }
 
-/// A number with three digits that count: `0.123`, `12.3`, `123`, `12.3M`.
+/// Formats a number with about three significant digits: `0.123`, `12.3`, `123`, `12.3M`.
+// RENAME figure format_number
 pub fn figure(number: f64) -> String {
     let (number, unit) = match number.abs() {
         size if size >= 1e9 => (number / 1e9, "G"),
@@ -143,7 +144,7 @@ mod tests {
     use crate::report::document::tests::report;
 
     #[test]
-    fn the_text_shows_failures_and_ratios() {
+    fn text_shows_failures_and_ratios() {
         let text = text(&report());
         assert!(text.contains("1 failed: refused: OOM"), "{text}");
         assert!(
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_three_digits() {
+    fn numbers_have_three_significant_digits() {
         for (number, text) in [
             (0.0, "0.000"),
             (0.1234, "0.123"),

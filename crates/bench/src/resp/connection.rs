@@ -1,4 +1,4 @@
-//! A connection to a server that speaks RESP.
+//! A connection to a RESP server.
 
 use bytes::Buf;
 use infinicache_connection::{ReceiveError, Replies};
@@ -18,14 +18,15 @@ use crate::{
     value::{Check, Pattern},
 };
 
-/// What is read at once. It stays in the second-level cache.
+/// Size of the read buffer, small enough to stay in the L2 cache.
+// RENAME READ READ_BUFFER
 const READ: usize = 256 << 10;
 
-/// Values of this size are sent from where they are; smaller ones are copied, so
-/// that a whole pipeline of them is sent at once.
+/// Values of at least this size are sent without copying. Smaller ones are copied, so that a whole
+/// pipeline goes out in one write.
 const LARGE: u64 = 16 << 10;
 
-/// A connection, and the buffers of fixed size that belong to it.
+/// A connection and its buffers.
 #[derive(Debug)]
 pub struct RespConnection {
     stream: TcpStream,
@@ -38,7 +39,7 @@ impl RespConnection {
     ///
     /// # Errors
     ///
-    /// If no server listens, or the login is refused.
+    /// Fails if the server is unreachable, or rejects the login or the database.
     pub async fn open(address: &Address) -> Result<Self, Failure> {
         let stream = TcpStream::connect(address.as_str()).await?;
         stream.set_nodelay(true)?;
@@ -67,7 +68,7 @@ impl RespConnection {
         Ok(connection)
     }
 
-    /// Sends a command that is answered with `OK`. `failed` converts an error reply.
+    /// Sends a command whose expected reply is `OK`. `failed` converts an error reply.
     async fn set_up(
         &mut self,
         command: &[&[u8]],
@@ -84,20 +85,20 @@ impl RespConnection {
         }
     }
 
-    /// Sends requests one after another, and tells of each answer in the same order.
+    /// Pipelines `requests`, and calls `on_result` for each reply in order.
     ///
-    /// Answers are read while requests are still being sent, so that two large
-    /// values in opposite directions do not wait for each other.
+    /// Replies are read while requests are still being sent. Otherwise, large values going in
+    /// opposite directions could deadlock.
     ///
     /// # Errors
     ///
-    /// A failure that is final, of the first request that was not told of.
+    /// Returns the failure that broke the connection. It applies to all unreported requests.
     pub async fn exchange(
         &mut self,
         requests: &[Request],
         keys: &Keys,
         pattern: &Pattern,
-        mut told: impl FnMut(Result<RequestOutcome, Failure>),
+        mut on_result: impl FnMut(Result<RequestOutcome, Failure>),
     ) -> Result<(), Failure> {
         let Self {
             stream,
@@ -108,7 +109,7 @@ impl RespConnection {
         let send = send(&mut writer, out, requests, keys, pattern);
         let receive = async {
             for request in requests {
-                told(answer(replies, &mut reader, request, pattern).await?);
+                on_result(answer(replies, &mut reader, request, pattern).await?);
             }
             Ok(())
         };
@@ -118,11 +119,11 @@ impl RespConnection {
 }
 
 impl RespConnection {
-    /// What the server tells of itself in a section of `INFO`.
+    /// Returns one section of the server's `INFO`.
     ///
     /// # Errors
     ///
-    /// If it tells nothing, or more than a buffer.
+    /// Fails if the server returns an error, or a reply larger than half the read buffer.
     pub async fn info(&mut self, section: &str) -> Result<String, Failure> {
         self.out.clear();
         request::encode(&mut self.out, &[b"INFO", section.as_bytes()]);
@@ -134,8 +135,8 @@ impl RespConnection {
             _ => return Err(Failure::Protocol),
         };
         let mut text = Vec::new();
-        let show = |piece: &[u8]| text.extend_from_slice(piece);
-        self.replies.value(&mut reader, size, show).await?;
+        let append = |piece: &[u8]| text.extend_from_slice(piece);
+        self.replies.value(&mut reader, size, append).await?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 }
@@ -163,8 +164,8 @@ async fn send(
                 if size < LARGE {
                     out.extend_from_slice(&value);
                 } else {
-                    let mut whole = Buf::chain(out.as_slice(), value);
-                    writer.write_all_buf(&mut whole).await?;
+                    let mut chained = Buf::chain(out.as_slice(), value);
+                    writer.write_all_buf(&mut chained).await?;
                     out.clear();
                 }
                 out.extend_from_slice(b"\r\n");
@@ -174,7 +175,8 @@ async fn send(
     Ok(writer.write_all(out).await?)
 }
 
-/// Reads the answer to a request.
+/// Reads the reply to `request`. The outer error means that the connection is unusable.
+// RENAME answer read_reply
 async fn answer(
     replies: &mut Replies,
     reader: &mut ReadHalf<'_>,
@@ -188,12 +190,12 @@ async fn answer(
             let mut check = request
                 .is_verified
                 .then(|| pattern.check(request.key, size));
-            let show = |piece: &[u8]| {
+            let verify = |piece: &[u8]| {
                 if let Some(check) = &mut check {
                     check.feed(piece);
                 }
             };
-            replies.value(reader, size, show).await?;
+            replies.value(reader, size, verify).await?;
             value(request, size, check)
         }
         (Operation::Set, Head::Simple(_) | Head::Integer(_)) => {
@@ -204,7 +206,8 @@ async fn answer(
     })
 }
 
-/// What a value is that came to its end.
+/// Returns the outcome of a GET whose value has been fully read.
+// RENAME value get_outcome
 fn value(
     request: &Request,
     size: u64,

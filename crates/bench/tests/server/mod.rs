@@ -1,4 +1,4 @@
-//! A server that speaks RESP, and does what a test wants of it.
+//! A scriptable RESP server for tests.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -10,13 +10,13 @@ use std::{
     thread,
 };
 
-/// What a server does with a request.
+/// The server's reaction to a request.
 pub(crate) enum Reply {
-    /// Answers with these bytes.
+    /// Replies with these bytes.
     Bytes(Vec<u8>),
     /// Closes the connection.
     Close,
-    /// Never answers.
+    /// Never replies.
     Silence,
 }
 
@@ -31,8 +31,8 @@ impl Reply {
     }
 }
 
-/// Starts a server, and tells its address. `answer` is asked what to do with each
-/// command; GETs are numbered from 0, over all connections. It ends with the process.
+/// Starts a server and returns its address. `answer` decides the reaction to each command, and GETs
+/// are numbered from 0 across all connections. The server runs until the process exits.
 pub(crate) fn start(answer: impl Fn(&[Vec<u8>], u64) -> Reply + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -47,7 +47,7 @@ pub(crate) fn start(answer: impl Fn(&[Vec<u8>], u64) -> Reply + Send + Sync + 's
     address
 }
 
-/// Serves a connection until it ends; however it ends, the client is who is tested.
+/// Serves one connection until it closes. Errors are ignored, because the client is under test.
 fn serve(
     stream: &TcpStream,
     answer: &impl Fn(&[Vec<u8>], u64) -> Reply,

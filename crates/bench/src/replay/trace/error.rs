@@ -2,28 +2,29 @@
 
 use std::io;
 
-/// The longest row, and the longest key in it.
+/// Maximum lengths of a row and of a key, in bytes.
 pub(super) const MAX_ROW_BYTES: u64 = 64 << 10;
 pub(super) const MAX_KEY_BYTES: usize = 512;
 
-/// Why a trace cannot be replayed.
+/// An error from reading a trace.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
     /// The file cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It has no header.
+    /// The file has no valid header.
     #[error(
         "line 1: expected a header that has each of the columns timestamp_ms, op, key and bytes \
          once, in any order, separated by commas, semicolons, tabs or |"
     )]
+    // RENAME Head Header
     Head,
     /// A line is invalid.
     #[error("line {line}: {wrong}")]
     Line {
-        /// Its number, from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// What is wrong.
+        /// The problem with the line.
         wrong: Wrong,
     },
     /// There is nothing to replay.
@@ -31,16 +32,18 @@ pub enum TraceError {
     Empty,
 }
 
-/// What can be wrong with a line.
+/// A problem with one line of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME Wrong LineError
 pub enum Wrong {
-    /// It is too long.
+    /// The row is too long.
     #[error("the row is longer than {MAX_ROW_BYTES} bytes, or a quote is not closed")]
+    // RENAME Long TooLong
     Long,
     /// A quoted field continues to the end of the file.
     #[error("a quote is not closed")]
     Quote,
-    /// It has more or fewer fields than the header.
+    /// The row has more or fewer fields than the header.
     #[error("expected as many fields as the header has: quote a field that contains the separator")]
     Fields,
     /// The time is not a number.

@@ -1,4 +1,4 @@
-//! The rows of a CSV file, as spreadsheets, scripts and people write them.
+//! Reads CSV rows, tolerating the variations that spreadsheets, scripts and people produce.
 
 use std::io::{self, BufRead, BufReader, Chain, Read, Take};
 
@@ -12,7 +12,7 @@ const NAMES: [&[u8]; 4] = [b"timestamp_ms", b"op", b"key", b"bytes"];
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
-/// The header must be among this many lines. Those before it are titles, comments or Excel's `sep=;`.
+/// The header must be within this many lines. Earlier ones are titles, comments or Excel's `sep=;`.
 const MAX_HEADER_LINE: u64 = 100;
 
 /// The fields of a request, without quotes and padding.
@@ -24,13 +24,13 @@ pub(super) struct Row<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// The text and another newline. That ends the last row, so only a row with an open quote
-/// reaches the end of the input.
+/// The text followed by an extra newline. This terminates the last row, so only a row with an
+/// unclosed quote reaches the end of the input.
 type Terminated<R> = Chain<BufReader<TextReader<R>>, &'static [u8]>;
 
 /// A cursor over the rows after the header.
 pub(super) struct Rows<R> {
-    /// The limit of `Take` is renewed for each row, which bounds the memory for one.
+    /// The `Take` limit is reset for each row, which bounds the memory per row.
     csv: csv::Reader<Take<EndDetector<Terminated<R>>>>,
     columns: Columns,
     header_line: u64,
@@ -102,7 +102,7 @@ impl<R: Read> Rows<R> {
 
     /// Returns the number of the line where the current row starts.
     pub(super) fn line(&self) -> u64 {
-        // Counted back from its end: the position of a record is before any blank lines.
+        // Count back from the record's end, because its reported start precedes any blank lines.
         let newlines = self.record.as_slice().iter().filter(|&&it| it == b'\n');
         self.header_line + self.csv.position().line() - 1 - newlines.count() as u64
     }

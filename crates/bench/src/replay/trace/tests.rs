@@ -27,7 +27,7 @@ fn entry(at: u64, operation: Operation, key: u32, bytes: u64) -> Entry {
 }
 
 #[test]
-fn requests_are_read_with_their_times_from_the_first_on() {
+fn times_are_relative_to_the_first_request() {
     let lines = "500,GET,a,10\r\n500,put,b,20\n\n700,DELETE,a,0\n701,Get,b,99999999";
     let trace = read(with_head(lines)).unwrap();
     assert_eq!(
@@ -80,13 +80,13 @@ fn spaces_and_inner_quotes_distinguish_keys() {
 }
 
 #[test]
-fn line_numbers_count_titles_blank_lines_and_quoted_newlines() {
+fn line_numbers_count_every_physical_line() {
     let text = "title\r\rtimestamp_ms,op,key,bytes\r0,GET,\"a\rb\",1\r\r\r1,GET,a,x";
     assert!(matches!(read(text), Err(TraceError::Line { line: 8, .. })));
 }
 
 #[test]
-fn what_is_not_replayed_is_counted() {
+fn skipped_operations_are_counted() {
     let trace = read(with_head("0,HEAD,a,1\n1,COPY,b,1\n2,HEAD,a,1\n3,GET,a,1\n")).unwrap();
     assert_eq!(
         trace.others.into_iter().collect::<Vec<_>>(),
@@ -96,7 +96,7 @@ fn what_is_not_replayed_is_counted() {
 }
 
 #[test]
-fn the_error_names_the_first_wrong_line() {
+fn error_names_the_first_invalid_line() {
     for (line, expected) in [
         ("x,GET,a,1", Wrong::Timestamp),
         ("#N/A,GET,a,1", Wrong::Timestamp),
@@ -136,7 +136,7 @@ fn the_error_names_the_first_wrong_line() {
 }
 
 #[test]
-fn a_line_without_an_end_takes_no_memory_without_an_end() {
+fn endless_line_is_rejected() {
     struct Endless;
     impl Read for Endless {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -164,7 +164,7 @@ fn a_line_without_an_end_takes_no_memory_without_an_end() {
 }
 
 #[test]
-fn no_more_is_read_than_is_replayed() {
+fn reading_stops_at_the_request_limit() {
     let limits = TraceLimits {
         requests: 2,
         ..LIMITS
@@ -177,7 +177,7 @@ fn no_more_is_read_than_is_replayed() {
 }
 
 #[test]
-fn what_is_no_trace_is_refused() {
+fn missing_header_or_requests_is_an_error() {
     assert!(matches!(read(""), Err(TraceError::Head)));
     assert!(matches!(read("0,GET,a,1\n"), Err(TraceError::Head)));
     let twice = "timestamp_ms,op,key,key,bytes\n0,GET,a,b,1";
@@ -191,14 +191,14 @@ fn what_is_no_trace_is_refused() {
 
 proptest! {
     #[test]
-    fn whatever_is_read_is_no_reason_to_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+    fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
         let head = with_head("").into_bytes();
         let _ = read(&bytes);
         let _ = read([head, bytes].concat());
     }
 
     #[test]
-    fn what_is_written_is_read(
+    fn generated_trace_round_trips(
         requests in prop::collection::vec((0_u64..1000, "[a-z]{1,3}", 0_u64..1 << 20), 1..100),
     ) {
         let mut now = 7;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::report::document::tests::report;
 
-/// Checks that every tag that is opened is closed, in order.
+/// Asserts that all tags are closed and properly nested.
 fn assert_well_formed(page: &str) {
     let mut open = Vec::new();
     for tag in page
@@ -23,7 +23,7 @@ fn assert_well_formed(page: &str) {
 }
 
 #[test]
-fn dates_are_those_of_the_calendar() {
+fn dates_are_formatted_in_utc() {
     for (seconds, text) in [
         (0, "1970-01-01 00:00 UTC"),
         (951_782_399, "2000-02-28 23:59 UTC"),
@@ -37,7 +37,7 @@ fn dates_are_those_of_the_calendar() {
 }
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere() {
+fn page_is_self_contained() {
     let page = page(&report());
     assert_well_formed(&page);
     for foreign in [
@@ -48,9 +48,9 @@ fn the_page_needs_nothing_from_elsewhere() {
 }
 
 #[test]
-fn the_page_shows_plots_failures_and_ratios() {
+fn page_shows_plots_failures_and_ratios() {
     let page = page(&report());
-    // Throughput and memory by size; and for each of two workloads ratios, latency and rounds.
+    // Throughput and memory by size, plus ratios, latency and rounds for each of two workloads.
     assert_eq!(page.matches("<svg").count(), 8);
     assert!(page.contains("1 failed: refused: OOM"));
     assert!(page.contains("Throughput by size: get 80%, set 20%"));
@@ -58,7 +58,7 @@ fn the_page_shows_plots_failures_and_ratios() {
 }
 
 #[test]
-fn what_comes_from_outside_is_escaped() {
+fn target_names_and_errors_are_escaped() {
     let mut report = report();
     report.targets[0] = "redis://<script>alert(\"x\")</script>:1".into();
     report.workloads[0].totals[1]
