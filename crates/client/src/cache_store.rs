@@ -185,7 +185,8 @@ impl ObjectStore for CacheStore {
                 Some(range) => range.as_range(metadata.size).map_err(generic),
             }
         };
-        // If a precondition fails or the range is invalid, read no data. The error is returned below.
+        // If a precondition fails or the range is invalid, read no data. The error is returned
+        // below.
         let range = |metadata: &Metadata| wanted(metadata).unwrap_or(0..0);
         let opened = self
             .client

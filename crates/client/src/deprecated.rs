@@ -1,4 +1,5 @@
-//! The API of the first release, where it can coexist with the current one. See `docs/upgrading.md`.
+//! The API of the first release, where it can coexist with the current one. See
+//! `docs/upgrading.md`.
 //!
 //! The crate root exports everything here. Deprecated fields are declared with their structs.
 #![allow(deprecated, reason = "deprecated items refer to each other")]
@@ -48,9 +49,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns [`ErrorKind::NotFound`] if the key does not exist, in which case nothing was written.
-    /// After any other error, part of the value may have been written. [`ErrorKind::Io`] wraps an
-    /// error from `writer`.
+    /// Returns [`ErrorKind::NotFound`] if the key does not exist, in which case nothing was
+    /// written. After any other error, part of the value may have been written. [`ErrorKind::Io`]
+    /// wraps an error from `writer`.
     #[deprecated(note = "use `open` and `tokio::io::copy_buf`")]
     pub async fn get_into(
         &self,

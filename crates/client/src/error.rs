@@ -46,10 +46,11 @@ impl PartialEq for Cause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The key does not exist: it was never stored, or it was deleted, expired or evicted. Fetch the
-    /// value from its origin.
+    /// The key does not exist: it was never stored, or it was deleted, expired or evicted. Fetch
+    /// the value from its origin.
     NotFound,
-    /// The key exists, but too many chunks are missing to read its value. Handle it like `NotFound`.
+    /// The key exists, but too many chunks are missing to read its value. Handle it like
+    /// `NotFound`.
     Lost,
     /// A condition set in [`PutOptions`](crate::PutOptions) was not met. Nothing was changed.
     PreconditionFailed,
@@ -95,8 +96,8 @@ impl Error {
 
     /// Returns whether retrying the operation after a short delay may succeed.
     ///
-    /// After [`ErrorKind::OutcomeUnknown`], the first attempt may have succeeded too. A plain put or
-    /// delete can simply be repeated, but a conditional put may then fail its condition.
+    /// After [`ErrorKind::OutcomeUnknown`], the first attempt may have succeeded too. A plain put
+    /// or delete can simply be repeated, but a conditional put may then fail its condition.
     pub fn is_retryable(&self) -> bool {
         match self.kind {
             ErrorKind::Contended

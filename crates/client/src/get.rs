@@ -171,8 +171,8 @@ where
         let found = found.ok_or_else(no_value)?;
         let located = found.located().clone();
         if let Some((tried, lost)) = before.take() {
-            // An unchanged location means that chunks are missing, and the proxy may not have noticed
-            // yet. A different one means that the value was replaced or moved.
+            // An unchanged location means that chunks are missing, and the proxy may not have
+            // noticed yet. A different one means that the value was replaced or moved.
             if is_where_it_was(&tried, &located) {
                 let waited = retry.wait(ReadError::Unsettled(lost)).await;
                 waited.map_err(Error::of)?;

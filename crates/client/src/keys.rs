@@ -54,8 +54,8 @@ impl Client {
         Ok(deleted)
     }
 
-    /// Returns the metadata of each of `keys`, in the same order. This is like [`stat`](Self::stat),
-    /// but takes one round trip per proxy for every 1,000 keys.
+    /// Returns the metadata of each of `keys`, in the same order. This is like
+    /// [`stat`](Self::stat), but takes one round trip per proxy for every 1,000 keys.
     ///
     /// It does not count as an access for eviction, and does not restore parked values.
     ///

@@ -78,7 +78,8 @@ impl fmt::Debug for Metadata {
     }
 }
 
-/// The version of a key's value. Each put creates a new version, and later versions compare greater.
+/// The version of a key's value. Each put creates a new version, and later versions compare
+/// greater.
 ///
 /// Pass it to [`PutOptions::if_version`](crate::PutOptions::if_version) for compare-and-set. To
 /// store a version as text, use its `Display` and `FromStr` implementations.

@@ -91,8 +91,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`put_with`](Self::put_with), or [`ErrorKind::Io`] if the reader fails,
-    /// ends before the declared size, or produces no data within the deadline.
+    /// Returns the errors of [`put_with`](Self::put_with), or [`ErrorKind::Io`] if the reader
+    /// fails, ends before the declared size, or produces no data within the deadline.
     pub async fn put_reader(
         &self,
         key: impl AsRef<[u8]>,

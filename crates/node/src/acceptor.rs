@@ -1,13 +1,14 @@
-//! The acceptor: the leases that a node has granted, and the state that it keeps for the next leader.
+//! The acceptor: the leases that a node has granted, and the state that it keeps for the next
+//! leader.
 //!
 //! A proxy starts without any state. From the nodes it learns the membership view, the previous
 //! leader's clock, and the time remaining on earlier leases, which must expire before it can hold
 //! its own. The holder chooses a lease's length and the node records it, because the next proxy may
 //! be configured with a different length.
 //!
-//! A node does not abandon a responsive leader for another proxy, whatever its epoch. A second proxy
-//! started by mistake therefore cannot take over the pool. Among candidates that do not lead yet,
-//! the node follows the one with the higher epoch.
+//! A node does not abandon a responsive leader for another proxy, whatever its epoch. A second
+//! proxy started by mistake therefore cannot take over the pool. Among candidates that do not lead
+//! yet, the node follows the one with the higher epoch.
 
 use std::time::{Duration, Instant};
 
@@ -63,12 +64,14 @@ impl Acceptor {
             .extend(before.filter(|it| !is_same(it) && now < it.until));
         if self.earlier.len() > MOST_EARLIER {
             let first = self.earlier.remove(0);
-            // Merge into the later epoch. That is the safe choice if a proxy waives one epoch's leases.
+            // Merge into the later epoch. That is the safe choice if a proxy waives one epoch's
+            // leases.
             self.earlier[0].until = self.earlier[0].until.max(first.until);
         }
     }
 
-    /// Returns the epoch of the proxy that the node follows or last followed, or 0 if there is none.
+    /// Returns the epoch of the proxy that the node follows or last followed, or 0 if there is
+    /// none.
     pub fn epoch(&self) -> u64 {
         self.current.map_or(0, |lease| lease.epoch)
     }

@@ -25,10 +25,11 @@ pub struct Config {
     )]
     pub listen_address: IpAddr,
 
-    /// Port for direct connections from other nodes and clients; 0 picks a free port, "off" disables it.
+    /// Port for direct connections from other nodes and clients; 0 picks a free port, "off"
+    /// disables it.
     ///
-    /// The port is bound to --listen-address. If that is a wildcard address, the node advertises the
-    /// local address of its connection to the proxy.
+    /// The port is bound to --listen-address. If that is a wildcard address, the node advertises
+    /// the local address of its connection to the proxy.
     #[arg(
         long,
         env = "INFINICACHE_DIRECT_PORT",
@@ -41,7 +42,8 @@ pub struct Config {
     #[arg(long, env = "K_SERVICE")]
     pub name: String,
 
-    /// Memory capacity, such as 256MiB or 1GiB. By default it is derived from the container's memory limit.
+    /// Memory capacity, such as 256MiB or 1GiB. By default it is derived from the container's
+    /// memory limit.
     ///
     /// Covers chunks and their metadata. With values of 1 KiB or more, the process uses at most
     /// 10% plus 24 MiB on top of this.

@@ -1,10 +1,11 @@
-//! The direct listener, where other nodes and clients transfer units without going through the proxy.
+//! The direct listener, where other nodes and clients transfer units without going through the
+//! proxy.
 //!
-//! Two nodes authenticate each other with the pool's secret ([`infinicache_wire::direct`]). A client
-//! presents a token issued by the proxy ([`infinicache_wire::token`]). Either may then put and get
-//! units and nothing else, because only the proxy decides which chunks exist. An unauthenticated
-//! connection costs one small buffer for a few seconds, and the number of connections is limited.
-//! Some of them are reserved for nodes.
+//! Two nodes authenticate each other with the pool's secret ([`infinicache_wire::direct`]). A
+//! client presents a token issued by the proxy ([`infinicache_wire::token`]). Either may then put
+//! and get units and nothing else, because only the proxy decides which chunks exist. An
+//! unauthenticated connection costs one small buffer for a few seconds, and the number of
+//! connections is limited. Some of them are reserved for nodes.
 
 use std::{net::SocketAddr, sync::Arc};
 

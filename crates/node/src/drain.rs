@@ -1,7 +1,8 @@
 //! Decides when a node may exit after SIGTERM.
 //!
 //! Waiting is worthwhile as long as a proxy can evacuate the node's chunks, or may reconnect soon.
-//! If no proxy comes back, waiting would only block a host drain or the deletion of the whole cache.
+//! If no proxy comes back, waiting would only block a host drain or the deletion of the whole
+//! cache.
 
 use std::time::Duration;
 

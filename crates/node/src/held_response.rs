@@ -1,8 +1,8 @@
 //! The body of a wake response that stays open for the whole session.
 //!
-//! The first line is sent immediately and identifies the instance. The last gives the reason why the
-//! session ended. The body uses chunked encoding, so intermediaries forward the first line without
-//! waiting for the rest.
+//! The first line is sent immediately and identifies the instance. The last gives the reason why
+//! the session ended. The body uses chunked encoding, so intermediaries forward the first line
+//! without waiting for the rest.
 
 use std::{
     convert::Infallible,

@@ -46,8 +46,8 @@ use crate::{
 /// Maximum number of open connections.
 const MAX_CONNECTIONS: usize = 256;
 
-/// Idle timeout for connections. Longer than the 90 s after which Knative's proxies close theirs, so
-/// that the node never closes a connection just as a request is sent on it.
+/// Idle timeout for connections. Longer than the 90 s after which Knative's proxies close theirs,
+/// so that the node never closes a connection just as a request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout for one request, from its headers to the start of its response.

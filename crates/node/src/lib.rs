@@ -19,9 +19,9 @@
 //!    |<--------------- Bye: terminated -------------|  SIGTERM: exits when empty or on timeout
 //! ```
 //!
-//! A node knows nothing about erasure codes, keys, Redis or Kubernetes. To it, a chunk is a sequence
-//! of numbered, opaque units. It never exits on its own, because Kubernetes would only restart it
-//! empty.
+//! A node knows nothing about erasure codes, keys, Redis or Kubernetes. To it, a chunk is a
+//! sequence of numbered, opaque units. It never exits on its own, because Kubernetes would only
+//! restart it empty.
 //!
 //! Modules, in reading order:
 //!

@@ -228,7 +228,8 @@ impl Link {
         while self.has_room()
             && let Some(frame) = self.decoder.decode()?
         {
-            // Once per batch. The proxy counts any reply as a lease renewal, so renew before replying.
+            // Once per batch. The proxy counts any reply as a lease renewal, so renew before
+            // replying.
             let now = *read_at.get_or_insert_with(|| {
                 let now = clock::now();
                 if matches!(self.rights, Rights::Proxy) {

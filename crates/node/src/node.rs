@@ -69,8 +69,8 @@ pub fn run(
     running.boxed()
 }
 
-/// Warns if the allocator's pages are larger than those that the node accounts for. Units then share
-/// slabs, and a slab is returned to the system only when all of its units are deleted.
+/// Warns if the allocator's pages are larger than those that the node accounts for. Units then
+/// share slabs, and a slab is returned to the system only when all of its units are deleted.
 fn warn_of_large_pages() {
     if let Some(page_bytes) = memory::allocator_page_bytes().filter(|it| *it > footprint::PAGE) {
         warn!(

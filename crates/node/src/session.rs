@@ -9,8 +9,8 @@
 //!    +-----------------+  | failed: retry with backoff
 //! ```
 //!
-//! A wake for the linked session changes nothing. It only keeps Knative from stopping the node. On a
-//! wake for another session, the node dials that session's proxy and keeps the old link until the
+//! A wake for the linked session changes nothing. It only keeps Knative from stopping the node. On
+//! a wake for another session, the node dials that session's proxy and keeps the old link until the
 //! new one replaces it. After several wakes it alternates between the last two, because Knative may
 //! deliver queued wakes in any order and only the proxy knows which one it sent last.
 //!
@@ -21,8 +21,8 @@
 //!
 //! Two proxies may pick the same epoch. The node follows the first that welcomes it and treats the
 //! other as superseded, which makes that one retry with a higher epoch. While the node is linked to
-//! a [leader](crate::acceptor), it does not switch to another proxy, and rejects its wakes with that
-//! reason.
+//! a [leader](crate::acceptor), it does not switch to another proxy, and rejects its wakes with
+//! that reason.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +31,8 @@ use infinicache_wire::{RunId, wake::Wake};
 
 use crate::acceptor::Acceptor;
 
-/// Backoff between connection attempts. It resets only after a link has outlasted the longest delay,
-/// so a flapping link does not cause rapid reconnects.
+/// Backoff between connection attempts. It resets only after a link has outlasted the longest
+/// delay, so a flapping link does not cause rapid reconnects.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// How long the node retries a proxy before it gives up and waits for the next wake.
@@ -136,7 +136,8 @@ impl Session {
         }
     }
 
-    /// Checks that the node has not followed another proxy with this epoch. Write IDs would collide.
+    /// Checks that the node has not followed another proxy with this epoch. Write IDs would
+    /// collide.
     fn check_run(&self, other: Leader) -> Result<(), FencedError> {
         let Leader { epoch, run } = self.leader;
         if epoch != other.epoch || run == other.run || fail_point("distinct_epochs") {

@@ -161,8 +161,8 @@ impl LinkActivity<'_> {
         let now = clock::now();
         let mut timed = self.clock.timed();
         timed.lifetime.served(now, self.extends);
-        // A timer that fires too early rearms itself. Wake it only if it would fire too late, or was
-        // never set because a request was in progress.
+        // A timer that fires too early rearms itself. Wake it only if it would fire too late, or
+        // was never set because a request was in progress.
         let due = timed.lifetime.due();
         let is_late = due.is_some_and(|due| timed.timer.is_none_or(|timer| due < timer));
         drop(timed);

@@ -1,8 +1,8 @@
 //! Executes requests on a node that stores its units on disk.
 //!
 //! Each request updates the store immediately, which preserves request order. Only the reply waits
-//! for the disk, in a separate task. A failed write is reported as `Full`. A failed read is reported
-//! as `NotFound`, which the reader treats as an erasure.
+//! for the disk, in a separate task. A failed write is reported as `Full`. A failed read is
+//! reported as `NotFound`, which the reader treats as an erasure.
 
 use std::{io, sync::Arc};
 

@@ -15,9 +15,9 @@
 //! space is needed, dead chunks are dropped, oldest first. Nothing else is ever dropped to make
 //! space, because eviction is the proxy's decision.
 //!
-//! Chunks are readable in every state, because the proxy controls access. Pending chunks are read to
-//! rebuild what another node lost, and dead ones by reads that were already in progress. Chunks that
-//! a previous leader left unfinished also count as dead (see `stale`).
+//! Chunks are readable in every state, because the proxy controls access. Pending chunks are read
+//! to rebuild what another node lost, and dead ones by reads that were already in progress. Chunks
+//! that a previous leader left unfinished also count as dead (see `stale`).
 //!
 //! The store does no I/O and reads no clock.
 

@@ -1,10 +1,10 @@
 //! Copies chunks to other nodes.
 //!
 //! Each destination has one task, whose connection stays open until it has been idle for a while.
-//! The task sends chunks one after another, with a bounded window of unacknowledged units that spans
-//! chunks, so many small chunks take barely longer than one large one. Payloads are shared with the
-//! store rather than copied. A caller waits until the destination has acknowledged every unit or the
-//! deadline passes, after which the remaining units are not sent.
+//! The task sends chunks one after another, with a bounded window of unacknowledged units that
+//! spans chunks, so many small chunks take barely longer than one large one. Payloads are shared
+//! with the store rather than copied. A caller waits until the destination has acknowledged every
+//! unit or the deadline passes, after which the remaining units are not sent.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 

@@ -53,8 +53,8 @@ impl Chunk {
         }
     }
 
-    /// Removes the label and then units until it finds a packed one, and returns that one's location.
-    /// Returns `None` once all are removed.
+    /// Removes the label and then units until it finds a packed one, and returns that one's
+    /// location. Returns `None` once all are removed.
     // RENAME unpack pop_packed
     pub(super) fn unpack(&mut self) -> Option<Place> {
         if let ChunkState::Complete { label, .. } = &mut self.state

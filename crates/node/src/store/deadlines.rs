@@ -1,7 +1,8 @@
 //! Chunk deadlines, ordered by time.
 //!
-//! There is one entry per chunk that has a deadline, so finding the expired chunks visits no others.
-//! An entry is removed as soon as its chunk changes state, so the set never outgrows the chunks.
+//! There is one entry per chunk that has a deadline, so finding the expired chunks visits no
+//! others. An entry is removed as soon as its chunk changes state, so the set never outgrows the
+//! chunks.
 
 use std::{collections::BTreeSet, time::Instant};
 

@@ -1,9 +1,9 @@
 //! The units of one chunk, which may arrive in any order.
 //!
 //! Writers normally send units in order, so they are stored in a vector. They arrive out of order
-//! when this node replaces a failed one mid-write and the earlier units are rebuilt afterwards. They
-//! then move to a tree, whose size depends on the number of units rather than on the unit numbers
-//! that a peer chooses. Completing the chunk converts it back to a vector.
+//! when this node replaces a failed one mid-write and the earlier units are rebuilt afterwards.
+//! They then move to a tree, whose size depends on the number of units rather than on the unit
+//! numbers that a peer chooses. Completing the chunk converts it back to a vector.
 
 use std::{collections::BTreeMap, sync::Arc};
 
