@@ -359,7 +359,8 @@ async fn dropped_put_is_aborted() {
 #[tokio::test]
 async fn stalled_source_fails_the_put() {
     let proxy = FakeProxy::start(FakePool::new("4+2", 0)).await;
-    let options = ClientOptions::default().deadline(Duration::from_millis(50));
+    // The deadline also applies to connecting and to opening the write, so it cannot be short.
+    let options = ClientOptions::default().deadline(Duration::from_secs(10));
     let client = options.connect([proxy.address()]).await.unwrap();
     let (reader, _writer) = tokio::io::duplex(1024);
     let putting = client.put_reader("key", reader, PutOptions::default().size(1 << 20));
@@ -432,10 +433,10 @@ async fn unreachable_proxy_affects_only_its_keys() {
         FakeProxy::start(FakePool::new("4+2", 0)).await,
         FakeProxy::start(FakePool::new("4+2", 0)).await,
     );
-    let gone = {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    // Bound but not listening: connections are refused, and no other test can take the port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let gone = socket.local_addr().unwrap().to_string();
     let client = Client::connect([one.address(), gone, other.address()])
         .await
         .unwrap();

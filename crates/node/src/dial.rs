@@ -285,13 +285,11 @@ mod tests {
 
     #[tokio::test]
     async fn failed_addresses_are_skipped() {
+        // Bound but not listening: connections are refused, and no other test can take the port.
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [
-            // Nothing listens on this port once the listener is dropped.
-            TcpListener::bind("127.0.0.1:0")
-                .await
-                .unwrap()
-                .local_addr()
-                .unwrap(),
+            closed.local_addr().unwrap(),
             answer(Proxy::Refuses).await,
             answer(Proxy::Welcomes { epoch: 7 }).await,
         ];

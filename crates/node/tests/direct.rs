@@ -22,7 +22,7 @@ fn copy(sequence: u64, units: u32, to: &Link) -> Request {
             address: to.hello.direct.clone(),
             instance: to.hello.instance,
             longest: 100_000,
-            deadline_ms: 5_000,
+            deadline_ms: 60_000,
         },
     }
 }

@@ -289,12 +289,13 @@ async fn hello_reports_the_highest_epoch() {
 #[tokio::test]
 async fn node_retries_until_the_proxy_listens() {
     let node = TestNode::start(&[]).await;
-    let absent = Proxy::bind().await;
-    let wake = absent.wake("s1");
-    let address = wake.proxy.clone();
-    drop(absent);
-    node.wake(&wake).await;
+    // Bound but not listening: connections are refused, and no other test can take the port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let mut wake = Proxy::bind().await.wake("s1");
+    wake.proxy = socket.local_addr().unwrap().to_string();
+    assert_eq!(node.wake(&wake.signed(&secret())).await.0, 200);
 
-    let listener = soon(tokio::net::TcpListener::bind(address)).await.unwrap();
+    let listener = socket.listen(16).unwrap();
     soon(listener.accept()).await.unwrap();
 }

@@ -119,12 +119,12 @@ async fn chunk(stream: &mut BufReader<TcpStream>) -> Option<String> {
 #[tokio::test]
 async fn idle_session_ends_with_bye_and_keeps_chunks() {
     let node = TestNode::start(&[]).await;
-    let proxy = Proxy::bind().await;
-    let before = Instant::now();
-    node.wake(&wake(&proxy, "s1", SHORT)).await;
-    let mut link = proxy.accept(true).await;
+    // Store the chunk first, because a short session could end between the requests.
+    let (proxy, mut link) = node.linked().await;
     link.ask(put(1, 0, 1000)).await;
     link.ask(finish(1, 1)).await;
+    let before = Instant::now();
+    node.wake(&wake(&proxy, "s1", SHORT)).await;
     assert!(says_session_over(&mut link).await);
     assert!(before.elapsed() >= Duration::from_millis(400));
 
@@ -146,12 +146,23 @@ async fn idle_session_ends_with_bye_and_keeps_chunks() {
 async fn requests_extend_a_session_but_pings_do_not() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
+    let mut last_sent = Instant::now();
+    let until = last_sent + Duration::from_millis(1500);
     node.wake(&wake(&proxy, "s1", SHORT)).await;
     let mut link = proxy.accept(true).await;
-    // A request every 100 ms keeps the session alive. `ask` panics if it receives a `Bye`.
-    let until = Instant::now() + Duration::from_millis(1500);
+    // A request every 100 ms keeps the session alive.
     while Instant::now() < until {
-        assert_eq!(link.ask(put(1, 0, 1000)).await, Reply::DONE);
+        let sent = Instant::now();
+        link.send([put(1, 0, 1000)]).await;
+        let frame = link.frame().await.unwrap();
+        if ByeReason::from_frame(&frame) == Some(ByeReason::SessionOver) {
+            // That is correct only if this test stalled for longer than the extension.
+            let extension = Duration::from_millis(SHORT.extension_ms.into());
+            assert!(last_sent.elapsed() >= extension, "ended despite traffic");
+            return;
+        }
+        assert_eq!(Reply::from_frame(frame).unwrap(), Reply::DONE);
+        last_sent = sent;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
@@ -244,21 +255,22 @@ async fn session_outlives_a_dropped_wake_connection() {
 #[tokio::test]
 async fn session_does_not_end_while_replies_are_queued() {
     let node = TestNode::start(&[]).await;
-    let proxy = Proxy::bind().await;
-    let response = Response::to(&node, &wake(&proxy, "s1", HELD)).await;
-    let mut link = proxy.accept(true).await;
+    let (proxy, mut link) = node.linked().await;
     for unit in 0..16 {
         link.ask(put(1, unit, 128 << 10)).await;
     }
     // Request far more than the kernel can buffer, and do not read the replies.
     link.send((0..200).map(|n| get(1, n % 16, 128 << 10))).await;
+    // Start the short session only once the node is serving them.
+    assert!(matches!(link.reply().await.1, Reply::Done { .. }));
+    let response = Response::to(&node, &wake(&proxy, "s1", HELD)).await;
     let mut response = Box::pin(response.ended());
     let early = tokio::time::timeout(Duration::from_secs(2), &mut response).await;
     assert!(
         early.is_err(),
         "the session ended with replies still queued"
     );
-    for _ in 0..200 {
+    for _ in 1..200 {
         assert!(matches!(link.reply().await.1, Reply::Done { .. }));
     }
     assert_eq!(response.await, "session_over");
