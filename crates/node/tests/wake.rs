@@ -48,7 +48,10 @@ async fn invalid_wakes_are_rejected_with_a_reason() {
     assert_eq!(status, 401);
     let refused = refusal(&body);
     assert_eq!(refused.refused, WakeRefusalKind::Forged);
-    assert_eq!(refused.reason, "wake document without proof of the secret");
+    assert_eq!(
+        refused.reason,
+        "wake request has no valid proof of the pool secret"
+    );
 
     let redirected = Wake {
         proxy: "10.6.6.6:6".into(),
