@@ -1,4 +1,4 @@
-//! A backup: a blob, from its upload until nothing needs it.
+//! Tracks the lifetime of a value's blob, from its upload until it can be deleted.
 
 use std::{
     fmt,
@@ -21,22 +21,22 @@ use crate::{
     replay::{LOG, name},
 };
 
-/// The position of a record that was not made.
+/// The log position of a record that does not exist.
 const NEVER: u64 = u64::MAX;
 
-/// The copy of a value in the backing store. It can be read for as long as this is held. Then its
-/// blob is deleted, unless the log names it.
+/// The copy of a value in the backing store. It stays readable while this handle exists. After the
+/// handle is dropped, the blob is deleted unless the log references it.
 pub struct Backup {
     log: Arc<Log>,
     blob: Blob,
-    /// The positions of the records that put it into the log, and took it out. They change under the
+    /// The log positions of the first put record and of the withdrawal. They change only under the
     /// log's lock.
     put: AtomicU64,
     withdrawn: AtomicU64,
 }
 
 impl Backup {
-    /// One of `size` bytes that is about to be written; none before the log is open.
+    /// Allocates a backup for a value of `size` bytes. Returns `None` until the log is open.
     pub fn begin(log: &Arc<Log>, size: u64) -> Option<Self> {
         let (term, sequence) = (*log.term.get()?, log.blobs.fetch_add(1, Relaxed));
         Some(Self::new(
@@ -50,7 +50,8 @@ impl Backup {
         ))
     }
 
-    /// One that the log named when it was opened.
+    /// Creates the handle for a blob that the log referenced when it was opened.
+    // RENAME found recovered
     pub fn found(log: &Arc<Log>, blob: Blob) -> Self {
         Self::new(log, blob, 0)
     }
@@ -67,11 +68,11 @@ impl Backup {
         }
     }
 
-    /// Writes its blob.
+    /// Uploads the blob.
     ///
     /// # Errors
     ///
-    /// Those of the store and of `value`; [`TierError::Gone`] if that ends early.
+    /// Errors from the store or from `value`, or [`TierError::Gone`] if `value` ends early.
     pub async fn write(
         &self,
         value: impl Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
@@ -81,8 +82,8 @@ impl Backup {
         written
     }
 
-    /// Records that it is the value of `key`; from the second time on, that its expiry has changed.
-    /// Nothing, once it is withdrawn.
+    /// Logs this backup as the value of `key`. Later calls log a change of its expiry. Does nothing
+    /// after the backup is withdrawn.
     pub fn record(&self, key: &[u8], version: Version, expiry: Expiry) {
         let entry = IndexEntry {
             version,
@@ -101,7 +102,7 @@ impl Backup {
         }
     }
 
-    /// Records that it is the value of `key` no more.
+    /// Logs that this backup is no longer the value of `key`.
     pub fn withdraw(&self, key: &[u8], version: Version) {
         let record = LogRecord::Withdraw(Bytes::copy_from_slice(key), version);
         let mut state = self.log.state();
@@ -122,7 +123,7 @@ impl Backup {
         }
     }
 
-    /// Whether the store has its first record: from then on the value outlives the pool.
+    /// Returns whether the first record is durable, so that the value survives loss of the pool.
     pub fn is_durable(&self) -> bool {
         self.put.load(Relaxed) <= self.log.durable.borrow() || fail_point("parked_when_durable")
     }
@@ -140,7 +141,7 @@ impl Backup {
     pub(crate) async fn read(&self, block: u64) -> Result<Bytes, TierError> {
         let read = self.blob.read(&*self.log.bucket, block).await;
         if let Err(TierError::Gone | TierError::Corrupt(_)) = read {
-            // So answers a volume that is not mounted, or a gateway without its server.
+            // An unmounted volume or a broken gateway looks the same, so check for the log too.
             let opening = self.log.bucket.get(&name(LOG, self.blob.term), None).await;
             if opening
                 .ok()
@@ -148,13 +149,14 @@ impl Backup {
                 .is_none()
             {
                 return Err(TierError::Unavailable(
-                    "the store has neither a blob nor its log".into(),
+                    "both the blob and the log are missing from the backing store".into(),
                 ));
             }
         }
         read
     }
 
+    // RENAME uncount subtract_usage
     fn uncount(&self, state: &mut LogState) {
         state.usage.objects -= 1;
         state.usage.bytes -= self.blob.size;

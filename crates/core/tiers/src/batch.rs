@@ -1,10 +1,10 @@
-//! The format of a batch of the log, and of a checkpoint. Numbers are little-endian.
+//! The format of log batches and checkpoints. Integers are little-endian.
 //!
 //! ```text
-//! batch       "ICL1" | writer u64 | time u64 | record ... | XXH3 of all before it, u64
-//! record      kind u8 | length of the key u32 | key | version: epoch u64, counter u64 | by kind:
-//! 1 put       blob: term u64, sequence u64, size u64 | expires u64, 0 never | changes of that u32
-//! 2 withdraw  nothing more
+//! batch       "ICL1" | writer u64 | time u64 | record ... | XXH3 of the preceding bytes u64
+//! record      kind u8 | key length u32 | key | version: epoch u64, counter u64 | by kind:
+//! 1 put       blob: term u64, sequence u64, size u64 | expires u64, 0 never | expiry changes u32
+//! 2 withdraw  no further fields
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -17,26 +17,27 @@ const MAGIC: &[u8] = b"ICL1";
 const PUT: u8 = 1;
 const WITHDRAW: u8 = 2;
 
-/// Bytes of a batch without records: one that opens the log.
+/// The length in bytes of an empty batch, which a writer uses to open the log.
+// RENAME OPENING OPENING_LEN
 pub(crate) const OPENING: u64 = 28;
 
-/// What the log says of a key.
+/// The log's entry for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// Which value it has.
+    /// The value's version.
     pub version: Version,
-    /// Where the bytes are.
+    /// The blob that holds the value.
     pub blob: Blob,
-    /// When the value expires.
+    /// The value's expiry.
     pub expiry: Expiry,
 }
 
-/// A change of what the log says of a key.
+/// A change to the log's entry for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogRecord {
-    /// The key has this value.
+    /// Sets the key's value.
     Put(Bytes, IndexEntry),
-    /// The key has this value no more, nor another in the store.
+    /// Removes this version, leaving the key with no value in the store.
     Withdraw(Bytes, Version),
 }
 
@@ -47,7 +48,7 @@ impl LogRecord {
     }
 }
 
-/// Writes a batch. `writer` tells it from that of any other; `time_ms` is by the clock of the pool.
+/// Encodes a batch. `writer` distinguishes it from other writers'. `time_ms` is the pool's time.
 pub fn encode(writer: u64, time_ms: u64, records: impl IntoIterator<Item = LogRecord>) -> Bytes {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u64_le(writer);
@@ -73,10 +74,10 @@ pub fn encode(writer: u64, time_ms: u64, records: impl IntoIterator<Item = LogRe
     bytes.into()
 }
 
-/// Gives each record of a batch to `apply`, and returns its time; `None` if it is no batch.
+/// Calls `apply` for each record of a batch. Returns the batch's time, or `None` if it is invalid.
 pub fn decode(mut bytes: Bytes, mut apply: impl FnMut(LogRecord)) -> Option<u64> {
     let checksum = bytes.split_off(bytes.len().checked_sub(8)?).get_u64_le();
-    // A fuzzer finds no checksums.
+    // Skip the checksum when fuzzing, because the fuzzer cannot produce valid ones.
     if !bytes.starts_with(MAGIC) || checksum != XxHash3_64::oneshot(&bytes) && !cfg!(fuzzing) {
         return None;
     }
@@ -164,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_is_read_back_and_only_an_opening_one_is_short(records in records(), time: u64) {
+        fn batch_round_trips(records in records(), time: u64) {
             let (bytes, mut read) = (encode(7, time, records.clone()), Vec::new());
             prop_assert_eq!(bytes.len() as u64 == OPENING, records.is_empty());
             prop_assert_eq!(decode(bytes, |it| read.push(it)), Some(time));
@@ -172,7 +173,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_is_taken_from_a_batch_that_is_changed_or_cut(records in records(), at: sample::Index) {
+        fn corrupt_or_truncated_batch_yields_no_records(records in records(), at: sample::Index) {
             let mut bytes = encode(7, 1, records).to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= 1;

@@ -1,4 +1,4 @@
-//! Blobs: the bytes of a value in the backing store.
+//! The format of blobs, which hold the bytes of values in the backing store.
 //!
 //! ```text
 //!   +-----------------+----------+-----------------+----------+-----+-------------+----------+
@@ -6,8 +6,8 @@
 //!   +-----------------+----------+-----------------+----------+-----+-------------+----------+
 //! ```
 //!
-//! A checksum is XXH3 (64 bits, little-endian) of the blob's term and sequence, the block's number,
-//! and its bytes. So a block of another blob, or from another place, does not pass.
+//! Each checksum is the XXH3 (64 bits, little-endian) of the blob's term and sequence, the block
+//! number and the block's bytes. A block from another blob or offset therefore fails verification.
 
 use std::{hash::Hasher, ops::Range};
 
@@ -19,26 +19,26 @@ use crate::{bucket::Bucket, error::TierError};
 
 pub(crate) const BLOBS: &str = "blobs";
 
-/// Bytes of a value that are read, and verified, together.
+/// The number of value bytes that are read and verified together.
 pub(crate) const BLOCK: u64 = 1 << 20;
 
-/// Bytes of a value that are written in one request.
+/// The number of value bytes that are uploaded in one request.
 pub const PART: u64 = 8 * BLOCK;
 
 const CHECKSUM: u64 = 8;
 
-/// A blob. No two attempts to write one have the same term and sequence.
+/// A reference to a blob. Every upload attempt has a unique term and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Blob {
     /// The number of the batch with which its writer opened the log.
     pub term: u64,
-    /// Counts the blobs of that writer.
+    /// The blob's number among those of its writer.
     pub sequence: u64,
-    /// Bytes of the value.
+    /// The length of the value in bytes.
     pub size: u64,
 }
 
-/// Where a block is in a value of `size` bytes.
+/// Returns the byte range of `block` in a value of `size` bytes.
 pub(crate) fn block_range(block: u64, size: u64) -> Range<u64> {
     block * BLOCK..size.min((block + 1) * BLOCK)
 }
@@ -53,13 +53,13 @@ impl Blob {
         (self.term, self.sequence)
     }
 
-    /// The term and the sequence in the last segment of a name.
+    /// Parses the term and sequence from the last segment of a blob's name.
     pub(crate) fn parse(name: &str) -> Option<(u64, u64)> {
         let (term, sequence) = name.split_once('-')?;
         Some((term.parse().ok()?, sequence.parse().ok()?))
     }
 
-    /// Writes a value, of which it holds one part at a time, and copies nothing.
+    /// Uploads a value without copying it, buffering one part at a time.
     pub(crate) async fn write(
         self,
         bucket: &dyn Bucket,
@@ -76,7 +76,7 @@ impl Blob {
             let is_created = bucket.create(&name, encoder.part().await?).await?;
             return is_created
                 .then_some(())
-                .ok_or(TierError::Unavailable(format!("{name} is taken")));
+                .ok_or(TierError::Unavailable(format!("{name} already exists")));
         }
         let parts = stream::try_unfold(encoder, |mut encoder| async move {
             let part = encoder.part().await?;
@@ -85,17 +85,17 @@ impl Blob {
         bucket.put_parts(&self.name(), parts.boxed()).await
     }
 
-    /// Reads a block, and verifies it.
+    /// Reads and verifies a block.
     pub(crate) async fn read(self, bucket: &dyn Bucket, block: u64) -> Result<Bytes, TierError> {
         let range = block_range(block, self.size);
         let (start, length) = (block * (BLOCK + CHECKSUM), range.end - range.start);
         let mut bytes = bucket
             .get(&self.name(), Some(start..start + length + CHECKSUM))
             .await?;
-        let mut told = bytes.split_off(bytes.len().min(length as usize));
+        let mut trailer = bytes.split_off(bytes.len().min(length as usize));
         let mut checksum = self.checksum(block);
         checksum.write(&bytes);
-        if told.try_get_u64_le() != Ok(checksum.finish()) {
+        if trailer.try_get_u64_le() != Ok(checksum.finish()) {
             return Err(TierError::Corrupt(self.name()));
         }
         Ok(bytes)
@@ -115,13 +115,13 @@ impl Blob {
 struct BlobEncoder<S> {
     blob: Blob,
     value: S,
-    /// What is left of the value's last piece.
+    /// The unconsumed remainder of the last piece from `value`.
     rest: Bytes,
     block: u64,
 }
 
 impl<S: Stream<Item = Result<Bytes, TierError>> + Unpin> BlobEncoder<S> {
-    /// The next part; nothing at the end.
+    /// Returns the next part, which is empty at the end.
     async fn part(&mut self) -> Result<Vec<Bytes>, TierError> {
         let mut part = Vec::new();
         let end = self
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_is_read_back_wherever_its_blocks_and_parts_end() {
+    async fn round_trip_at_block_and_part_boundaries() {
         let bucket = Provider::in_memory();
         for size in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, PART, PART + 1, 2 * PART] {
             let (blob, value) = written(&bucket, size).await;
@@ -185,15 +185,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blob_that_is_changed_cut_or_another_one_does_not_pass() {
+    async fn corrupt_truncated_or_foreign_blob_is_rejected() {
         let bucket = Provider::in_memory();
         let (blob, _) = written(&bucket, 100).await;
-        let sound = bucket.get(&blob.name(), None).await.unwrap();
-        let changed = [&[9], &sound[1..]].concat().into();
+        let intact = bucket.get(&blob.name(), None).await.unwrap();
+        let changed = [&[9], &intact[1..]].concat().into();
         for (blob, bytes) in [
             (blob, changed),
-            (blob, sound.slice(..50)),
-            (Blob { term: 2, ..blob }, sound),
+            (blob, intact.slice(..50)),
+            (Blob { term: 2, ..blob }, intact),
         ] {
             bucket.delete(vec![blob.name()]).await.unwrap();
             bucket.create(&blob.name(), vec![bytes]).await.unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_that_ends_early_leaves_no_blob() {
+    async fn truncated_value_leaves_no_blob() {
         let bucket = Provider::in_memory();
         let blob = Blob {
             term: 1,

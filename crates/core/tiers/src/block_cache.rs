@@ -1,8 +1,8 @@
-//! Reads of what is not on the nodes, a block at a time.
+//! Reads values from the backing store or an origin, block by block.
 //!
-//! The cache has the requests for the last blocks that were asked for, answered or not. So the clients
-//! that read a value, and the task that brings it to the nodes, share one request a block, and none
-//! waits for another. A reader that falls far behind asks again.
+//! The cache holds the most recent block requests, whether pending or complete. The clients that
+//! read a value and the task that restores it to the nodes thus share one request per block,
+//! without waiting for each other. A reader that falls far behind requests the block again.
 
 use std::{
     collections::VecDeque,
@@ -29,19 +29,19 @@ use crate::{
     origin::OriginObject,
 };
 
-/// Blocks that the cache has.
+/// The number of blocks in the cache.
 const CAPACITY: usize = 64;
 
-/// Blocks that a reader asks for at once, while memory is plentiful.
+/// The number of blocks that a reader requests concurrently while memory is plentiful.
 const READ_AHEAD: usize = 8;
 
-/// How often a block is asked for again, and how long that may take in all.
+/// The number of retries for a block, and the total time allowed for all attempts.
 const RETRIES: u32 = 3;
 const DEADLINE: Duration = Duration::from_secs(15);
 
 type BlockRequest = Shared<BoxFuture<'static, Result<Bytes, TierError>>>;
 
-/// The bytes of a value outside the pool.
+/// A copy of a value outside the pool.
 #[derive(Debug)]
 pub enum ExternalCopy {
     /// In the backing store.
@@ -51,7 +51,7 @@ pub enum ExternalCopy {
 }
 
 impl ExternalCopy {
-    /// Bytes of the value.
+    /// Returns the length of the value in bytes.
     pub fn size(&self) -> u64 {
         match self {
             Self::Backup(backup) => backup.size(),
@@ -76,12 +76,12 @@ impl ExternalCopy {
     }
 }
 
-/// The last requests for blocks, the oldest first.
+/// A cache of the most recent block requests, oldest first.
 #[derive(Debug, Default)]
 pub struct BlockCache(Mutex<VecDeque<(Weak<ExternalCopy>, u64, BlockRequest)>>);
 
 impl BlockCache {
-    /// Reads a range of a value. What the reader holds counts for `budget`.
+    /// Returns a reader for a range of a value. Its buffers count against `budget`.
     pub fn read(
         self: &Arc<Self>,
         copy: Arc<ExternalCopy>,
@@ -122,23 +122,24 @@ impl BlockCache {
     }
 }
 
-/// A range of a value on its way from outside the pool.
+/// A streaming reader for a range of an [`ExternalCopy`].
 #[derive(Debug)]
 pub struct BlockReader {
     cache: Arc<BlockCache>,
     copy: Arc<ExternalCopy>,
-    /// What is left of it.
+    /// The range that remains to be read.
     range: Range<u64>,
     budget: Budget,
+    // RENAME asked requests
     asked: VecDeque<(BlockRequest, Reservation)>,
 }
 
 impl BlockReader {
-    /// The next bytes; `None` at the end.
+    /// Returns the next bytes, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// If a block cannot be had, or no memory for it.
+    /// Fails if a block cannot be read, or no memory becomes available for it.
     pub async fn next(&mut self) -> Result<Option<Bytes>, TierError> {
         if self.range.is_empty() {
             return Ok(None);
@@ -158,7 +159,10 @@ impl BlockReader {
                 .push_back((self.cache.request(&self.copy, block), memory));
         }
         let block = self.asked[0].0.clone().await?;
-        let (_, memory) = self.asked.pop_front().expect("it was just answered");
+        let (_, memory) = self
+            .asked
+            .pop_front()
+            .expect("the front request just completed");
         let (start, end) = (
             self.range.start % BLOCK,
             BLOCK.min(self.range.end - first * BLOCK),

@@ -1,4 +1,4 @@
-//! The seam to an object store.
+//! The interface to an object store.
 
 use std::{fmt::Debug, ops::Range};
 
@@ -8,32 +8,33 @@ use futures_util::stream::BoxStream;
 
 use crate::error::TierError;
 
-/// The parts of an object, each in pieces. All but the last are as long, and at least 5 MiB.
+/// The parts of a multipart upload, each as a list of pieces. All parts except the last have the
+/// same length, which is at least 5 MiB.
 pub type BlobParts<'a> = BoxStream<'a, Result<Vec<Bytes>, TierError>>;
 
-/// Objects by name, which never change. What a call has done, each later one sees.
+/// A strongly consistent store of named, immutable objects.
 ///
-/// Each call has a deadline. After [`TierError::Unavailable`] a change may still take effect.
+/// Every call has a timeout. A write may still take effect after [`TierError::Unavailable`].
 #[async_trait]
 pub trait Bucket: Debug + Send + Sync {
-    /// An object, or a range of it; [`TierError::Gone`] if there is none.
+    /// Reads an object or a range of it. Returns [`TierError::Gone`] if it does not exist.
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError>;
 
-    /// Creates an object if the name is absent; whether it did. `false` may also mean that another
-    /// request is about to, or that an earlier attempt of this one has.
+    /// Creates an object unless the name exists, and returns whether it did. `false` may also mean
+    /// that a concurrent request is creating it, or that an earlier attempt of this call did.
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError>;
 
-    /// Writes an object under a name that nothing else is written under.
+    /// Uploads an object in parts. No other write may use the same name.
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError>;
 
-    /// The objects in a folder: the last segment of each name, and the length.
+    /// Lists the objects in a directory, as the last segment of each name and the length.
     async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError>;
 
-    /// Deletes those of these objects that are there.
+    /// Deletes the objects in `names`, ignoring any that do not exist.
     async fn delete(&self, names: Vec<String>) -> Result<(), TierError>;
 
-    /// Deletes the partial blobs that killed writers of terms below `term` left behind. Object stores
-    /// do that by a lifecycle rule.
+    /// Deletes the partial blobs left by killed writers of terms below `term`. Object stores use a
+    /// lifecycle rule instead.
     async fn delete_unfinished_blobs(&self, _term: u64) -> Result<(), TierError> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Compaction: checkpoints take the place of batches, and blobs go that no record names.
+//! Replaces log batches with checkpoints, and deletes unreferenced blobs.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::{
 /// How often garbage is deleted.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A checkpoint has a record for each value: one more batch for so many of them pays for it.
+/// Checkpoints cost a record per value, so the interval is at least one batch per this many values.
 const OBJECTS_PER_BATCH: u64 = 256;
 
-/// The least number of batches between checkpoints while the log lives on the reserve.
+/// The checkpoint interval in batches while the log is using the reserve.
 const EVERY_WHEN_FULL: u64 = 3;
 
 /// The pause after a checkpoint did not fit.
@@ -57,7 +57,7 @@ pub(crate) async fn compact(
     }
 }
 
-/// It is made of what the store has, so that of a writer that is fenced is as true as any.
+/// Writes a checkpoint. It is built from the stored log, so even a fenced writer's is correct.
 async fn checkpoint(log: &Log, number: u64) -> Result<(), TierError> {
     let bucket = &*log.bucket;
     let replay = LogReplay::read(bucket, number).await?;
@@ -80,7 +80,7 @@ async fn checkpoint(log: &Log, number: u64) -> Result<(), TierError> {
     sweep(bucket).await
 }
 
-/// Deletes what the latest checkpoint covers, but the batches that fence.
+/// Deletes the checkpoints and batches that the latest checkpoint covers, except for fences.
 pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
     let mut checkpoints = numbers(bucket, CHECKPOINTS).await?;
     checkpoints.sort_unstable();
@@ -97,7 +97,8 @@ pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
     bucket.delete(checkpoints.chain(batches).collect()).await
 }
 
-/// Deletes the blobs of the terms before `term` that are not `named`; then those that `log` lets go of.
+/// Deletes the blobs of terms before `term` that are not in `named`, and then keeps deleting the
+/// blobs that `log` releases.
 pub(crate) async fn collect_garbage(log: &Log, term: u64, mut named: Vec<(u64, u64)>) {
     let mut failures = FailureStreak::default();
     let listed = loop {
@@ -115,7 +116,7 @@ pub(crate) async fn collect_garbage(log: &Log, term: u64, mut named: Vec<(u64, u
         orphans.map(|(name, _)| format!("{BLOBS}/{name}")).collect()
     });
     if let Err(error) = log.bucket.delete_unfinished_blobs(term).await {
-        warn!(%error, "cannot delete unfinished blobs");
+        warn!(%error, "failed to delete unfinished blobs");
     }
     let mut garbage: Vec<String> = orphans.await.unwrap_or_default();
     loop {

@@ -1,4 +1,4 @@
-//! What can go wrong behind the pool.
+//! Errors, timeouts and retries for backing stores and origins.
 
 use std::{error::Error, io, iter, time::Duration};
 
@@ -6,36 +6,37 @@ use infinicache_host::{backoff::Backoff, random};
 use tokio::time;
 use tracing::warn;
 
-/// How long a request may take, besides what its bytes do.
+/// The timeout of a request, not counting its transfer time.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Bytes a second that the slowest store moves for a request.
+/// The lowest throughput that a request is allowed, in bytes per second.
+// RENAME SLOWEST MIN_THROUGHPUT
 const SLOWEST: u64 = 512 << 10;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
-/// Why a backing store, or an origin, did not do as asked.
+/// An error from a backing store or an origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TierError {
-    /// It did not answer, or with an error. A change may take effect all the same, at any time.
+    /// The request failed or timed out. A write may still take effect, at any later time.
     #[error("{0}")]
     Unavailable(String),
-    /// It is out of space or inodes, or at its quota.
+    /// The store is out of space or inodes, or has reached its quota.
     #[error("the store is full: {0}")]
     Full(String),
-    /// It has no such object, or not in that version any more.
-    #[error("the object is gone")]
+    /// The object does not exist, or no longer has the expected version.
+    #[error("the object does not exist or has changed")]
     Gone,
-    /// What it has is not what was written.
-    #[error("{0} is damaged, or of a later version")]
+    /// The stored data is corrupt, or has a newer format.
+    #[error("{0} is corrupt or was written by a newer version")]
     Corrupt(String),
-    /// Asking again will not help.
+    /// The operation is not supported. Retrying will not help.
     #[error("{0}")]
     Unsupported(&'static str),
 }
 
 impl TierError {
-    /// An error of a library, with those of its causes that it does not name itself.
+    /// Converts a library's error, appending any causes that its message does not already include.
     pub(crate) fn unavailable(error: impl Error) -> Self {
         let causes = iter::successors(error.source(), |&it| it.source()).map(ToString::to_string);
         Self::Unavailable(causes.fold(error.to_string(), |text, cause| {
@@ -55,7 +56,7 @@ impl From<object_store::Error> for TierError {
             return Self::Full(cause.to_string());
         }
         match error {
-            // S3 has one status for both, and a misspelt bucket is not an empty one.
+            // S3 returns 404 for both, but a misspelled bucket must not look like an empty one.
             NotFound { .. } if error.to_string().contains("NoSuchBucket") => {
                 Self::unavailable(error)
             }
@@ -74,11 +75,13 @@ fn out_of_space<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
         .find(|it| matches!(it.kind(), StorageFull | QuotaExceeded))
 }
 
-/// Two proxies could append the same batch.
-pub(crate) const NO_FENCE: TierError =
-    TierError::Unsupported("the store cannot create a name only if it is absent");
+/// The error for a store that cannot fence, where two proxies could append the same batch.
+pub(crate) const NO_FENCE: TierError = TierError::Unsupported(
+    "the backing store does not support conditional writes (create if absent)",
+);
 
-/// Waits for a request that moves so many `bytes`.
+/// Awaits `request` with a timeout that allows for transferring `bytes`.
+// RENAME in_time with_timeout
 pub(crate) async fn in_time<T, E: Into<TierError>>(
     bytes: u64,
     request: impl Future<Output = Result<T, E>>,
@@ -87,22 +90,22 @@ pub(crate) async fn in_time<T, E: Into<TierError>>(
     match time::timeout(deadline, request).await {
         Ok(result) => result.map_err(Into::into),
         Err(_) => Err(TierError::Unavailable(format!(
-            "no answer within {deadline:?}"
+            "no response within {deadline:?}"
         ))),
     }
 }
 
-/// The failures in a row of one step.
+/// The number of consecutive failures of one step.
 #[derive(Debug, Default)]
 pub(crate) struct FailureStreak(pub(crate) u32);
 
 impl FailureStreak {
-    /// Waits until the step may be tried again. The log hears of ever fewer of its failures.
+    /// Waits before a retry of `step`. Failures are logged at exponentially growing intervals.
     pub(crate) async fn back_off(&mut self, step: &'static str, error: &TierError) {
         let wait = BACKOFF.jittered(self.0, random::u32().unwrap_or(0));
         self.0 = self.0.saturating_add(1);
         if self.0.is_power_of_two() {
-            warn!(step, %error, failures = self.0, "a request behind the pool failed");
+            warn!(step, %error, failures = self.0, "backing store or origin request failed; retrying");
         }
         time::sleep(wait).await;
     }

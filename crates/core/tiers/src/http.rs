@@ -1,6 +1,6 @@
-//! The HTTP client of stores and origins: hyper and rustls, which the proxy has anyway.
+//! The HTTP client for stores and origins, built on hyper and rustls, which the proxy already uses.
 //!
-//! It follows no redirect.
+//! It does not follow redirects.
 
 use std::{
     io,
@@ -29,13 +29,13 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
-/// The S3 error codes with which MinIO and Ceph refuse a write to a bucket at its quota.
+/// The S3 error codes with which MinIO and Ceph reject a write to a bucket at its quota.
 const QUOTA_CODES: [&str; 2] = ["XMinioAdminBucketQuotaExceeded", "QuotaExceeded"];
 
-/// Most bytes of an error document that are read.
+/// The maximum number of bytes read from an error response.
 const ERROR_DOCUMENT: usize = 64 << 10;
 
-/// Trusts the authorities of the system, or those of `SSL_CERT_FILE`.
+/// The TLS configuration, which trusts the system's CA certificates or those in `SSL_CERT_FILE`.
 static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -53,7 +53,7 @@ static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
         .with_no_client_auth()
 });
 
-/// A pool of connections. Clones are handles to the same.
+/// An HTTP connection pool. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Http(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
 
@@ -87,8 +87,8 @@ impl HttpService for Http {
     }
 }
 
-/// Turns a response that reports a full store into the error that a full volume gives. `object_store`
-/// exposes neither the status nor the error code of a response.
+/// Converts a response that reports a full store into the same error as a full volume.
+/// `object_store` exposes neither the status nor the error code of a response.
 async fn fail_if_full(response: HttpResponse) -> Result<HttpResponse, HttpError> {
     let full = |reason: &str| {
         let error = io::Error::new(io::ErrorKind::StorageFull, reason);
@@ -127,7 +127,7 @@ mod tests {
     use crate::error::TierError;
 
     #[tokio::test]
-    async fn only_a_response_about_space_means_that_the_store_is_full() {
+    async fn only_out_of_space_responses_mean_full() {
         for (status, code, is_full) in [
             (507, "XMinioStorageFull", true),
             (400, "XMinioAdminBucketQuotaExceeded", true),

@@ -1,7 +1,7 @@
-//! Jobs: policies with an end, after Pocket (Klimovic et al., OSDI 2018).
+//! Jobs: policies with an end time, modeled on Pocket (Klimovic et al., OSDI 2018).
 //!
-//! A job is a line where the other policies are, so it outlives any proxy. Its prefix has the time of its
-//! start: the next job of that name never meets its values.
+//! A job is a line in the policy file, so it outlives any proxy. Its key prefix includes its start
+//! time, so a later job with the same name never sees its values.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,53 +13,56 @@ use crate::policy::{self, CodeChoice, KeyPolicy};
 
 const PREFIX: &str = "jobs/";
 
-/// For how long the line of a job stays after its end, for proxies to hear of that.
+/// How long a job's line is kept after the job ends, so that all proxies see the end.
+// RENAME REMEMBERED RETENTION
 const REMEMBERED: Duration = Duration::from_secs(600);
 
+// RENAME LONGEST MAX_TTL
 const LONGEST: Duration = Duration::from_secs(365 * 86_400);
 
-/// What a job tells of itself.
+/// A job's description of its requirements.
 #[derive(Clone, Copy, Debug)]
 pub struct JobHints {
-    /// Bytes of values that it has at most.
+    /// The maximum total size of the job's values.
     pub capacity: Option<ByteSize>,
-    /// What it waits for.
+    /// The limiting factor of the job's performance.
     pub bottleneck: Option<Bottleneck>,
-    /// After how long it ends by itself.
+    /// The time after which the job ends automatically.
     pub ttl: Duration,
 }
 
-/// What a job waits for.
+/// The limiting factor of a job's performance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bottleneck {
-    /// Each request: it gets copies in memory, which one node answers for.
+    /// Request latency. Values are replicated in memory, so a read needs only one node.
     Latency,
-    /// Bytes: it gets the widest code, on disks if there are some.
+    /// Bandwidth. Values use the widest code, on disk nodes if there are any.
     Throughput,
 }
 
-/// The policies of `text` with a new job, and without those that ended long ago; and its prefix.
+/// Adds a job to the policies in `text`, and removes jobs that ended long ago. Returns the new text
+/// and the job's key prefix.
 ///
 /// # Errors
 ///
-/// If such a job runs, or there can be none.
+/// Fails if a job with this name is running, or if the name, the hints or the policies are invalid.
 pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result<(String, String)> {
     let is_plain = name
         .bytes()
         .all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
     ensure!(
         is_plain && (1..=64).contains(&name.len()),
-        "a job's name is 1 to 64 of letters, digits and -_."
+        "invalid job name {name:?}: expected 1 to 64 letters, digits, '-', '_' or '.'"
     );
     ensure!(
         (Duration::from_secs(1)..=LONGEST).contains(&hints.ttl),
-        "a job lasts a second to a year"
+        "a job's ttl must be between 1 second and 365 days"
     );
     ensure!(
         !policy::parse(text)?
             .iter()
             .any(|it| is_running(it, name, now)),
-        "the job {name} runs already"
+        "job {name} is already running"
     );
     let ttl = Duration::from_secs(hints.ttl.as_secs());
     let job = KeyPolicy {
@@ -67,7 +70,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
             "{PREFIX}{name}/{}/",
             now.duration_since(UNIX_EPOCH)?.as_millis()
         ),
-        // For values whose cache sleeps until the line is gone.
+        // Expires the values even if the cache hibernates until after the line is removed.
         ttl: Some(ttl),
         class: (hints.bottleneck == Some(Bottleneck::Throughput)).then_some(NodeClass::Disk),
         code: (hints.bottleneck == Some(Bottleneck::Latency)).then_some(CodeChoice::Copies),
@@ -89,17 +92,17 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
     Ok((text, job.prefix))
 }
 
-/// The policies of `text`, in which a job has ended now.
+/// Returns the policies in `text` with the job `name` ended at `now`.
 ///
 /// # Errors
 ///
-/// If no such job runs.
+/// Fails if no job with this name is running.
 pub fn end(text: &str, name: &str, now: SystemTime) -> Result<String> {
     ensure!(
         policy::parse(text)?
             .iter()
             .any(|it| is_running(it, name, now)),
-        "no job {name} runs"
+        "job {name} is not running"
     );
     let until = Some(whole_seconds(now));
     let ended = |line: &str| match KeyPolicy::parse(line) {
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_one_line_and_leaves_the_others_as_they_are() {
+    fn job_is_one_line_and_preserves_the_others() {
         let (text, prefix) = start(OWN, "sort", HINTS, at(3600)).unwrap();
         let until = |time| {
             format!(
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_free_once_its_job_has_ended_and_the_line_goes_later() {
+    fn name_is_reusable_before_line_is_removed() {
         let (text, first) = start("", "sort", HINTS, at(3600)).unwrap();
         let keeps_first = |seconds| {
             Some(
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_brings_no_settings_along() {
+    fn name_cannot_inject_settings() {
         for name in ["", "a/b", "a* ttl=1s\nb"] {
             assert!(start("", name, HINTS, at(3600)).is_err(), "{name}");
         }

@@ -1,22 +1,23 @@
-//! What is behind the pool: a backing store, origins, and the policies that say what goes where.
+//! Storage behind the pool: the backing store, origins, and the policies that control their use.
 //!
 //! ```text
-//! BUCKET/log/00000000000000000007          a batch of records: which key has which blob
-//!        checkpoints/00000000000000000005  what the batches up to that one come to
-//!        blobs/6-1042                      the bytes of a value; alone they mean nothing
-//!        reserve/3                         space that is kept for the log
+//! BUCKET/log/00000000000000000007          a batch of records that map keys to blobs
+//!        checkpoints/00000000000000000005  the combined effect of all batches up to that number
+//!        blobs/6-1042                      the bytes of a value, valid only if the log names it
+//!        reserve/3                         space reserved for the log
 //! ```
 //!
-//! - [`Bucket`]: the seam to an object store; `provider` and `http`: those that there are;
-//! - [`batch`]: the format of the log; `replay`: reading it; [`LogWriter`]: appending to it;
-//!   `compaction`: keeping it short; [`Log`]: what the proxy records, and waits for;
-//! - `reserve`: space for the log when the store is full; `reclaim`: opening the log without it;
-//! - `blob`: the format of a value; [`Backup`]: a blob while the proxy knows of it;
-//! - [`Origin`]: where values come from that no client has set;
-//! - [`BlockCache`]: reads of both share their requests;
-//! - [`policy`]: settings by key prefix.
+//! - [`Bucket`]: the interface to an object store, implemented by `provider` and `http`;
+//! - [`Log`]: records the proxy's changes and waits until they are durable;
+//! - [`batch`], `replay`, [`LogWriter`], `compaction`: the log's format, and reading, appending to
+//!   and compacting it;
+//! - `reserve` and `reclaim`: writing and opening the log when the store is full;
+//! - `blob` and [`Backup`]: the format and the lifetime of a stored value;
+//! - [`Origin`]: the source of values that no client has set;
+//! - [`BlockCache`]: shares requests between readers of a backup or an origin;
+//! - [`policy`] and [`job`]: settings by key prefix.
 //!
-//! Nothing here knows of nodes, or of the catalog.
+//! This crate knows nothing about nodes or the catalog.
 #![forbid(unsafe_code)]
 
 mod backup;

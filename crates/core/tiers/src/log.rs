@@ -1,10 +1,12 @@
-//! The log as the proxy uses it: it records changes at once, and waits until they are durable.
+//! The proxy's interface to the log: it queues changes immediately and waits for their durability.
 //!
-//! Records become durable in the order in which they were made, many in one batch, and none is given
-//! up. There are at most three for a value in the store: a change waits for the one before it.
+//! Records become durable in order, many per batch, and are never dropped. At most three are queued
+//! per stored value, because each change waits for the previous one. A key is *unsettled* while the
+//! store has outdated information about it.
 //!
-//! The log is *blocked* while the store has no space for a batch and the reserve is used up. The writer
-//! then deletes withdrawn blobs early, which settles their keys: a value without its blob cannot come back.
+//! The log is *blocked* while the store has no space for a batch and the reserve is used up. The
+//! writer then deletes withdrawn blobs early. That settles their keys, because a value cannot be
+//! recovered without its blob.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,25 +33,25 @@ use crate::{
     reserve::{self, Reserve},
 };
 
-/// A log whose batch has been on its way for so long is stalled: no client waits for it any more.
+/// The time without progress after which the log is stalled, and clients stop waiting for it.
 const STALLED: Duration = Duration::from_secs(5);
 
-/// How long a log is blocked before values are evicted for it. A failing upload takes space only briefly.
+/// How long the log is blocked before values are evicted. A failing upload takes space briefly.
 const BLOCKED: Duration = Duration::from_millis(500);
 
-/// Records of one batch.
+/// The maximum number of records per batch.
 const BATCH: usize = 10_000;
 
-/// The log of a backing store, for one run of the proxy.
+/// The log of a backing store, as used during one leader's term.
 #[derive(Debug)]
 pub struct Log {
     pub(crate) bucket: Arc<dyn Bucket>,
-    /// The number of the opening batch, once the proxy knows what the log says.
+    /// The number of the opening batch, set once the proxy has loaded the log.
     pub(crate) term: OnceLock<u64>,
     pub(crate) blobs: AtomicU64,
-    /// How many records are durable.
+    /// The number of durable records.
     pub(crate) durable: watch::Sender<u64>,
-    /// Whether there is an unsettled key: most reads need no lock to know that theirs is none.
+    /// True if any key is unsettled. It lets most reads skip the lock.
     has_unsettled: AtomicBool,
     queued: Notify,
     /// Notified when the writer cannot settle a key by itself.
@@ -60,15 +62,15 @@ pub struct Log {
 
 #[derive(Debug, Default)]
 pub(crate) struct LogState {
-    /// Records that are not durable.
+    /// Records that are not durable yet.
     queue: VecDeque<LogRecord>,
-    /// How many records there have been. That count is the position of the last one.
+    /// The total number of records, which is also the position of the last one.
     recorded: u64,
-    /// Keys of which the store says what is not so any more, each until the record at a position.
+    /// Unsettled keys, each with the position of the record that settles it.
     unsettled: BTreeMap<Bytes, u64>,
-    /// Since when the first of the queue has been on its way.
+    /// The time since which the first queued record has been waiting.
     since: Option<Instant>,
-    /// Blobs to be deleted, each once the record at a position is durable.
+    /// Blobs to delete, each with the position of the record that must be durable first.
     pub(crate) garbage: Vec<(u64, Blob)>,
     pub(crate) usage: StoreUsage,
     /// The space that the next checkpoint needs.
@@ -80,7 +82,7 @@ pub(crate) struct LogState {
     blocked_since: Option<Instant>,
 }
 
-/// A queued record that takes a blob from its key.
+/// A queued record that removes a key's blob.
 #[derive(Clone, Debug)]
 pub(crate) struct Withdrawal {
     pub(crate) position: u64,
@@ -94,17 +96,17 @@ pub(crate) fn checkpoint_share(key: &[u8]) -> u64 {
     80 + key.len() as u64
 }
 
-/// How much is in a backing store, or on its way there.
+/// The contents of a backing store, including uploads in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreUsage {
-    /// Values.
+    /// The number of values.
     pub objects: u64,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub bytes: u64,
 }
 
 impl Log {
-    /// The log in `bucket`, which a [`LogWriter`](crate::LogWriter) has yet to open.
+    /// Creates a handle for the log in `bucket`. A [`LogWriter`](crate::LogWriter) must open it.
     pub fn new(bucket: Arc<dyn Bucket>, metrics: &TierMetrics) -> Arc<Self> {
         Arc::new(Self {
             bucket: metrics.metered(bucket),
@@ -119,12 +121,12 @@ impl Log {
         })
     }
 
-    /// Whether the proxy knows what it says.
+    /// Returns whether the log has been opened and loaded.
     pub fn is_open(&self) -> bool {
         self.term.get().is_some()
     }
 
-    /// How much is in the store.
+    /// Returns the number and size of the values in the store.
     pub fn usage(&self) -> StoreUsage {
         self.state().usage
     }
@@ -144,7 +146,7 @@ impl Log {
         reserve::bytes_for(self.checkpoint_bytes())
     }
 
-    /// Waits until the log is blocked with changes of expiry, and returns their keys. The caller has to
+    /// Waits until the log is blocked by expiry changes, and returns their keys. The caller must
     /// withdraw those values, or others to free space.
     pub async fn blocked_keys(&self) -> Vec<Bytes> {
         self.needs_space.notified().await;
@@ -159,19 +161,19 @@ impl Log {
         self.durable.borrow()
     }
 
-    /// Whether the store has not taken a batch for some seconds.
+    /// Returns whether a batch has been pending for five seconds or more.
     pub fn is_stalled(&self) -> bool {
         self.state()
             .since
             .is_some_and(|since| clock::now() >= since + STALLED)
     }
 
-    /// Whether the store says nothing of `key` that is not so any more.
+    /// Returns whether the store has no outdated information about `key`.
     pub fn is_settled(&self, key: &[u8]) -> bool {
         !self.has_unsettled.load(SeqCst) || !self.state().unsettled.contains_key(key)
     }
 
-    /// Waits until the changes of `key` so far are durable.
+    /// Waits until all changes to `key` so far are durable.
     ///
     /// # Errors
     ///
@@ -182,7 +184,7 @@ impl Log {
             .await
     }
 
-    /// The same for all keys.
+    /// Waits until all changes so far to any key are durable.
     ///
     /// # Errors
     ///
@@ -214,8 +216,7 @@ impl Log {
                 blocked.map_or(stalled, |it| it.min(stalled))
             };
             if clock::now() >= deadline {
-                let text =
-                    "the backing store does not answer: the outcome of the last change is unknown";
+                let text = "the backing store is not responding: the outcome of the last change is unknown";
                 return Err(Error::TimedOut(text.into()));
             }
             let _ = time::timeout_at(deadline.into(), durable.changed()).await;
@@ -223,7 +224,7 @@ impl Log {
         Ok(())
     }
 
-    /// Queues a record; its position. One that `unsettles` takes back what the store says.
+    /// Queues a record and returns its position. Set `unsettles` if it invalidates a stored record.
     pub(crate) fn record(&self, state: &mut LogState, record: LogRecord, unsettles: bool) -> u64 {
         state.recorded += 1;
         if unsettles {
@@ -244,7 +245,7 @@ impl Log {
         self.state().queue.iter().take(BATCH).cloned().collect()
     }
 
-    /// The first `count` records of the queue are durable.
+    /// Marks the first `count` queued records as durable.
     pub(crate) fn appended(&self, count: usize) {
         let state = &mut *self.state();
         let durable = self.durable.borrow() + count as u64;
@@ -271,10 +272,10 @@ impl Log {
         self.durable.send_replace(durable);
     }
 
-    /// Marks the log as blocked. Returns the oldest withdrawals, whose blobs the caller is to delete.
+    /// Marks the log as blocked. Returns the oldest withdrawals, whose blobs the caller deletes.
     pub(crate) fn block(&self) -> Vec<Withdrawal> {
         let (state, now) = (&mut *self.state(), clock::now());
-        // The store answers, so changes are still accepted.
+        // The store is responding, so the log is not stalled and still accepts changes.
         state.since = Some(now);
         let since = *state.blocked_since.get_or_insert(now);
         let oldest: Vec<_> = state.withdrawals.iter().take(1_000).cloned().collect();
@@ -327,7 +328,7 @@ impl Log {
         self.state().checkpoint_bytes
     }
 
-    /// The blobs that no record names any more, and no read needs.
+    /// Takes the blobs that no record references and no read needs.
     pub(crate) fn take_garbage(&self) -> Vec<Blob> {
         let (durable, garbage) = (self.durable.borrow(), &mut self.state().garbage);
         let due: Vec<_>;

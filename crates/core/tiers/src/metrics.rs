@@ -1,4 +1,4 @@
-//! What is counted of the backing store, and of origins.
+//! Metrics for the backing store and origins.
 
 use std::{
     collections::BTreeMap,
@@ -22,15 +22,16 @@ use crate::{
     error::TierError,
 };
 
-/// A failure that nothing has followed says nothing of the store after so long.
+/// How long a failure is reported if no later request of the same kind is made.
+// RENAME FAILURE_HOLDS FAILURE_TTL
 const FAILURE_HOLDS: Duration = Duration::from_secs(30);
 
 type CounterFamily<const N: usize> = Family<[(&'static str, &'static str); N], Counter>;
 
-/// For each operation whose last request failed: when, and why.
+/// The time and message of the failure, for each operation whose last request failed.
 type LastFailures = BTreeMap<&'static str, (Instant, String)>;
 
-/// Requests and bytes. Clones are handles to the same.
+/// Request and byte counters. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct TierMetrics {
     requests: CounterFamily<2>,
@@ -42,7 +43,7 @@ pub struct TierMetrics {
 }
 
 impl TierMetrics {
-    /// Shows them in `registry`.
+    /// Registers the metrics in `registry`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "store_requests",
@@ -51,13 +52,13 @@ impl TierMetrics {
         );
         registry.register_with_unit(
             "store_read",
-            "Bytes read from it",
+            "Bytes read from the backing store",
             Unit::Bytes,
             self.read.clone(),
         );
         registry.register_with_unit(
             "store_written",
-            "Bytes sent to it",
+            "Bytes sent to the backing store",
             Unit::Bytes,
             self.written.clone(),
         );
@@ -68,7 +69,7 @@ impl TierMetrics {
         );
         registry.register_with_unit(
             "origin_read",
-            "Bytes read from them",
+            "Bytes read from origins",
             Unit::Bytes,
             self.origin_bytes.clone(),
         );
@@ -83,7 +84,7 @@ impl TierMetrics {
         }
     }
 
-    /// What is wrong with the backing store, if the last request of some kind has failed.
+    /// Returns the latest error if the last store request of any kind failed recently.
     pub fn store_failure(&self) -> Option<String> {
         let failures = self.failures();
         let (at, why) = failures.values().max()?;
@@ -94,6 +95,7 @@ impl TierMetrics {
         Arc::new(MeteredBucket(bucket, self.clone()))
     }
 
+    // RENAME of_origin record_origin
     pub(crate) fn of_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
         self.origin_requests
             .get_or_create(&[("result", label(&result))])
@@ -101,6 +103,7 @@ impl TierMetrics {
         result
     }
 
+    // RENAME of_store record_store
     fn of_store<T>(
         &self,
         operation: &'static str,
@@ -118,6 +121,7 @@ impl TierMetrics {
         result
     }
 
+    // RENAME sent record_sent
     fn sent(&self, pieces: &[Bytes]) {
         self.written
             .inc_by(pieces.iter().map(|it| it.len() as u64).sum());

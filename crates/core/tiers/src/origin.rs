@@ -1,4 +1,4 @@
-//! Origins: where the cache gets values that no client has set.
+//! Fetches values that no client has set from their origin.
 
 mod server;
 
@@ -19,17 +19,20 @@ use crate::{
     provider::Provider,
 };
 
-/// A value of up to so many bytes is fetched in one request, whatever a client asks for.
+/// Values up to this size are fetched in one request, even if a client reads only a range.
+// RENAME SHORT SMALL_VALUE
 const SHORT: u64 = 4 << 20;
 
-/// The longest name, as in S3.
+/// The maximum length of an object name, as in S3.
+// RENAME LONGEST_NAME MAX_NAME_LEN
 const LONGEST_NAME: usize = 1024;
 
-/// A folder of an object store or of a web server, whose objects are values.
+/// A directory in an object store or on a web server whose objects are values.
 #[derive(Debug)]
 pub struct Origin {
     upstream: OriginKind,
-    /// What comes between the folder and a key, and after the key.
+    /// The parts of an object's name before and after the key.
+    // RENAME around affixes
     around: (String, String),
     metrics: TierMetrics,
 }
@@ -40,11 +43,11 @@ enum OriginKind {
     Server(Box<OriginServer>),
 }
 
-/// What an origin has for a key.
+/// An origin's response for a key.
 pub enum Fetched {
-    /// A long value, of which it gives any range.
+    /// A large value that supports range requests.
     Ranged(OriginObject),
-    /// A value on its way, and its length if the origin has told.
+    /// A stream of the entire value, and its length if the origin reported it.
     Whole(BoxStream<'static, Result<Bytes, TierError>>, Option<u64>),
 }
 
@@ -58,24 +61,27 @@ pub struct OriginObject {
 }
 
 impl Origin {
-    /// The origin of a template such as `s3://bucket/{key}` or `https://host/files/{key}.tar`.
+    /// Creates an origin from a template such as `s3://bucket/{key}` or `https://host/{key}.tar`.
     ///
     /// # Errors
     ///
-    /// If `{key}` is not in the path of a URL, or a [`Provider`] cannot be made.
+    /// Fails if `{key}` is not in the path of a URL, or the [`Provider`] cannot be created.
     pub fn new(template: &str, metrics: &TierMetrics) -> anyhow::Result<Arc<Self>> {
         let (before, after) = template
             .split_once("{key}")
-            .context("an origin has {key} in it")?;
+            .context("an origin must contain {key}")?;
         let (folder, before) = before.rsplit_once('/').unwrap_or_default();
         let scheme = folder
             .split_once("://")
             .filter(|(_, rest)| !rest.is_empty());
-        let (scheme, rest) = scheme.context("{key} belongs in the path of a URL")?;
-        ensure!(!template.contains(['?', '#']), "an origin has no query");
+        let (scheme, rest) = scheme.context("{key} must be in the path of a URL")?;
+        ensure!(
+            !template.contains(['?', '#']),
+            "an origin must not have a query or fragment"
+        );
         ensure!(
             scheme != "file" || std::path::Path::new(rest).is_dir(),
-            "{rest} is no directory"
+            "{rest} is not a directory"
         );
         let upstream = match scheme {
             "http" | "https" => OriginKind::Server(Box::new(OriginServer::new(folder)?)),
@@ -89,11 +95,11 @@ impl Origin {
         }))
     }
 
-    /// Asks for the value of a key.
+    /// Requests the value of `key`.
     ///
     /// # Errors
     ///
-    /// [`TierError::Gone`] if there is none, or the key would lead out of the folder.
+    /// [`TierError::Gone`] if it does not exist, or the key would escape the directory.
     pub async fn fetch(self: &Arc<Self>, key: &[u8]) -> Result<Fetched, TierError> {
         let name = self.name(key).ok_or(TierError::Gone)?;
         let OriginAnswer {
@@ -122,10 +128,10 @@ impl Origin {
     fn name(&self, key: &[u8]) -> Option<String> {
         let (before, after) = &self.around;
         let name = [before, str::from_utf8(key).ok()?, after].concat();
-        let leads_out = name
+        let escapes = name
             .split(['/', '\\'])
             .any(|it| matches!(it, "" | "." | ".."));
-        (!leads_out && name.len() <= LONGEST_NAME).then_some(name)
+        (!escapes && name.len() <= LONGEST_NAME).then_some(name)
     }
 
     async fn open(&self, name: &str) -> Result<OriginAnswer, TierError> {
@@ -149,7 +155,7 @@ impl Origin {
 }
 
 impl OriginObject {
-    /// A range of this version; [`TierError::Gone`] if the origin has another by now.
+    /// Reads a range of this version. Returns [`TierError::Gone`] if the object has changed.
     pub(crate) async fn read(&self, range: Range<u64>) -> Result<Bytes, TierError> {
         let Self {
             origin,
@@ -174,8 +180,9 @@ impl OriginObject {
     }
 }
 
-/// Errors of a store name the object, and a key may be a secret. What is left is the status, or the
-/// error of the system.
+/// Reduces an error to its HTTP status or OS error. Store errors include the object's name, and a
+/// key may be a secret.
+// RENAME without_names redact
 fn without_names(error: TierError) -> TierError {
     let TierError::Unavailable(text) = error else {
         return error;
@@ -196,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_chooses_neither_the_host_nor_another_folder() {
+    fn key_cannot_change_host_or_directory() {
         for template in [
             "http://{key}/a",
             "http://host{key}",
@@ -215,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_in_a_url_is_refused_and_not_repeated() {
+    fn password_in_url_is_rejected_and_not_echoed() {
         for template in ["http://me:hidden@host/{key}", "s3://me:hidden@bucket/{key}"] {
             assert!(!format!("{:#}", origin(template).unwrap_err()).contains("hidden"));
         }

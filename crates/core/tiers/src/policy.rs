@@ -7,8 +7,9 @@
 //! scratch/*   db=3 backup-after=never park-after=never
 //! ```
 //!
-//! The line with the longest prefix counts for a key, and no other; of two as long, the one that names
-//! the key's database. But a `quota` and an `until` are about all keys with their prefix.
+//! Only the line with the longest matching prefix applies to a key. On a tie, the line that names
+//! the key's database wins. `quota` and `until` are exceptions: they cover all keys with their
+//! prefix.
 
 mod settings;
 mod syntax;
@@ -22,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_prefix_counts_and_then_the_database() {
+    fn longest_prefix_wins_then_database() {
         let table =
             parse("# all\n* ttl=1m\n\na/* ttl=2\na/* db=3 park-after=never\na/b* ttl=5ms").unwrap();
         let of = |db, key: &str| {

@@ -1,4 +1,4 @@
-//! The object stores that there are: those of the crate `object_store`.
+//! Implements [`Bucket`] with the `object_store` crate.
 
 use std::{fmt, fs, io, ops::Range, path::PathBuf};
 
@@ -21,26 +21,27 @@ use crate::{
     http::Http,
 };
 
-/// A folder of an object store, or a directory.
+/// A prefix in an object store, or a local directory.
 pub struct Provider {
     store: Box<dyn ObjectStore>,
     root: Path,
-    /// Set if it is a directory.
+    /// The path, if this is a local directory.
     directory: Option<PathBuf>,
 }
 
 impl Provider {
-    /// `s3://bucket/folder`, `gs://bucket/folder`, `az://container/folder`, or the path of a
-    /// directory, which is made if need be. Credentials come from the environment, as with the
-    /// provider's own tools. No request is made yet.
+    /// Opens `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, or a directory,
+    /// which is created if necessary. Credentials come from the environment, as with the provider's
+    /// own tools. No request is sent yet.
     ///
     /// # Errors
     ///
-    /// If `location` is none of these, or the environment makes no sense.
+    /// Fails if `location` or the configuration in the environment is invalid.
     pub fn new(location: &str) -> anyhow::Result<Self> {
         let location = location.strip_prefix("file://").unwrap_or(location);
         if !location.contains("://") {
-            fs::create_dir_all(location).with_context(|| format!("cannot make {location}"))?;
+            fs::create_dir_all(location)
+                .with_context(|| format!("failed to create directory {location}"))?;
             let directory = LocalFileSystem::new_with_prefix(location)?.with_fsync(true);
             return Ok(Self {
                 store: Box::new(directory),
@@ -51,9 +52,9 @@ impl Provider {
         let url = Url::parse(location)?;
         ensure!(
             url.password().is_none(),
-            "credentials come from the environment, not from a URL"
+            "the URL must not contain credentials: set them in the environment"
         );
-        // Callers try again themselves, for as long as it is worth to them.
+        // Retry only briefly here, because callers have their own retry policies.
         let retry = RetryConfig {
             max_retries: 2,
             ..RetryConfig::default()
@@ -68,7 +69,9 @@ impl Provider {
             "s3" => build!(AmazonS3Builder),
             "gs" => build!(GoogleCloudStorageBuilder),
             "az" => build!(MicrosoftAzureBuilder),
-            other => bail!("{other}:// is none of s3://, gs://, az:// and file://"),
+            other => {
+                bail!("unsupported scheme {other}://: expected s3://, gs://, az:// or file://")
+            }
         };
         Ok(Self {
             store,
@@ -77,7 +80,7 @@ impl Provider {
         })
     }
 
-    /// An empty one in the memory of this process.
+    /// Creates an empty in-memory store.
     pub fn in_memory() -> Self {
         Self {
             store: Box::new(InMemory::new()),
@@ -86,7 +89,7 @@ impl Provider {
         }
     }
 
-    /// Begins to get an object.
+    /// Starts reading an object.
     pub(crate) async fn open(
         &self,
         name: &str,
@@ -95,7 +98,7 @@ impl Provider {
         in_time(0, self.store.get_opts(&self.path(name)?, options)).await
     }
 
-    /// A range of an object, if it still has this entity tag.
+    /// Reads an object or a range of it, provided that its ETag matches `if_match`.
     pub(crate) async fn get_if(
         &self,
         name: &str,
@@ -116,7 +119,7 @@ impl Provider {
     }
 }
 
-/// Without its credentials.
+/// Omits the credentials.
 impl fmt::Debug for Provider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.store, self.root)
@@ -148,7 +151,7 @@ impl Bucket for Provider {
         let mut upload = in_time(0, self.store.put_multipart(&self.path(name)?)).await?;
         let sent = send(&mut *upload, parts).await;
         if sent.is_err() {
-            // The bucket's lifecycle rule removes what this does not.
+            // If the abort fails, the bucket's lifecycle rule removes the parts.
             let _ = in_time(0, upload.abort()).await;
         }
         sent
@@ -195,8 +198,8 @@ impl Bucket for Provider {
     }
 }
 
-/// Deletes the files `BLOB#N` of terms below `term`. `object_store` stages writes in them, and neither
-/// lists nor deletes them.
+/// Deletes the `BLOB#N` files of terms below `term`. `object_store` stages writes in them, but
+/// neither lists nor deletes them.
 fn delete_staged(folder: &std::path::Path, term: u64) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
@@ -218,6 +221,6 @@ async fn send(upload: &mut dyn MultipartUpload, mut parts: BlobParts<'_>) -> Res
         in_time(bytes, upload.put_part(part)).await?;
         sent += bytes;
     }
-    // A directory writes all of it to its disk now.
+    // A local directory syncs the entire file now, so scale the timeout.
     in_time(sent / 16, upload.complete()).await.map(drop)
 }

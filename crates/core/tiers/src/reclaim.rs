@@ -1,6 +1,6 @@
 //! Frees space for the batch that opens the log of a full store.
 //!
-//! A proxy cannot serve before that batch is written, so values are evicted if nothing else is left.
+//! A proxy cannot serve until that batch is written, so values are evicted as a last resort.
 
 use std::time::{Duration, Instant};
 
@@ -18,19 +18,19 @@ use crate::{
     replay::LogReplay,
 };
 
-/// Values and bytes that are evicted without delay. A volume needs much less for one batch, unless
-/// another process takes the space or the store updates its usage late.
+/// The number of values and bytes evicted without delay. A volume needs much less for one batch,
+/// unless another process takes the space or the store updates its usage late.
 const PROMPT_VALUES: usize = 31;
 const PROMPT_BYTES: u64 = 1 << 20;
 
-/// After that, an eighth of the values is evicted at this interval. MinIO updates its usage about once
-/// a minute.
+/// The interval at which an eighth of the values is evicted after that. MinIO updates its usage
+/// about once a minute.
 const SLOW_INTERVAL: Duration = Duration::from_secs(120);
 
 /// How often the batch is retried meanwhile.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// What was done so far to open one log.
+/// The progress of freeing space to open one log.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaimer {
     has_deleted_garbage: bool,
@@ -45,7 +45,7 @@ impl Reclaimer {
         self.has_deleted_garbage
     }
 
-    /// Frees some space by the cheapest step that is left, or waits briefly.
+    /// Frees some space by the cheapest remaining method, or waits briefly.
     pub(crate) async fn step(&mut self, log: &Log, replay: &LogReplay) -> Result<(), TierError> {
         let bucket = &*log.bucket;
         if log.reserve.release(bucket).await? {

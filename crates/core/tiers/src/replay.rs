@@ -1,4 +1,4 @@
-//! Replay: the latest checkpoint, and the batches after it, give the index.
+//! Rebuilds the index from the latest checkpoint and the batches after it.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -14,17 +14,17 @@ use crate::{
 pub(crate) const LOG: &str = "log";
 pub(crate) const CHECKPOINTS: &str = "checkpoints";
 
-/// Batches that are asked for at once.
+/// The number of batches read concurrently.
 const READ_AHEAD: usize = 16;
 
-/// What a log comes to.
+/// The state that results from replaying a log.
 #[derive(Debug, Default)]
 pub struct Index {
     /// The values in the store, by key.
     pub entries: HashMap<Bytes, IndexEntry>,
     /// The latest version that was withdrawn.
     pub withdrawn: Version,
-    /// The latest time of a batch, in milliseconds since 1970 by the clock of the pool.
+    /// The latest time of any batch, in Unix milliseconds on the pool's clock.
     pub time_ms: u64,
 }
 
@@ -41,7 +41,7 @@ impl Index {
         Some(self)
     }
 
-    /// The one batch that comes to the same.
+    /// Encodes the index as a single equivalent batch.
     pub(crate) fn into_checkpoint(self) -> Bytes {
         let withdrawn = LogRecord::Withdraw(Bytes::new(), self.withdrawn);
         let entries = self
@@ -52,19 +52,19 @@ impl Index {
     }
 }
 
-/// A log as far as it was read.
+/// The result of reading a log.
 #[derive(Debug)]
 pub(crate) struct LogReplay {
     pub(crate) index: Index,
-    /// The number of the checkpoint that it began with; 0 if there was none.
+    /// The number of the checkpoint that the replay started from, or 0 if there was none.
     pub(crate) checkpoint: u64,
-    /// That of the last batch.
+    /// The number of the last batch read.
     pub(crate) last: u64,
 }
 
 impl LogReplay {
-    /// Reads up to the batch `until`, or to the first that is absent. That may be one that was swept:
-    /// the result counts after [`Self::confirm`].
+    /// Reads up to batch `until` or the first missing one. A batch may be missing because it was
+    /// just swept, so the result is valid only after [`Self::confirm`].
     pub(crate) async fn read(bucket: &dyn Bucket, until: u64) -> Result<Self, TierError> {
         let checkpoint = latest(bucket, CHECKPOINTS).await?;
         let first = (checkpoint > 0).then_some((CHECKPOINTS, checkpoint));
@@ -95,13 +95,13 @@ impl LogReplay {
         })
     }
 
-    /// Makes sure that nothing was swept that it has read, or found absent: a sweep follows a checkpoint.
+    /// Checks that there is no newer checkpoint, and thus that no sweep interfered with the read.
     pub(crate) async fn confirm(&self, bucket: &dyn Bucket) -> Result<(), TierError> {
         if fail_point("replay_confirmed") || latest(bucket, CHECKPOINTS).await? == self.checkpoint {
             return Ok(());
         }
         Err(TierError::Unavailable(
-            "the log was compacted while it was read".into(),
+            "the log was compacted while it was being read".into(),
         ))
     }
 }
@@ -110,7 +110,7 @@ pub(crate) fn name(folder: &str, number: u64) -> String {
     format!("{folder}/{number:020}")
 }
 
-/// The numbers in a folder, each with the length of its object.
+/// Lists the numbered objects in a directory, each with its length.
 pub(crate) async fn numbers(
     bucket: &dyn Bucket,
     folder: &str,
@@ -121,7 +121,7 @@ pub(crate) async fn numbers(
         .collect())
 }
 
-/// The highest of them; 0 if there is none.
+/// Returns the highest object number in a directory, or 0 if there is none.
 pub(crate) async fn latest(bucket: &dyn Bucket, folder: &str) -> Result<u64, TierError> {
     Ok(numbers(bucket, folder)
         .await?

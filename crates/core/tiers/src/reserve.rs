@@ -1,8 +1,8 @@
 //! The reserve: files that hold space for the log, and are deleted when the store is full.
 //!
 //! ```text
-//! reserve/in-use   empty; tells a released reserve from a store that never had one
-//! reserve/0 ...    pieces of meaningless bytes
+//! reserve/in-use   empty; distinguishes a released reserve from a store that never had one
+//! reserve/0 ...    pieces of filler bytes
 //! ```
 //!
 //! No backup starts while a piece is missing, so the space of a released piece goes to the log.
@@ -22,7 +22,7 @@ use crate::{bucket::Bucket, error::TierError, replay::numbers};
 const FOLDER: &str = "reserve";
 const MARKER: &str = "in-use";
 
-/// Pieces that every reserve has. Each also holds an inode.
+/// The number of pieces that every reserve has. Each also reserves an inode.
 const BASE_PIECES: u64 = 8;
 const SMALLEST_PIECE: u64 = 64 << 10;
 
@@ -32,10 +32,10 @@ const BASE_CHECKPOINT: u64 = BASE_PIECES * SMALLEST_PIECE / 2;
 /// How often missing pieces are written, and how long a released piece is left to the log.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
-/// How long blobs of a size are not retried after the store had no space for one.
+/// The backoff for blobs of a size that the store had no space for.
 const BLOB_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
-/// How long the store still counts as full after that, so that the state does not flap between retries.
+/// How long the store still counts as full after that, so that the state does not flap.
 const FULL_LINGERS: Duration = Duration::from_secs(5);
 
 /// The reserve of a store, and what the proxy knows about its free space.
@@ -49,7 +49,7 @@ pub(crate) struct Reserve {
 #[derive(Debug, Default)]
 struct ReserveState {
     pieces: BTreeSet<u64>,
-    /// Whether a piece is missing for lack of space.
+    /// True if a piece is missing for lack of space.
     is_short: bool,
     released: Option<Instant>,
     refused: Option<RefusedBlob>,
@@ -84,7 +84,7 @@ impl Reserve {
         state.is_short || state.refused.is_some_and(is_recent)
     }
 
-    /// Returns whether the log lives on released pieces.
+    /// Returns whether the log is using the space of released pieces.
     pub(crate) fn is_short(&self) -> bool {
         self.state().is_short
     }
@@ -115,7 +115,7 @@ impl Reserve {
         }
     }
 
-    /// Lists the pieces. Returns whether an earlier writer may have deleted blobs that the log still
+    /// Lists the pieces. Returns whether a prior writer may have deleted blobs that the log still
     /// names: it does so only after it has released the reserve.
     pub(crate) async fn load(&self, bucket: &dyn Bucket) -> Result<bool, TierError> {
         let listed = bucket.list(FOLDER).await?;
@@ -139,7 +139,7 @@ impl Reserve {
     pub(crate) async fn release(&self, bucket: &dyn Bucket) -> Result<bool, TierError> {
         let _changing = self.changing.lock().await;
         self.state().is_short = true;
-        // Not from memory: a write that timed out may have created a piece.
+        // List instead of trusting memory: a write that timed out may have created a piece.
         let listed = numbers(bucket, FOLDER).await?.into_iter();
         let mut pieces: BTreeSet<u64> = listed.map(|(number, _)| number).collect();
         let released = pieces.pop_last();
@@ -152,8 +152,8 @@ impl Reserve {
         Ok(true)
     }
 
-    /// Writes one piece that is missing for a checkpoint of `checkpoint` bytes if it `may_grow`, or deletes
-    /// one that is not needed. Returns whether it did.
+    /// Deletes one surplus piece or, if `may_grow`, writes one that is missing for a checkpoint of
+    /// `checkpoint` bytes. Returns whether it did either.
     pub(crate) async fn adjust(
         &self,
         bucket: &dyn Bucket,
@@ -211,7 +211,7 @@ fn pieces_for(checkpoint: u64) -> u64 {
     count
 }
 
-/// After the base pieces, sizes double up to 4 MiB.
+/// Returns the size of a piece. After the base pieces, sizes double up to 4 MiB.
 fn piece_size(number: u64) -> u64 {
     SMALLEST_PIECE << number.saturating_sub(BASE_PIECES).min(6)
 }
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_grows_with_the_checkpoint() {
+    fn reserve_grows_with_checkpoint() {
         assert_eq!(bytes_for(0), 512 << 10);
         for checkpoint in [BASE_CHECKPOINT, BASE_CHECKPOINT + 1, 1 << 20, 100 << 20] {
             let spare = bytes_for(checkpoint) - checkpoint;
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refused_blob_pauses_only_blobs_that_are_as_large() {
+    async fn rejected_blob_does_not_pause_smaller_ones() {
         let reserve = Reserve::default();
         reserve.state().pieces = (0..BASE_PIECES).collect();
         reserve.record_blob(100, &Err(TierError::Full(String::new())));

@@ -1,7 +1,7 @@
-//! The one writer of a log.
+//! The single writer of a log.
 //!
-//! A batch is created only if its number is absent. So the empty batch with which a writer opens the
-//! log fences the writer before it: that one's next number is taken, and stays so for ever.
+//! A batch is created only if its number does not exist yet. The empty batch with which a writer
+//! opens the log therefore fences the previous writer, whose next number is now permanently taken.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -21,33 +21,33 @@ use crate::{
     reserve::{self, Reserve},
 };
 
-/// How often a writer that has nothing to append looks whether the store is there, and is still its own.
+/// How often an idle writer checks that the store is reachable and that it has not been fenced.
 const PROBE: Duration = Duration::from_secs(5);
 
 /// How often a blocked log retries its batch while no client waits.
 const BLOCKED_RETRY: Duration = Duration::from_secs(2);
 
-/// How often the check of the fence is repeated. The pauses add up to at least 4 s.
+/// The number of retries of the fence check. Their delays add up to at least 4 s.
 const FENCE_RETRIES: u32 = 9;
 
-/// Appends what is recorded in a [`Log`].
+/// The writer that appends the records queued in a [`Log`].
 #[derive(Debug)]
 pub struct LogWriter {
     log: Arc<Log>,
     id: u64,
-    /// The numbers of its opening batch, and of the checkpoint before it.
+    /// The numbers of its opening batch and of the checkpoint before it.
     term: u64,
     checkpoint: u64,
-    /// The term and the sequence of each blob that the log named then.
+    /// The term and sequence of each blob that the log referenced when it was opened.
     named: Vec<(u64, u64)>,
 }
 
 impl LogWriter {
-    /// Reads the log and fences its earlier writers. It tries until the store answers.
+    /// Reads the log and fences its previous writers, retrying until the store responds.
     ///
     /// # Errors
     ///
-    /// If the log is damaged, or the store cannot fence.
+    /// Fails if the log is corrupt, or the store does not support conditional writes.
     pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
         let (mut failures, mut reclaimer) = (FailureStreak::default(), Reclaimer::default());
         loop {
@@ -69,7 +69,7 @@ impl LogWriter {
         let replay = LogReplay::read(bucket, u64::MAX).await?;
         let (term, opening) = (replay.last + 1, batch::encode(id, 0, []));
         if replay.last < listed {
-            // No sweep leaves a gap, and the batch in it may have withdrawn anything.
+            // A sweep never leaves a gap, and the missing batch may have withdrawn any value.
             replay.confirm(bucket).await?;
             return Err(TierError::Corrupt(name(LOG, term)));
         }
@@ -82,7 +82,7 @@ impl LogWriter {
         };
         if !is_opened {
             return Err(TierError::Unavailable(
-                "another proxy appends to the log".into(),
+                "another proxy is writing to the log".into(),
             ));
         }
         replay.confirm(bucket).await?;
@@ -118,8 +118,8 @@ impl LogWriter {
         ))
     }
 
-    /// The log is open from now on. The future appends, compacts after every `checkpoint_every`
-    /// batches and deletes garbage, until another writer has opened the log.
+    /// Marks the log as open. The returned future appends records, compacts every
+    /// `checkpoint_every` batches and deletes garbage, until another writer fences this one.
     pub fn run(
         mut self,
         checkpoint_every: u64,
@@ -182,7 +182,7 @@ impl LogWriter {
             let names = withdrawals.iter().map(|it| it.blob.name());
             bucket.delete(names.collect()).await?;
         }
-        // A successor that has opened the log already may have seen the blobs.
+        // Settle the keys only if not fenced: a successor may already have seen the blobs.
         match bucket.get(&name(LOG, number), None).await {
             Err(TierError::Gone) => log.blobs_deleted(withdrawals.len()),
             taken => drop(taken?),
@@ -190,6 +190,7 @@ impl LogWriter {
         Ok(())
     }
 
+    // RENAME until_taken until_fenced
     async fn until_taken(&self, number: u64) {
         loop {
             time::sleep(PROBE).await;
@@ -204,7 +205,7 @@ impl LogWriter {
 async fn maintain_reserve(log: &Log) {
     let (mut failures, mut was_full) = (FailureStreak::default(), false);
     loop {
-        // A complete reserve tells the next writer that every blob in the log exists.
+        // The next writer takes a complete reserve to mean that every blob in the log exists.
         let may_grow = !log.names_deleted_blobs();
         let adjusted = log
             .reserve
@@ -242,7 +243,7 @@ async fn withdraw_missing(log: &Log, index: &mut Index) -> Result<(), TierError>
     Ok(())
 }
 
-/// Whether `batch` is the one of its number now; if not, another writer's is.
+/// Writes `batch` under `number`. Returns false if another writer's batch has that number.
 async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool, TierError> {
     let name = name(LOG, number);
     let is_created = match bucket.create(&name, vec![batch.clone()]).await {
@@ -260,8 +261,8 @@ async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool,
 
 /// Checks that the store refuses to create the opening batch a second time.
 ///
-/// Some stores allow one write per second to a name. So only this request is retried: opening the log
-/// again would meet the same limit, and leave another batch that is never swept.
+/// Some stores allow only one write per second to a name, so only this request is retried. Opening
+/// the log again would hit the same limit, and leave another batch that is never swept.
 async fn check_fence(bucket: &dyn Bucket, term: u64, opening: &Bytes) -> Result<(), TierError> {
     let mut failures = FailureStreak::default();
     loop {

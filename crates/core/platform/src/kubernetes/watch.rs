@@ -45,7 +45,7 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
             loop {
                 match events.next().await? {
                     Ok(event) => {
-                        // `Init` is emitted before the list request, so it does not indicate success.
+                        // `Init` precedes the list request, so it does not indicate success.
                         if !matches!(event, Event::Init) {
                             failures.count = 0;
                         }

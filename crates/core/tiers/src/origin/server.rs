@@ -1,4 +1,4 @@
-//! A web server as an origin.
+//! An origin that is an HTTP server.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use url::Url;
 
 use crate::{error::TierError, http::Http};
 
-/// What is percent-encoded in a name.
+/// The characters that are percent-encoded in an object's name.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -27,11 +27,12 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 
 const REDIRECTS: usize = 5;
 
-/// An object on its way.
+/// An origin's response, with its body still to be read.
+// RENAME OriginAnswer OriginResponse
 pub(super) struct OriginAnswer {
     pub(super) body: BoxStream<'static, Result<Bytes, TierError>>,
     pub(super) size: Option<u64>,
-    /// What names this version, if ranges of it can be had.
+    /// The ETag of this version, if the origin supports range requests for it.
     pub(super) entity_tag: Option<String>,
 }
 
@@ -45,7 +46,7 @@ impl OriginServer {
     pub(super) fn new(folder: &str) -> anyhow::Result<Self> {
         let folder = Url::parse(&format!("{folder}/"))?;
         let is_anonymous = folder.username().is_empty() && folder.password().is_none();
-        ensure!(is_anonymous, "the URL of an origin has no credentials");
+        ensure!(is_anonymous, "an origin URL must not contain credentials");
         Ok(Self {
             http: Http::new(),
             folder,
@@ -70,7 +71,7 @@ impl OriginServer {
         })
     }
 
-    /// A range of an object, if it still has this entity tag. Not each server minds `If-Match`.
+    /// Reads a range if the object's ETag is still `tag`. Some servers ignore `If-Match`.
     pub(super) async fn get_if(
         &self,
         name: &str,
@@ -84,9 +85,9 @@ impl OriginServer {
         if response.status().is_success() && header(&response, ETAG) != Some(tag) {
             return Err(TierError::Gone);
         }
-        let told = header(&response, CONTENT_RANGE).unwrap_or_default();
+        let content_range = header(&response, CONTENT_RANGE).unwrap_or_default();
         let is_as_asked = response.status() == StatusCode::PARTIAL_CONTENT
-            && told.starts_with(&format!("bytes {span}/"))
+            && content_range.starts_with(&format!("bytes {span}/"))
             && response.body().size_hint().exact() == Some(range.end - range.start);
         if !is_as_asked {
             return Err(unexpected(&response));
@@ -98,7 +99,7 @@ impl OriginServer {
             .map_err(TierError::unavailable)
     }
 
-    /// Follows redirects that stay with the same scheme, host and port.
+    /// Sends a GET request, following redirects only to the same scheme, host and port.
     async fn get(
         &self,
         name: &str,
@@ -130,9 +131,7 @@ impl OriginServer {
                 _ => return Ok(response),
             }
         }
-        Err(TierError::Unsupported(
-            "the origin redirects again and again",
-        ))
+        Err(TierError::Unsupported("too many redirects from the origin"))
     }
 }
 
@@ -146,6 +145,6 @@ fn unexpected(response: &HttpResponse) -> TierError {
         | StatusCode::GONE
         | StatusCode::PRECONDITION_FAILED
         | StatusCode::RANGE_NOT_SATISFIABLE => TierError::Gone,
-        status => TierError::Unavailable(format!("unexpected answer: {status}")),
+        status => TierError::Unavailable(format!("unexpected response: {status}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The settings of one policy, and how they are written.
+//! The settings of one policy, and their text form.
 
 use std::{
     fmt,
@@ -13,36 +13,36 @@ use infinicache_daemon::{
 use infinicache_erasure::Code;
 use infinicache_wire::NodeClass;
 
-/// What becomes of the values of some keys. What it does not set is as for the whole cache.
+/// Settings for the keys with a prefix. Unset fields use the cache's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyPolicy {
-    /// What the keys begin with.
+    /// The key prefix.
     pub prefix: String,
-    /// Their database; any, if there is none.
+    /// The database, or `None` for all databases.
     pub database: Option<u8>,
     /// The time to live of a value that is stored without one.
     pub ttl: Option<Duration>,
-    /// How old a value is when it is backed up; [`Duration::MAX`] is never.
+    /// The age at which a value is backed up. [`Duration::MAX`] means never.
     pub backup_after: Option<Duration>,
-    /// For how long a value is not read before it is parked; [`Duration::MAX`] is never.
+    /// The time without reads after which a value is parked. [`Duration::MAX`] means never.
     pub park_after: Option<Duration>,
-    /// The template of their [`Origin`](crate::Origin), in which `{key}` is what follows the prefix.
+    /// The [`Origin`](crate::Origin) template, in which `{key}` is the key without the prefix.
     pub origin: Option<String>,
-    /// The class of nodes that their values go to first.
+    /// The class of nodes to which values are written first.
     pub class: Option<NodeClass>,
-    /// Their widest code.
+    /// The widest code to use.
     pub code: Option<CodeChoice>,
-    /// A value gets a data chunk for each so many bytes.
+    /// The number of value bytes per data chunk, which determines the code of small values.
     pub unit_min: Option<NonZero<u64>>,
-    /// Bytes of values that they may have on nodes.
+    /// The maximum total size of the values on nodes.
     pub quota: Option<ByteSize>,
-    /// For so many bytes of values nodes are woken ahead, once.
+    /// The total size of values for which nodes are woken in advance, once.
     pub warm: Option<ByteSize>,
-    /// When their values are dropped, and no others taken: the end of a [job](crate::job).
+    /// The end of a [job](crate::job), when its values are dropped and new ones are rejected.
     pub until: Option<SystemTime>,
 }
 
-/// The code that a policy asks for.
+/// The code that a policy requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CodeChoice {
     /// `copies`: one data chunk, and the parity of the pool.
@@ -52,8 +52,9 @@ pub enum CodeChoice {
 }
 
 impl CodeChoice {
-    /// That code in a pool; `None` if it has less parity or more chunks than the pool's. The proxy removes
-    /// as many silent members as that can spare, and has buffers for its stripes.
+    /// Returns the code to use in a pool, or `None` if it has less parity or more chunks than the
+    /// pool's code. The proxy may remove as many unresponsive members as the pool's parity, and
+    /// sizes its buffers for the pool's stripes.
     pub fn within(self, pool: Code) -> Option<Code> {
         match self {
             Self::Copies => Code::new(1, pool.parity()).ok(),
@@ -74,22 +75,22 @@ impl fmt::Display for CodeChoice {
 }
 
 impl KeyPolicy {
-    /// Whether it is about a key.
+    /// Returns whether the policy's prefix and database match a key.
     pub fn covers(&self, database: u8, key: &[u8]) -> bool {
         self.database.is_none_or(|it| it == database) && key.starts_with(self.prefix.as_bytes())
     }
 
-    /// Whether it depends on how much its keys have.
+    /// Returns whether the policy requires tracking the total size of its values.
     pub fn is_counted(&self) -> bool {
         self.quota.is_some() || self.warm.is_some() || self.until.is_some()
     }
 
-    /// Whether its end has come.
+    /// Returns whether the policy's end time has passed.
     pub fn has_ended(&self, now: SystemTime) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// Whether it sends values to a backing store.
+    /// Returns whether the policy requires a backing store.
     pub fn needs_store(&self) -> bool {
         [self.backup_after, self.park_after]
             .iter()
@@ -98,7 +99,7 @@ impl KeyPolicy {
     }
 }
 
-/// Writes its line, in a form that every release reads.
+/// Formats the policy as a line that every release can parse.
 impl fmt::Display for KeyPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}*", self.prefix)?;
@@ -125,7 +126,8 @@ impl fmt::Display for KeyPolicy {
     }
 }
 
-/// Writes a duration, or `never` for [`Duration::MAX`].
+/// Formats a duration, or `never` for [`Duration::MAX`].
+// RENAME show_delay format_delay
 pub fn show_delay(delay: Duration) -> String {
     match delay {
         Duration::MAX => "never".to_owned(),

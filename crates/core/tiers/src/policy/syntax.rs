@@ -1,4 +1,4 @@
-//! The parser of policy files. It takes text that [`infinicache_host::text::decode`] has converted.
+//! Parses policy files, after [`infinicache_host::text::decode`] has converted their text.
 
 use std::{cmp::Reverse, num::NonZero, time::Duration};
 
@@ -15,14 +15,14 @@ use super::settings::{CodeChoice, KeyPolicy};
 /// The limit on policies in a file, because a lookup scans them all.
 const MAX_POLICIES: usize = 256;
 
-/// A policy, and where it is in its file.
+/// A policy and its position in the file.
 #[derive(Clone, Debug)]
 pub struct PolicyLine {
     /// The line number, from 1.
     pub number: usize,
     /// The policy.
     pub policy: KeyPolicy,
-    /// What is valid in the line, but probably not what its author meant.
+    /// Warnings about settings that are valid but probably unintended.
     pub warnings: Vec<String>,
 }
 
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn case_spaces_and_comments_do_not_matter() {
+    fn case_spaces_and_comments_are_ignored() {
         for (text, expected) in [
             ("\n\tA/*\tTTL=1D\t# a day, ttl=2h\n\n", "A/* ttl=86400s"),
             ("a* ttl = 1h 30m db =3 #x", "a* db=3 ttl=5400s"),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn likely_mistakes_keep_their_meaning_and_get_a_warning() {
+    fn likely_mistakes_parse_with_a_warning() {
         for (text, expected) in [
             ("a/** ttl=1s", "a/** ttl=1s"),
             ("*/b/* ttl=1s", "*/b/* ttl=1s"),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_line_the_value_and_the_accepted_forms() {
+    fn errors_name_line_value_and_expected_form() {
         for (text, expected) in [
             ("a ttl=1s", r#"line 1: "a": expected a key prefix"#),
             ("\n* ttl", r#"line 2: "ttl": expected NAME=VALUE"#),

@@ -1,4 +1,4 @@
-//! A store that runs out of space.
+//! Tests of a store that runs out of space.
 
 use std::{
     ops::Range,
@@ -49,7 +49,7 @@ impl Volume {
         self.objects.list(folder).await.unwrap().len()
     }
 
-    /// Leaves it as a release without a reserve does: without a free block.
+    /// Simulates a store filled by a release that has no reserve, leaving no free block.
     async fn fill_without_reserve(&self) {
         let pieces = self.objects.list("reserve").await.unwrap().into_iter();
         let names = pieces.map(|(name, _)| format!("reserve/{name}"));
@@ -98,7 +98,7 @@ fn version(key: u8) -> Version {
     Version { epoch, counter }
 }
 
-/// Backs up `count` values of `size` bytes under the keys 0, 1 and so on, as far as they fit.
+/// Backs up `count` values of `size` bytes under the keys 0, 1 and so on, until one does not fit.
 async fn back_up(log: &Arc<Log>, count: u8, size: u64) -> Vec<Backup> {
     let mut backups = Vec::new();
     for key in 0..count {
@@ -121,7 +121,7 @@ fn keys(index: &Index) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_blobs_filled_takes_withdrawals_and_then_backups() {
+async fn full_store_accepts_withdrawals_then_backups() {
     let volume = Volume::new(600 << 10);
     let (log, ..) = open(&volume).await;
     let backups = back_up(&log, 100, 1_000).await;
@@ -138,7 +138,7 @@ async fn a_store_that_blobs_filled_takes_withdrawals_and_then_backups() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_of_expiry_never_use_up_the_reserve() {
+async fn expiry_changes_never_exhaust_the_reserve() {
     let volume = Volume::new(u64::MAX);
     let (log, ..) = open(&volume).await;
     let backups = back_up(&log, 2, 1_000).await;
@@ -156,7 +156,7 @@ async fn changes_of_expiry_never_use_up_the_reserve() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_withdrawal_holds_even_if_freed_space_is_taken_by_others() {
+async fn withdrawal_holds_if_others_take_freed_space() {
     let volume = Volume::new(u64::MAX);
     let (log, _, writing) = open(&volume).await;
     let backups = back_up(&log, 3, 0).await;
@@ -177,7 +177,7 @@ async fn a_withdrawal_holds_even_if_freed_space_is_taken_by_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blocked_change_of_expiry_is_reported_and_settled_by_a_withdrawal() {
+async fn blocked_expiry_change_is_settled_by_withdrawal() {
     let volume = Volume::new(u64::MAX);
     let (log, ..) = open(&volume).await;
     let backup = back_up(&log, 1, 1).await.remove(0);
@@ -190,7 +190,7 @@ async fn a_blocked_change_of_expiry_is_reported_and_settled_by_a_withdrawal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fenced_writer_of_a_full_store_settles_nothing() {
+async fn fenced_writer_of_full_store_settles_nothing() {
     let volume = Volume::new(u64::MAX);
     let (fenced, _, writing) = open(&volume).await;
     let backup = back_up(&fenced, 1, 1).await.remove(0);
@@ -204,7 +204,7 @@ async fn a_fenced_writer_of_a_full_store_settles_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_store_without_a_reserve_opens_by_deleting_garbage_or_the_oldest_value() {
+async fn open_without_reserve_deletes_garbage_or_oldest_value() {
     for (has_garbage, left) in [(true, vec![0, 1, 2]), (false, vec![1, 2])] {
         let volume = Volume::new(u64::MAX);
         let (log, _, writing) = open(&volume).await;
@@ -219,7 +219,7 @@ async fn a_full_store_without_a_reserve_opens_by_deleting_garbage_or_the_oldest_
 }
 
 #[tokio::test(start_paused = true)]
-async fn opening_evicts_little_while_that_does_not_help() {
+async fn open_limits_eviction_that_frees_no_space() {
     let volume = Volume::new(u64::MAX);
     let (log, _, writing) = open(&volume).await;
     back_up(&log, 4, 1 << 20).await;

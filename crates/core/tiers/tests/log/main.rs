@@ -1,4 +1,4 @@
-//! What a writer finds of those before it.
+//! Tests of what a log writer recovers from its predecessors.
 
 mod full;
 mod rate_limit;
@@ -16,7 +16,7 @@ const VERSION: Version = Version {
     counter: 2,
 };
 
-/// Long enough for all that a writer does by itself.
+/// Long enough for a writer to finish all its background work.
 const A_WHILE: Duration = Duration::from_secs(10);
 
 async fn open(
@@ -49,7 +49,7 @@ async fn count(bucket: &Provider, folder: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_says_what_its_batches_did() {
+async fn checkpoint_is_equivalent_to_its_batches() {
     for (checkpoint_every, batches, checkpoints) in [(100, 4, 0), (1, 1, 1)] {
         let bucket = Arc::new(Provider::in_memory());
         let (log, ..) = open(&bucket, checkpoint_every).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_checkpoint_says_what_its_batches_did() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_withdrawn_blob_stays_while_it_is_read() {
+async fn withdrawn_blob_is_kept_while_referenced() {
     let bucket = Arc::new(Provider::in_memory());
     let (log, ..) = open(&bucket, 100).await.unwrap();
     let backup = back_up(&log, "key").await;
@@ -75,7 +75,7 @@ async fn a_withdrawn_blob_stays_while_it_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_fenced_writer_uploads_means_nothing_and_is_swept() {
+async fn uploads_of_fenced_writer_are_ignored_and_swept() {
     let bucket = Arc::new(Provider::in_memory());
     let (fenced, _, writing) = open(&bucket, 100).await.unwrap();
     back_up(&fenced, "early").await;
@@ -89,7 +89,7 @@ async fn what_a_fenced_writer_uploads_means_nothing_and_is_swept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_with_a_gap_or_a_damaged_batch_is_refused() {
+async fn log_with_gap_or_corrupt_batch_is_rejected() {
     let (bucket, name) = (Arc::new(Provider::in_memory()), "log/00000000000000000002");
     let (log, ..) = open(&bucket, 100).await.unwrap();
     back_up(&log, "one").await;

@@ -1,4 +1,4 @@
-//! A store that allows one write per second to a name, as GCS and R2 do.
+//! Tests of a store that allows one write per second to a name, as GCS and R2 do.
 
 use std::{
     collections::HashMap,
@@ -26,7 +26,7 @@ impl Bucket for Limited {
 
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
         let now = Instant::now();
-        // Refused attempts count too.
+        // Rejected attempts count too.
         let last = self.written.lock().unwrap().insert(name.to_owned(), now);
         if last.is_some_and(|last| now < last + Duration::from_secs(1)) {
             return Err(TierError::Unavailable("429 Too Many Requests".into()));
@@ -48,13 +48,13 @@ impl Bucket for Limited {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_opens_with_one_batch_despite_the_rate_limit() {
+async fn log_opens_with_one_batch_despite_rate_limit() {
     let store = Arc::new(Limited {
         objects: Provider::in_memory(),
         written: Mutex::default(),
     });
     let log = Log::new(store.clone(), &TierMetrics::default());
     let opening = time::timeout(Duration::from_secs(60), LogWriter::open(&log));
-    opening.await.expect("it opens").unwrap();
+    opening.await.expect("the log opens in time").unwrap();
     assert_eq!(store.list("log").await.unwrap().len(), 1);
 }
