@@ -1,25 +1,23 @@
-//! The activator: plays that of Knative Serving for the nodes of one machine.
+//! Emulates Knative Serving's activator for the nodes on one machine.
 //!
-//! A request for `/<node>/<path>` belongs to the node of that name. If no
-//! process stands behind the name, the activator starts one and lets the request
-//! wait until it answers `GET /healthz`; then it forwards `/<path>` to it and
-//! streams the answer back. When no request has been in flight for the idle
-//! window, the process gets SIGTERM, and may take its time; a request that
-//! comes meanwhile starts a new one beside it. So two processes of one name
-//! are normal, as they are on the real platform. A process that got SIGTERM from
-//! elsewhere is no different: it says so at `GET /readyz`, which is asked before
-//! a request is forwarded.
+//! A request for `/<node>/<path>` is for the node of that name. If the node has no process, the
+//! activator starts one and holds the request until the process responds to `GET /healthz`. It
+//! then forwards `/<path>` and streams the response back.
 //!
-//! Like there, only requests count: the connection that a node has dialled to
-//! its proxy keeps nothing alive.
+//! After the idle window passes with no request in flight, the process gets SIGTERM and a grace
+//! period. A request during that period starts a new process, so a node can have two processes,
+//! as it can on Knative. A process that got SIGTERM from elsewhere is treated the same way: it
+//! reports that at `GET /readyz`, which is checked before each request is forwarded.
 //!
-//! - [`lifecycle`]: what happens to the processes of one name, and when; pure;
-//! - [`node`]: a life with real processes and a real clock;
-//! - [`process`]: one process, watched from its start to its end;
-//! - [`forward`]: requests in, answers out;
-//! - `nodes`: all of them by name;
-//! - [`status`]: what is known of a node; `status_page`: `GET /`;
-//! - [`faults`]: how tests harm nodes; `fault_pages`: when.
+//! As on Knative, only requests count as activity. A node's link to its proxy does not.
+//!
+//! - [`lifecycle`]: the pure state machine for the processes of one node;
+//! - [`node`]: drives that state machine with real processes and a real clock;
+//! - [`process`]: watches one process until it exits;
+//! - [`forward`]: forwards requests and responses;
+//! - `nodes`: all nodes by name;
+//! - [`status`]: the status of a node, which `status_page` serves at `GET /`;
+//! - [`faults`]: fault injection for tests, which `fault_pages` controls over HTTP.
 
 mod fault_pages;
 pub mod faults;
@@ -42,20 +40,21 @@ use lifecycle::ProcessTimings;
 use node::NodeHandle;
 use nodes::Activator;
 
-/// The nodes of an activator, and what holds for each of them.
+/// The configuration of an activator.
 #[derive(Clone, Debug)]
 pub struct ActivatorConfig {
-    /// Their names, and how a process of each is started. `PORT`, `K_SERVICE`, `K_REVISION` and `HOSTNAME` are added.
+    /// The name and launcher of each node. The activator adds `PORT`, `K_SERVICE`, `K_REVISION` and
+    /// `HOSTNAME` to the environment.
     pub nodes: Vec<(String, Launcher)>,
-    /// How long everything may take.
+    /// The timeouts for all nodes.
     pub timing: ProcessTimings,
-    /// Whether the pages of [`faults`] are served.
+    /// True to serve the routes that inject [`faults`].
     pub faults: bool,
 }
 
 /// Serves `listener` until `shutdown` completes, then stops all processes.
 ///
-/// `beside` are further pages; a node cannot have the name of one.
+/// `extra_routes` are served too. A node must not have the same name as one of them.
 ///
 /// # Cancellation
 ///
@@ -67,14 +66,14 @@ pub struct ActivatorConfig {
 pub async fn serve(
     listener: TcpListener,
     config: ActivatorConfig,
-    beside: Router,
+    extra_routes: Router,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let mut lives = JoinSet::new();
+    let mut tasks = JoinSet::new();
     let mut nodes = BTreeMap::new();
     for (name, launcher) in config.nodes {
-        let (node, life) = NodeHandle::new(&name, launcher, config.timing);
-        lives.spawn(life);
+        let (node, task) = NodeHandle::new(&name, launcher, config.timing);
+        tasks.spawn(task);
         nodes.insert(name, node);
     }
     let activator = Arc::new(Activator {
@@ -85,7 +84,7 @@ pub async fn serve(
         .route("/", routing::get(status_page::show))
         .fallback(forward::forward)
         .with_state(Arc::clone(&activator))
-        .merge(beside);
+        .merge(extra_routes);
     let router = if config.faults {
         router.merge(fault_pages::pages(Arc::clone(&activator)))
     } else {
@@ -100,11 +99,11 @@ pub async fn serve(
     for node in activator.nodes.values() {
         node.stop();
     }
-    let ended = async { while lives.join_next().await.is_some() {} };
-    // A process that is still there so long after SIGKILL is stuck in the kernel.
+    let ended = async { while tasks.join_next().await.is_some() {} };
+    // A process that still exists this long after SIGKILL is stuck in the kernel.
     let stop_timeout = config.timing.stop_grace + Duration::from_secs(5);
     if time::timeout(stop_timeout, ended).await.is_err() {
-        warn!("node processes are left behind");
+        warn!("some node processes did not exit");
     }
     Ok(())
 }

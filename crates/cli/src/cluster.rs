@@ -1,15 +1,15 @@
-//! A cache on one machine: the order in which everything starts and stops.
+//! Starts and stops a cache on one machine.
 //!
-//! Start: the activator, which starts no node by itself; the proxy, which wakes
-//! the nodes that it wants; the greeting, once the proxy says it is ready.
+//! The activator starts first, without any node. The proxies start next and wake the nodes that
+//! they need. The greeting is printed once they are ready.
 //!
-//! Stop: the proxy first, so that the requests in flight still find their
-//! nodes; then the nodes, which have no node left to hand their chunks to and
-//! get only a moment. A second signal skips both.
+//! On shutdown, the proxies stop first, so that requests in flight can still reach their nodes.
+//! The nodes get only a short grace period, because no node remains to take their chunks. A second
+//! signal skips both waits.
 //!
-//! With `--hibernate-after`, the proxies end while the cache is idle (`hibernation`, `held_ports`).
-//! A proxy can restart despite a broken file (`last_good`), but not once another cache uses the same
-//! store (`store_claim`).
+//! With `--hibernate-after`, the proxies stop while the cache is idle (`hibernation`,
+//! `held_ports`). A proxy can restart despite an invalid file (`last_good`), but not after another
+//! cache has started on the same store (`store_claim`).
 
 mod access;
 mod class;
@@ -48,14 +48,16 @@ use proxy::ProxyProcess;
 use replicas::Replicas;
 use store_claim::StoreClaim;
 
-/// How long the proxy may take to be ready: it wakes nodes, on a machine that may be busy.
+/// The timeout for a proxy to become ready. It has to wake nodes, possibly on a busy machine.
+// RENAME READY READY_TIMEOUT
 const READY: Duration = Duration::from_secs(30);
 
-/// Runs a cache until a signal asks to stop.
+/// Runs a cache until SIGINT or SIGTERM.
 ///
 /// # Errors
 ///
-/// If it cannot be started, or another cache starts on the same store. Nothing is left behind then.
+/// If the cache cannot be started, or another cache starts on the same store. No process is left
+/// running in either case.
 pub async fn run(plan: Plan) -> Result<()> {
     let mut signals = StopSignals::catch()?;
     if !plan.tls.tls_only || plan.proxies > 1 {
@@ -90,7 +92,7 @@ pub async fn run(plan: Plan) -> Result<()> {
         let ports = hibernation.as_ref().map(hold).transpose()?;
         proxies.push(ProxyProcess::new(launcher, replica.clone(), ports));
     }
-    let (stop_front, stopped) = oneshot::channel::<()>();
+    let (stop_activator, stopped) = oneshot::channel::<()>();
     let activator = tokio::spawn(activator::serve(
         listener,
         plan.activator()?,
@@ -110,7 +112,7 @@ pub async fn run(plan: Plan) -> Result<()> {
         Ok(())
     };
     let claiming = async {
-        // A cache whose proxies reject their configuration must not end the one that is running.
+        // Wait before claiming: a cache with an invalid configuration must not stop a running one.
         proxy::until_ok(plan::reachable(plan.admin), "/healthz").await;
         claim.hold().await
     };
@@ -122,32 +124,32 @@ pub async fn run(plan: Plan) -> Result<()> {
     if let Err(error) = &served
         && let Some(Ending::StoreTaken(_)) = error.downcast_ref()
     {
-        // No orderly stop: nothing may be written to the store any more.
+        // Skip the graceful shutdown: the store belongs to the other cache now.
         join_all(proxies.iter_mut().map(|it| it.stop(Duration::ZERO))).await;
     }
 
     if !shutdown::stop_cache(&mut proxies, &plan.tiers, &mut signals).await {
-        warn!("stopping at once");
+        warn!("received a second signal; stopping immediately");
         return served;
     }
     let stop = async {
-        drop(stop_front);
+        drop(stop_activator);
         activator.await?.context("the activator failed")
     };
     tokio::select! {
         stopped = stop => stopped?,
-        // Returning ends this process, and the leash the others.
-        () = signals.next() => warn!("stopping at once"),
+        // Returning exits this process, and the children die with it.
+        () = signals.next() => warn!("received a second signal; stopping immediately"),
     }
     served
 }
 
-/// Tells early, and by the name of its flag, that an address is taken.
+/// Fails early if `address` is in use, with an error that names `flag`.
 ///
-/// Otherwise another cache that answers there would be mistaken for ours.
+/// Without this check, another cache on that address would be mistaken for this one.
 async fn ensure_free(address: SocketAddr, flag: &str) -> Result<()> {
     TcpListener::bind(address)
         .await
         .map(drop)
-        .with_context(|| format!("cannot listen on {address}, choose another with {flag}"))
+        .with_context(|| format!("cannot listen on {address}; choose another with {flag}"))
 }

@@ -1,4 +1,4 @@
-//! The command tree. Each subcommand is one file: its arguments, and `run`.
+//! The command tree. Each subcommand has one file, with its arguments and a `run` method.
 
 mod bench;
 #[cfg(feature = "kubernetes")]
@@ -33,16 +33,17 @@ use infinicache_daemon::{telemetry, traces::TraceOptions};
 use self::{no_kubernetes as cache, no_kubernetes as doctor};
 use crate::help;
 
-/// What goes wrong. The proxy reports what a node finds wrong, in terms of objects. The command that
-/// calls the API of a cluster reports what goes wrong there. A stopping cache shows its progress.
+/// The default log filter. Warnings from nodes and the Kubernetes client are hidden, because the
+/// proxy and the commands report the same problems with more context. The progress of the final
+/// backup is shown.
 const DEFAULT_LOG: &str =
     "warn,infinicache_node=error,kube_client=off,infinicache_proxy::tiers::final_backup=info";
 
-/// An in-memory cache for large objects, erasure-coded over nodes that sleep when they hold nothing.
+/// An erasure-coded in-memory cache for large objects, with nodes that scale to zero when empty
 #[derive(Parser)]
 #[command(version, max_term_width = 100, mut_subcommands = help::with_unwrapped_examples)]
 pub struct Cli {
-    /// Log filter for standard error: a level, or levels by module
+    /// Log filter: a level, or per-module levels. Logs are written to standard error
     #[arg(
         long,
         global = true,
@@ -52,7 +53,7 @@ pub struct Cli {
     )]
     pub log: String,
 
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -60,11 +61,11 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run a whole cache on this machine
+    /// Run a complete cache on this machine
     ///
-    /// Starts a proxy that speaks Redis, and the nodes behind it: real
-    /// processes that are started when they are needed and stopped when they
-    /// hold nothing. Ctrl-C stops everything.
+    /// Starts a proxy that serves Redis clients. Its nodes are separate processes,
+    /// which start on demand and stop when they hold no data. Press Ctrl-C to stop
+    /// the cache.
     Up(Box<up::Up>),
 
     /// Upload a file or a directory
@@ -92,10 +93,10 @@ pub enum Command {
     /// Show the size and expiry of a value, and which nodes hold its chunks
     Stat(stat::Stat),
 
-    /// Show the nodes, and how full they are
+    /// Show the state and memory usage of each node
     Pool(pool::Pool),
 
-    /// Show the policies that a cache follows
+    /// Show the policies that are in effect
     Policy(policy::ShowPolicies),
 
     /// Start or end a job: a key prefix with a quota and an expiry time
@@ -114,7 +115,7 @@ pub enum Command {
     /// storage. Reports the hit rate, the latency and the cost of the nodes.
     Replay(Box<replay::Replay>),
 
-    /// Write the Knative Services of a pool's nodes, as YAML
+    /// Print the Knative Service manifests for a pool of nodes, as YAML
     Manifests(manifests::Manifests),
 
     /// Create, inspect, scale and delete caches that the Kubernetes operator manages
@@ -134,21 +135,21 @@ pub enum Command {
     /// Print a shell completion script
     Completions(completions::Completions),
 
-    /// Run a node; `up` starts its nodes with this
+    /// Run a node (used internally by `up`)
     #[command(hide = true)]
     Node(node::Node),
 
-    /// Run a proxy; `up` starts its proxy with this
+    /// Run a proxy (used internally by `up`)
     #[command(hide = true)]
     Proxy(Box<proxy::Proxy>),
 }
 
 impl Cli {
-    /// Runs the subcommand to its end.
+    /// Runs the subcommand to completion.
     ///
     /// # Errors
     ///
-    /// Whatever keeps it from doing what was asked.
+    /// If logging cannot be initialized, or the subcommand fails.
     pub fn run(self) -> Result<()> {
         let traces = match &self.command {
             Command::Proxy(proxy) => &proxy.options.traces,
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_tree_is_sound() {
+    fn command_tree_is_valid() {
         Cli::command().debug_assert();
     }
 }

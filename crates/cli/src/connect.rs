@@ -1,4 +1,4 @@
-//! How a command reaches the cache, and how it takes its leave.
+//! The connection flags, and the runtime in which a command connects to a cache and disconnects.
 
 use std::{
     fmt, io,
@@ -22,26 +22,26 @@ use tokio::{
 
 use crate::exit::Ending;
 
-/// Memory for values on their way: several stripes of any usual code, so that two
-/// are always under way.
+/// Buffer memory for values in transit, in bytes. It holds several stripes of any common code, so
+/// that two can always be in flight.
 const BUDGET: usize = 64 << 20;
 
-/// Buffer memory for each of several parallel transfers, if that adds up to more.
+/// Buffer memory per concurrent transfer. The sum is used if it exceeds [`BUDGET`].
 const BUDGET_PER_TRANSFER: usize = 8 << 20;
 
 /// Buffer memory for all clients of a front.
 const FRONT_BUDGET: usize = 256 << 20;
 
-/// How long a front leaves a proxy alone at most that could not be reached: its clients wait.
+/// A front's maximum backoff for an unreachable proxy. It is short because clients are waiting.
 const FRONT_PAUSE: Duration = Duration::from_millis(500);
 
-/// Threads that move the data. Beyond these the network is what limits.
+/// The maximum number of worker threads. With more, the network is the bottleneck.
 const THREADS: usize = 4;
 
-/// How long taking leave may take.
+/// How long to wait for pending notifications to the proxies before exiting.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which cache, and how patiently.
+/// The flags that select a cache and configure the connection to it.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Servers {
@@ -63,7 +63,7 @@ pub struct Servers {
     #[arg(long, value_name = "N")]
     db: Option<u32>,
 
-    /// Give up after this long without progress
+    /// Fail after this long without progress
     #[arg(
         long,
         env = "INFINICACHE_TIMEOUT",
@@ -73,7 +73,7 @@ pub struct Servers {
     )]
     timeout: Duration,
 
-    /// File with the cache's password, if it needs one
+    /// File with the cache's password, if it requires one
     #[arg(long, env = "INFINICACHE_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
 
@@ -95,13 +95,13 @@ impl fmt::Display for Servers {
 }
 
 impl Servers {
-    /// Connects, and runs `operation` to its end or until a signal asks to stop.
+    /// Connects, and runs `operation` until it completes or SIGINT or SIGTERM arrives.
     ///
-    /// Then `operation` is dropped, and what it has begun is given up.
+    /// On a signal, `operation` is dropped, which aborts its unfinished transfers.
     ///
     /// # Errors
     ///
-    /// Those of connecting and of `operation`, and [`Ending::Signal`].
+    /// If connecting or `operation` fails, and [`ExitReason::Signal`] on a signal.
     pub fn run(&self, operation: impl AsyncFnOnce(&Client) -> Result<()>) -> Result<()> {
         self.run_parallel(1, operation)
     }
@@ -120,11 +120,11 @@ impl Servers {
         run(self.connect(budget), operation, Client::flush)
     }
 
-    /// The same for what operators want to know, and applications do not.
+    /// Like [`Self::run`], for administrative requests that the client library does not offer.
     ///
     /// # Errors
     ///
-    /// As of [`Self::run`].
+    /// As for [`Self::run`].
     pub fn inspect(&self, operation: impl AsyncFnOnce(&ProxySet) -> Result<()>) -> Result<()> {
         run(self.proxies(), operation, ProxySet::told)
     }
@@ -170,7 +170,7 @@ impl Servers {
     ) -> Result<(Address, Proxy, impl Fn(Address) -> Proxy + use<>)> {
         let [address] = &self.addresses[..] else {
             bail!(
-                "a front serves the clients of one cache, not of {}",
+                "a front serves a single cache, but --server has {} addresses",
                 self.addresses.len()
             );
         };
@@ -228,12 +228,14 @@ pub fn read_password(file: &Path) -> Result<String> {
     Ok(password.trim_ascii_end().to_owned())
 }
 
-/// Connects, runs `operation` to its end or until a signal, and takes leave: the client tells
-/// the proxies in the background what it gave up and what has ended, so that they need not wait for it.
+/// Connects, runs `operation` until it completes or a signal arrives, and then runs `close`.
+///
+/// The client reports aborted writes and finished reads to the proxies in the background. `close`
+/// waits for those reports, so that the proxies need not wait for a timeout.
 fn run<T>(
     connecting: impl Future<Output = Result<T>>,
     operation: impl AsyncFnOnce(&T) -> Result<()>,
-    leave: impl AsyncFnOnce(&T),
+    close: impl AsyncFnOnce(&T),
 ) -> Result<()> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = Builder::new_multi_thread()
@@ -250,15 +252,15 @@ fn run<T>(
             outcome = operation(&cache) => outcome,
             stopped = &mut stop => Err(stopped.into()),
         };
-        let _ = time::timeout(CLOSE_TIMEOUT, leave(&cache)).await;
+        let _ = time::timeout(CLOSE_TIMEOUT, close(&cache)).await;
         outcome
     });
-    // A name that is still being looked up is of no interest any more.
+    // Do not wait for a DNS lookup that is still running.
     runtime.shutdown_background();
     outcome
 }
 
-/// Waits for Ctrl-C or SIGTERM, which are caught from now on.
+/// Installs handlers for SIGINT and SIGTERM, and returns a future that waits for either.
 fn stop() -> io::Result<impl Future<Output = Ending>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -271,20 +273,21 @@ fn stop() -> io::Result<impl Future<Output = Ending>> {
     })
 }
 
-/// Reads an address, so that the command reports a slip, such as a word alone, before it connects.
+/// Parses an address. It rejects a bare host name, so that a typo fails before connecting.
 fn address(text: &str) -> Result<Address, String> {
     let after_host = text.rsplit(']').next().unwrap_or_default();
     if !text.contains("://") && !after_host.contains(':') {
-        return Err("host:port or redis://host:port expected".into());
+        return Err("expected HOST:PORT or redis://HOST:PORT".into());
     }
     text.parse()
         .map_err(|error: ParseAddressError| error.to_string())
 }
 
-/// Reads a duration that is not zero.
+/// Parses a duration that must be greater than zero.
+// RENAME time_span positive_duration
 pub fn time_span(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
-        Ok(Duration::ZERO) => Err("some time needed".into()),
+        Ok(Duration::ZERO) => Err("must be greater than 0".into()),
         Ok(time) => Ok(time),
         Err(error) => Err(error.to_string()),
     }
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_a_host_and_a_port() {
+    fn address_requires_host_and_port() {
         for (text, expected) in [
             ("cache:6378", "cache:6378"),
             (" [::1]:6378/", "[::1]:6378"),
@@ -329,14 +332,14 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_not_told() {
+    fn password_is_not_displayed() {
         let servers = Line::parse_from(["", "--server", "redis://:secret@a:1,b:2"]).servers;
         assert_eq!(servers.to_string(), "a:1, b:2");
         assert!(!format!("{servers:?}").contains("secret"));
     }
 
     #[test]
-    fn the_db_flag_overrides_the_url() {
+    fn db_flag_overrides_url() {
         let shown = |line: &str| Line::parse_from(line.split(' ')).servers.to_string();
         assert_eq!(shown("x --server redis://a:1/3,b:2"), "a:1/3, b:2");
         assert_eq!(shown("x --server redis://a:1/3,b:2 --db 5"), "a:1/5, b:2/5");
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_is_not_enough() {
+    fn zero_duration_is_rejected() {
         assert_eq!(time_span("10m"), Ok(Duration::from_mins(10)));
         assert!(time_span("0s").is_err());
         assert!(time_span("soon").is_err());

@@ -1,4 +1,4 @@
-//! Where a value that was read goes: a file that is there whole or not at all, or a stream.
+//! The destination of a download: a file that is replaced atomically, or a stream.
 
 use std::{
     fmt,
@@ -10,28 +10,28 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// An open file, and where it is to be once it is whole.
+/// An open output file. A regular file gets its final name only when it is complete.
 #[derive(Debug)]
 pub struct Destination {
     file: File,
-    /// What the user calls it.
+    /// The name to use in messages.
     name: PathBuf,
-    /// Its present and its future name, if those differ.
+    /// The temporary and the final path, if the file has yet to be renamed.
     moves: Option<(PathBuf, PathBuf)>,
 }
 
 impl Destination {
-    /// Standard output, or the file `path`.
+    /// Opens `path`, or standard output for `None` or `-`.
     ///
-    /// A regular file is written under a name of its own in the same directory
-    /// until [`Destination::complete`]. Devices and pipes are written as they are.
+    /// A regular file is written under a temporary name in the same directory until
+    /// [`Destination::complete`]. Devices and pipes are written directly.
     ///
     /// # Errors
     ///
-    /// If it cannot be written.
+    /// If the file cannot be opened for writing.
     pub fn open(path: Option<&Path>) -> Result<Self> {
         let Some(path) = path.filter(|path| *path != "-") else {
-            // Without the buffer of `Stdout`, which looks for lines.
+            // Bypass the line buffering of `Stdout`.
             let file = io::stdout().as_fd().try_clone_to_owned()?.into();
             return Ok(Self {
                 file,
@@ -49,20 +49,20 @@ impl Destination {
         })
     }
 
-    /// The file, to write to.
+    /// Returns a handle for writing the contents.
     ///
     /// # Errors
     ///
-    /// If the system has no more of them.
+    /// If the process is out of file descriptors.
     pub fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
-    /// Gives the file its name, in place of what had it before.
+    /// Renames the file into place, atomically replacing an existing one.
     ///
     /// # Errors
     ///
-    /// If that is not possible; then the file is removed.
+    /// If the rename fails. The temporary file is removed then.
     pub fn complete(mut self) -> Result<()> {
         if let Some((from, to)) = &self.moves {
             fs::rename(from, to).with_context(|| format!("cannot write to {self}"))?;
@@ -73,18 +73,18 @@ impl Destination {
 }
 
 fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
-    let present = match fs::metadata(path) {
-        Ok(present) => Some(present),
+    let existing = match fs::metadata(path) {
+        Ok(existing) => Some(existing),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    if let Some(present) = &present
-        && !present.is_file()
+    if let Some(existing) = &existing
+        && !existing.is_file()
     {
         return Ok((OpenOptions::new().write(true).open(path)?, None));
     }
-    // A link stays one; what it leads to is replaced.
-    let target = match &present {
+    // Keep a symbolic link, and replace its target.
+    let target = match &existing {
         Some(_) => fs::canonicalize(path)?,
         None if path.file_name().is_some() => path.to_owned(),
         None => return Err(io::ErrorKind::IsADirectory.into()),
@@ -94,8 +94,8 @@ fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
         .write(true)
         .create_new(true)
         .open(&temporary)?;
-    if let Some(present) = present {
-        // Where there are no such permissions the file does as it is.
+    if let Some(existing) = existing {
+        // Not every file system supports permissions.
         let _ = file.set_permissions(present.permissions());
     }
     Ok((file, Some((temporary, target))))
@@ -116,7 +116,7 @@ impl fmt::Display for Destination {
 impl Drop for Destination {
     fn drop(&mut self) {
         if let Some((temporary, _)) = &self.moves {
-            // There is no caller to tell, and nothing else to do.
+            // The download has already failed, and that error is the one to report.
             let _ = fs::remove_file(temporary);
         }
     }
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// An empty directory that goes with its test.
+    /// An empty temporary directory that is removed on drop.
     struct Directory(PathBuf);
 
     impl Directory {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_whole_or_not_at_all() {
+    fn file_appears_only_when_complete() {
         let directory = Directory::new();
         let path = directory.0.join("copy");
         let destination = Destination::open(Some(&path)).unwrap();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_replaced_keeps_its_permissions_and_the_links_to_it() {
+    fn replacing_keeps_permissions_and_symlinks() {
         let directory = Directory::new();
         let (path, link) = (directory.0.join("file"), directory.0.join("link"));
         fs::write(&path, "before").unwrap();
@@ -205,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_written_and_not_replaced() {
+    fn device_is_written_directly() {
         let destination = Destination::open(Some(Path::new("/dev/null"))).unwrap();
         write(&destination, "nothing");
         assert!(destination.moves.is_none());
     }
 
     #[test]
-    fn the_error_names_what_cannot_be_written() {
+    fn error_names_the_unwritable_path() {
         for path in ["/nowhere/file", "/tmp", "/"] {
             let error = Destination::open(Some(Path::new(path))).unwrap_err();
             assert!(error.to_string().ends_with(path), "{error:#}");

@@ -1,12 +1,12 @@
-//! What `infinicache doctor` looks at, and what it makes of it.
+//! The checks of `infinicache doctor`.
 //!
-//! [`examine`] asks the API of the cluster for [`Facts`], each of which may be
-//! there, not be visible to the one who asks, or not exist. The checks are pure
-//! functions from facts to [`Finding`]s; each finding that is not good says what
-//! is to be done about it. [`sum_up`] says once what is so of several subjects.
-//! Nothing is changed, and no secret is ever shown.
+//! [`examine`] collects [`Facts`] from the Kubernetes API. Each object may exist, be missing, or be
+//! hidden from the caller. The checks are pure functions from facts to [`Finding`]s, and each
+//! finding that is not good comes with advice. [`merge_findings`] combines identical findings about
+//! several subjects. The doctor changes nothing and never prints a secret.
 //!
-//! Caches of an operator are looked at by `caches`: it knows more of them than could be seen here.
+//! Caches that the operator manages are checked by `caches`, which relies on the status that the
+//! operator reports.
 
 mod caches;
 mod checks;

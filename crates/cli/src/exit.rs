@@ -1,4 +1,4 @@
-//! With which status the program ends, and what it says then.
+//! Exit statuses, error reporting, and writing to standard output and standard error.
 
 use std::{
     error::Error,
@@ -14,46 +14,49 @@ use tokio::task;
 /// The exit status for a request that the cache refused.
 pub const REFUSED: u8 = 5;
 
-/// The statuses, for `--help`.
+/// The list of exit statuses in `--help`.
 const STATUSES: &str = "\
 Exit status:
-  0    done
+  0    success
   1    any other failure
-  2    wrong usage
-  3    no such key, or a condition that did not hold
-  4    the value is lost: too few of its chunks are left
-  5    refused: no room, too large, not authorized, or not infinicache
-  6    timed out or unreachable; trying again may help
+  2    invalid arguments
+  3    no such key, or a condition such as --nx was not met
+  4    the value is lost: too few of its chunks remain
+  5    refused: cache full, value too large, not authorized, or not infinicache
+  6    timed out or unreachable; retrying may help
   130  interrupted";
 
-/// What `--help` shows below the options.
+/// Returns the text that `--help` shows below the options: `examples` and the exit statuses.
 pub fn help(examples: &str) -> String {
     format!("Examples:\n{examples}\n\n{STATUSES}")
 }
 
 /// An outcome other than success that has its own exit status.
 #[derive(Debug, thiserror::Error)]
+// RENAME Ending ExitReason
 pub enum Ending {
-    /// There was nothing to do it to.
+    /// The key does not exist.
     #[error("no such key")]
     NoSuchKey,
     /// There is no such key, and the arguments suggest that a directory was meant.
     #[error("no such key; to download a directory, add --recursive")]
     NotRecursive,
-    /// The key has a value, and should have none.
-    #[error("the key has a value already")]
+    /// The key exists, but `--nx` was given.
+    #[error("the key already exists")]
+    // RENAME Present KeyExists
     Present,
-    /// The key has no value, and should have one.
-    #[error("the key has no value")]
+    /// The key does not exist, but `--xx` was given.
+    #[error("the key does not exist")]
+    // RENAME Absent KeyMissing
     Absent,
-    /// The reader of the output wants no more.
+    /// The reader closed the output pipe.
     #[error("the output was closed")]
     OutputClosed,
-    /// A signal asked to stop.
+    /// The process received this signal.
     #[error("stopped by signal {0}")]
     Signal(u8),
-    /// The arguments are wrong, as was said already.
-    #[error("wrong usage")]
+    /// The arguments are invalid, and the parser has already printed why.
+    #[error("invalid arguments")]
     Usage,
     /// The arguments are invalid in a way that the parser cannot check.
     #[error("{0}")]
@@ -67,7 +70,7 @@ pub enum Ending {
     /// Some files of a directory were not transferred.
     #[error("{summary}")]
     Incomplete {
-        /// How many, for the user.
+        /// A message with the number of files affected.
         summary: String,
         /// The exit status.
         status: u8,
@@ -78,7 +81,7 @@ impl Ending {
     fn status(&self) -> u8 {
         match self {
             Self::NoSuchKey | Self::NotRecursive | Self::Present | Self::Absent => 3,
-            // As a shell tells of those whom a signal ended: 13 is SIGPIPE.
+            // Shells report death by a signal as 128 plus its number. SIGPIPE is 13.
             Self::OutputClosed => 128 + 13,
             Self::Signal(number) => 128 + number,
             Self::Usage | Self::Invalid(_) => 2,
@@ -87,48 +90,50 @@ impl Ending {
         }
     }
 
-    /// Whether the user knows, because they did it or have seen the message.
+    /// Returns whether no message is needed, because the user caused this or has already seen one.
+    // RENAME is_known is_quiet
     fn is_known(&self) -> bool {
         matches!(self, Self::OutputClosed | Self::Signal(_) | Self::Usage)
     }
 }
 
-/// Tells the user what went wrong, in one line, and the system in one number.
+/// Prints `error` to standard error as one line, and returns its exit status.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    let is_known = error
+    let is_quiet = error
         .chain()
         .any(|cause| cause.downcast_ref().is_some_and(Ending::is_known));
-    if !is_known {
+    if !is_quiet {
         say(format_args!("{error:#}"));
     }
     ExitCode::from(status(error))
 }
 
-/// Prints what came of arguments that are no command: a help or a version on standard output, or
-/// what is wrong with them on standard error.
+/// Prints the result of arguments that run no command: help or the version to standard output, or
+/// a usage error to standard error.
 ///
 /// # Errors
 ///
-/// [`Ending::Usage`] if they are wrong, and as of [`unwritten`].
-pub fn usage(told: &clap::Error) -> anyhow::Result<()> {
-    let printed = told.print();
-    if told.use_stderr() {
-        // That no reader is left makes it no better.
+/// [`ExitReason::Usage`] if the arguments are invalid, and otherwise as for [`write_error`].
+pub fn usage(outcome: &clap::Error) -> anyhow::Result<()> {
+    let printed = outcome.print();
+    if outcome.use_stderr() {
+        // The usage error takes precedence over a failure to print it.
         return Err(Ending::Usage.into());
     }
     printed.map_err(|error| unwritten("standard output", error))
 }
 
-/// Writes a line to standard error. That no reader is left is no reason to fail.
+/// Writes a line to standard error, ignoring write errors.
+// RENAME say notice
 pub fn say(line: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "infinicache: {line}");
 }
 
-/// Writes a text to standard output.
+/// Writes `text` to standard output and flushes it.
 ///
 /// # Errors
 ///
-/// As of [`unwritten`].
+/// As for [`write_error`].
 pub fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -139,12 +144,14 @@ pub fn print(text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 ///
-/// As for [`unwritten`].
+/// As for [`write_error`].
 pub async fn print_async(text: String) -> anyhow::Result<()> {
     task::spawn_blocking(move || print(&text)).await?
 }
 
-/// Why a command ends that cannot write to `place`: quietly, if its reader has left.
+/// Converts a failed write to `place` into the command's error. A broken pipe becomes
+/// [`ExitReason::OutputClosed`], which exits without a message.
+// RENAME unwritten write_error
 pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Ending::OutputClosed.into(),
@@ -152,7 +159,7 @@ pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Err
     }
 }
 
-/// The exit status for an error, by whatever of its causes is known.
+/// Returns the exit status for the first recognized cause of `error`, or 1.
 pub fn status(error: &anyhow::Error) -> u8 {
     let of_cause = |cause: &(dyn Error + 'static)| {
         let ending = cause.downcast_ref().map(Ending::status);
@@ -173,13 +180,13 @@ fn status_of_client(error: &ClientError) -> u8 {
         ErrorKind::Lost => 4,
         ErrorKind::NoRoom | ErrorKind::InvalidInput | ErrorKind::Unauthorized => REFUSED,
         _ if error.is_retryable() => 6,
-        // A file that gives nothing may do so later.
+        // A stalled input or output may recover.
         ErrorKind::Io if is_late(error) => 6,
         _ => 1,
     }
 }
 
-/// Of commands for operators.
+/// Returns the exit status for an error from an administrative request.
 fn status_of_proxy(error: &ProxyError) -> u8 {
     match error {
         ProxyError::Miss => 3,
@@ -201,12 +208,13 @@ fn status_of_bench(failure: &BenchFailure) -> u8 {
     }
 }
 
+// RENAME is_late is_io_timeout
 fn is_late(error: &ClientError) -> bool {
     let source = error.source().and_then(|it| it.downcast_ref::<io::Error>());
     source.is_some_and(|source| source.kind() == io::ErrorKind::TimedOut)
 }
 
-/// What went wrong and why, in one line.
+/// Formats `error` and its sources as one line.
 pub fn causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -229,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_tells_what_can_be_done_about_an_error() {
+    fn status_reflects_the_cause() {
         assert_eq!(status(&anyhow!("whatever")), 1);
         assert_eq!(status_of(Ending::Present), 3);
         let none: Result<infinicache_client::Version, _> = "none".parse();
@@ -242,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_leaves_is_no_error_but_a_full_disk_is() {
+    fn broken_pipe_is_quiet_but_full_disk_is_not() {
         let left = unwritten("x", io::ErrorKind::BrokenPipe.into());
         assert_eq!(status(&left), 141);
         assert!(left.downcast_ref::<Ending>().unwrap().is_known());

@@ -1,4 +1,4 @@
-//! The layout of `--help`.
+//! Controls the layout of `--help`.
 
 use clap::Command;
 

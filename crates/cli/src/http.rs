@@ -1,8 +1,7 @@
-//! One HTTP request over one fresh connection.
+//! A minimal HTTP client that opens a new connection for each request.
 //!
-//! No connection is kept: the peers are on this machine, requests are rare,
-//! and a kept connection to a process that has died since would cost more than
-//! it saves.
+//! Connections are not pooled: the servers are local, requests are rare, and a stale connection to
+//! a process that has died would cost more than pooling saves.
 
 use std::{error::Error, io, net::SocketAddr, time::Duration};
 
@@ -13,31 +12,34 @@ use hyper::{Request, Response, StatusCode, body::Incoming, client::conn::http1, 
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time};
 
-/// Most bytes of an answer that [`get`] reads.
+/// The maximum size in bytes of a response body that [`get`] reads.
+// RENAME MAX_ANSWER MAX_RESPONSE_BYTES
 const MAX_ANSWER: usize = 1 << 20;
 
-/// Why a request has no answer.
+/// The error of a failed HTTP request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// No server listens: nothing has been sent.
+    /// The connection could not be established, so nothing was sent.
     #[error("cannot connect")]
     Connect(#[source] io::Error),
     /// The connection broke: the request may or may not have been received.
     #[error("connection broken")]
     Broken(#[from] hyper::Error),
-    /// The answer did not end well.
-    #[error("unusable answer")]
+    /// The response body was truncated or too large.
+    #[error("cannot read the response body")]
+    // RENAME Answer ResponseBody
     Answer(#[source] Box<dyn Error + Send + Sync>),
-    /// It took too long.
-    #[error("no answer in {0:?}")]
+    /// The request timed out.
+    #[error("no response within {0:?}")]
+    // RENAME Late TimedOut
     Late(Duration),
 }
 
-/// Connects.
+/// Opens a TCP connection with `TCP_NODELAY` set.
 ///
 /// # Errors
 ///
-/// If no server listens.
+/// If the connection cannot be established.
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, HttpError> {
     let stream = TcpStream::connect(address)
         .await
@@ -46,11 +48,11 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, HttpError> {
     Ok(stream)
 }
 
-/// Sends a request, with its body streamed, and waits for the head of the answer.
+/// Sends `request`, streaming its body, and waits for the response headers.
 ///
 /// # Errors
 ///
-/// If the connection breaks before the answer.
+/// If the connection breaks before the headers arrive.
 ///
 /// # Cancellation
 ///
@@ -60,16 +62,16 @@ pub async fn exchange(
     request: Request<Body>,
 ) -> Result<Response<Incoming>, HttpError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // Ends with the answer's body, or when the one who waits for it has left.
+    // The task ends when the response body has been read or dropped.
     tokio::spawn(connection);
     Ok(sender.send_request(request).await?)
 }
 
-/// Gets a page as a whole, within `deadline`.
+/// Sends `GET path`, and returns the status and the complete body.
 ///
 /// # Errors
 ///
-/// If there is no whole answer in time.
+/// If the request fails or does not complete within `deadline`.
 pub async fn get(
     address: SocketAddr,
     path: &str,
@@ -79,7 +81,7 @@ pub async fn get(
         let request = Request::get(path)
             .header(HOST, address.to_string())
             .body(Body::empty())
-            .expect("a path of ours is well-formed");
+            .expect("callers pass a valid path");
         let response = exchange(connect(address).await?, request).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_ANSWER)

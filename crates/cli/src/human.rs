@@ -1,10 +1,10 @@
-//! Numbers as people like to read them.
+//! Formats sizes, counts and durations for people.
 
 use std::time::{Duration, SystemTime};
 
 use indicatif::BinaryBytes;
 
-/// A number of bytes: `1.50 GiB`.
+/// Formats a size in bytes: `1.50 GiB`.
 pub fn bytes(bytes: u64) -> String {
     BinaryBytes(bytes).to_string()
 }
@@ -14,7 +14,7 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// A part of a whole: `37%`. Never 0% of something, nor 100% of less than all.
+/// Formats a percentage: `37%`. A value that would round to 0 or 100 becomes `<1%` or `>99%`.
 pub fn percent(part: u64, whole: u64) -> String {
     let exact = 100.0 * part as f64 / whole.max(1) as f64;
     let rounded = exact.round();
@@ -25,7 +25,7 @@ pub fn percent(part: u64, whole: u64) -> String {
     }
 }
 
-/// A time in its two largest units: `9m 58s`.
+/// Formats a duration in its two largest units: `9m 58s`.
 pub fn time(time: Duration) -> String {
     let seconds = time.as_secs();
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86400);
@@ -38,7 +38,7 @@ pub fn time(time: Duration) -> String {
     }
 }
 
-/// When something expires, seen from `now`: `in 9m 58s`.
+/// Formats an expiry time relative to `now`: `in 9m 58s`, `now` or `never`.
 pub fn expiry(at: Option<SystemTime>, now: SystemTime) -> String {
     match at.map(|at| at.duration_since(now)) {
         None => "never".into(),
@@ -47,7 +47,7 @@ pub fn expiry(at: Option<SystemTime>, now: SystemTime) -> String {
     }
 }
 
-/// Whether something late is late: the word for it, or none.
+/// Returns the suffix `, slow` if `is_slow` is set, and an empty string otherwise.
 pub fn slow(is_slow: bool) -> &'static str {
     if is_slow { ", slow" } else { "" }
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_two_units() {
+    fn durations_use_two_largest_units() {
         for (millis, text) in [
             (0, "0ms"),
             (250, "250ms"),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn percentages_are_not_rounded_to_nothing_or_all() {
+    fn percent_never_rounds_to_0_or_100() {
         for (part, whole, text) in [
             (0, 0, "0%"),
             (0, 9, "0%"),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_expire_never_does() {
+    fn expiry_is_relative_to_now() {
         let now = SystemTime::now();
         assert_eq!(expiry(None, now), "never");
         assert_eq!(

@@ -104,19 +104,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_displays_as_one_line() {
+    fn key_displays_as_one_line() {
         assert_eq!(Key::from_bytes("a\nb").to_string(), r#""a\nb""#);
     }
 
     #[test]
-    fn a_directory_prefix_ends_in_a_separator() {
+    fn directory_prefix_ends_in_separator() {
         for (key, prefix) in [("a", "a/"), ("a/", "a/"), ("a:", "a:"), ("", "")] {
             assert_eq!(Key::from_bytes(key).to_directory_prefix().to_text(), prefix);
         }
     }
 
     #[test]
-    fn only_keys_that_are_not_plain_text_are_quoted() {
+    fn only_unprintable_keys_are_quoted() {
         for plain in ["a/b c.txt", "größe", r"it's a\b", "[*]"] {
             assert_eq!(escape(plain.as_bytes()), plain);
         }

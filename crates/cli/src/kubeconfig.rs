@@ -1,4 +1,4 @@
-//! How the API of a cluster is reached: by a kubeconfig, or from within a pod.
+//! Connects to the Kubernetes API, using a kubeconfig or the pod's service account.
 
 use anyhow::{Context, Result};
 use kube::{
@@ -6,11 +6,11 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
 };
 
-/// How the API is reached, and whether from within the cluster.
+/// Loads the client configuration. The flag is true if it is the in-cluster configuration.
 ///
 /// # Errors
 ///
-/// If nothing tells, or not of such a context.
+/// If there is no valid configuration, or the kubeconfig has no such `context`.
 pub async fn config(context: Option<&str>) -> Result<(Config, bool)> {
     let options = KubeConfigOptions {
         context: context.map(str::to_owned),
@@ -19,20 +19,22 @@ pub async fn config(context: Option<&str>) -> Result<(Config, bool)> {
     let outside = async { Config::from_custom_kubeconfig(Kubeconfig::read()?, &options).await };
     match outside.await {
         Ok(config) => Ok((config, false)),
-        Err(error) if context.is_some() => Err(error).context("no such context"),
+        Err(error) if context.is_some() => {
+            Err(error).context("cannot load the kubeconfig context given by --context")
+        }
         Err(error) => match Config::incluster() {
             Ok(config) => Ok((config, true)),
-            Err(_) => Err(error).context("neither in a pod nor with a usable kubeconfig"),
+            Err(_) => Err(error).context("no valid kubeconfig found, and not running in a pod"),
         },
     }
 }
 
-/// A client of the API.
+/// Creates a client for the Kubernetes API.
 ///
 /// # Errors
 ///
-/// As of [`config`], or if a configuration cannot be used.
+/// As for [`config`], or if the configuration is invalid.
 pub async fn client(context: Option<&str>) -> Result<Client> {
     let (config, _) = config(context).await?;
-    Client::try_from(config).context("unusable Kubernetes configuration")
+    Client::try_from(config).context("invalid Kubernetes configuration")
 }

@@ -1,4 +1,4 @@
-//! How a child process is started, signalled and waited for.
+//! Starts, signals and stops child processes.
 
 use std::{
     env,
@@ -17,16 +17,16 @@ use tokio::{
 
 use crate::leash;
 
-/// On Linux, the program of the process that looks: the very file that it was started from,
-/// whatever has its name by now. A rebuild replaces that, and a later build is not to be mixed
-/// with this one.
+/// On Linux, the file that this process was started from, even if a rebuild has replaced it since.
+/// Starting children from it prevents a mix of two builds.
+// RENAME RUNNING SELF_EXE
 const RUNNING: &str = "/proc/self/exe";
 
-/// Where this program can be started from again.
+/// Returns a path from which this program can be started again.
 ///
 /// # Errors
 ///
-/// If that cannot be found out.
+/// If the path of the executable cannot be determined.
 pub fn this_program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
         return Ok(RUNNING.into());
@@ -34,7 +34,7 @@ pub fn this_program() -> io::Result<PathBuf> {
     env::current_exe()
 }
 
-/// A command that starts `program`; one that is started from [`this_program`] is called as we are.
+/// Returns a command that starts `program`. For [`this_program`], the child gets our `argv[0]`.
 pub fn command(program: &Path) -> process::Command {
     use std::os::unix::process::CommandExt;
 
@@ -45,13 +45,14 @@ pub fn command(program: &Path) -> process::Command {
     command
 }
 
-/// Gives this process the name of its program. The system calls one that was started from
-/// [`this_program`] `exe`, which tells `ps` and `pkill` nothing.
+/// Sets the process name to that of the program. A process started from [`this_program`] is
+/// otherwise called `exe` in `ps` and `pkill`.
+// RENAME take_name set_process_name
 pub fn take_name() {
     if let Some(name) = Path::new(&our_name()).file_name()
         && cfg!(target_os = "linux")
     {
-        // Without it everything works as well.
+        // The name is only cosmetic, so a failure is ignored.
         let _ = fs::write("/proc/self/comm", name.as_encoded_bytes());
     }
 }
@@ -61,21 +62,21 @@ fn our_name() -> OsString {
     name.unwrap_or_else(|| env!("CARGO_PKG_NAME").into())
 }
 
-/// What to start, and with which environment besides our own.
+/// A program to start, with its arguments and changes to the inherited environment.
 #[derive(Clone)]
 pub struct Launcher {
     /// The program.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<OsString>,
-    /// Variables that are added to, or replace, those of this process.
+    /// Variables that are added to the inherited ones, or override them.
     pub env: Vec<(String, OsString)>,
-    /// Variables of this process that it shall not see.
+    /// Inherited variables to remove.
     pub without: Vec<&'static str>,
 }
 
 impl fmt::Debug for Launcher {
-    /// Without the environment, which holds secrets.
+    /// Omits the environment, which contains secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Launcher")
             .field("program", &self.program)
@@ -85,11 +86,11 @@ impl fmt::Debug for Launcher {
 }
 
 impl Launcher {
-    /// This program, with one of its subcommands.
+    /// Creates a launcher for the subcommand `name` of this program.
     ///
     /// # Errors
     ///
-    /// If the path of this program cannot be found out.
+    /// If the path of the executable cannot be determined.
     pub fn subcommand(name: &str) -> io::Result<Self> {
         Ok(Self {
             program: this_program()?,
@@ -99,25 +100,24 @@ impl Launcher {
         })
     }
 
-    /// The same with another variable.
+    /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: impl Into<String>, value: impl ToString) -> Self {
         self.env.push((name.into(), value.to_string().into()));
         self
     }
 
-    /// The same without a variable of ours.
+    /// Removes an inherited environment variable.
     #[must_use]
     pub fn without(mut self, name: &'static str) -> Self {
         self.without.push(name);
         self
     }
 
-    /// Starts a child, on a leash.
+    /// Starts a child that dies with this process (see [`leash`]).
     ///
-    /// It has its own process group, so that Ctrl-C reaches only us and we
-    /// decide the order of departure. Its standard output is dropped: ours
-    /// belongs to the user. Dropping the handle kills it.
+    /// The child has its own process group, so that Ctrl-C reaches only the parent, which controls
+    /// the shutdown order. Its standard output is discarded. Dropping the handle kills it.
     ///
     /// # Errors
     ///
@@ -150,20 +150,20 @@ impl Launcher {
 
 /// Sends a signal to a child, unless it has been reaped.
 ///
-/// Until then its id cannot pass to another process.
+/// The PID cannot be reused before then, so the signal never reaches another process.
 pub fn send(child: &Child, signal: Signal) {
     let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
     if let Some(pid) = pid {
-        // The only failure is that it ended a moment ago: what we wanted.
+        // This fails only if the child has just exited.
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Asks a child to go, and after `grace` makes it.
+/// Sends SIGTERM to `child`, then SIGKILL after `grace`, and waits for it to exit.
 ///
 /// # Errors
 ///
-/// If it cannot be waited for.
+/// If waiting for the child fails.
 pub async fn stop(child: &mut Child, grace: Duration) -> io::Result<ExitStatus> {
     send(child, Signal::TERM);
     match time::timeout(grace, child.wait()).await {

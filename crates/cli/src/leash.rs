@@ -1,32 +1,31 @@
-//! The leash: a child that wears it dies with the process that started it.
+//! Makes a child process die when its parent does.
 //!
-//! An orderly `up` stops its children itself. This is for the other ends: a
-//! SIGKILL, an abort, the OOM killer. On Linux the kernel is asked to send
-//! SIGKILL to the child at the death of its parent, which takes even a stopped
-//! process. Elsewhere a thread looks who the parent is, once a second.
+//! `up` normally stops its children itself. This module covers SIGKILL, an abort and the OOM
+//! killer. On Linux, the kernel sends SIGKILL to the child when the parent dies, which also ends a
+//! stopped process. Elsewhere, a thread checks the parent's PID once a second.
 //!
-//! What counts as the parent is the *thread* that started the child. Children on
-//! a leash are started from a thread that lives as long as the process: `up` runs
-//! everything on its main thread.
+//! To Linux, the parent is the *thread* that spawned the child. Children must therefore be spawned
+//! from a thread that lives as long as the process: `up` runs everything on its main thread.
 
 use std::{env, process};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, getppid};
 
-/// Tells a child who its parent is, and by being there, that it is on a leash.
+/// The variable with the parent's PID. A child that has it dies with its parent.
 pub const PARENT: &str = "INFINICACHE_PARENT";
 
-/// What the parent puts into the environment of a child.
+/// Returns the variable that a parent sets for its children, as a name and a value.
 pub fn parent() -> (&'static str, String) {
     (PARENT, process::id().to_string())
 }
 
-/// Puts the leash on this process, if its environment says so.
+/// Makes this process die with its parent, if [`PARENT`] is set.
 ///
 /// # Errors
 ///
-/// If the parent has died already, or the system refuses.
+/// If the variable is invalid, the parent has already exited, or the system call fails.
+// RENAME put_on die_with_parent
 pub fn put_on() -> Result<()> {
     let Some(parent) = env::var_os(PARENT) else {
         return Ok(());
@@ -34,11 +33,11 @@ pub fn put_on() -> Result<()> {
     let parent = parent
         .to_str()
         .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
-        .with_context(|| format!("{PARENT} is no process id: {parent:?}"))?;
+        .with_context(|| format!("{PARENT} is not a valid process ID: {parent:?}"))?;
     die_with(parent)?;
-    // A parent that died before the leash was on has signalled no child.
+    // No signal is sent if the parent died before the call above.
     if getppid() != Some(parent) {
-        bail!("the parent process {parent:?} is gone");
+        bail!("the parent process {parent:?} has already exited");
     }
     Ok(())
 }
@@ -47,7 +46,7 @@ pub fn put_on() -> Result<()> {
 fn die_with(_parent: Pid) -> Result<()> {
     use rustix::process::{Signal, set_parent_process_death_signal};
     set_parent_process_death_signal(Some(Signal::KILL))
-        .context("cannot tie this process to its parent")
+        .context("cannot set the parent-death signal")
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -61,6 +60,6 @@ fn die_with(parent: Pid) -> Result<()> {
             }
             process::exit(1);
         })
-        .context("cannot tie this process to its parent")?;
+        .context("cannot start the thread that watches the parent process")?;
     Ok(())
 }

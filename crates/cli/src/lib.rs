@@ -1,28 +1,27 @@
-//! The `infinicache` command: a cluster on one machine, and the tools around it.
+//! The `infinicache` command: a local cluster, and tools for using and operating a cache.
 //!
-//! `infinicache up` is the whole system without Kubernetes. It becomes the
-//! platform: it plays Knative for the nodes and keeps the proxy running. The
-//! nodes and the proxy are the very programs of a real cluster, started by
-//! re-executing this binary with hidden subcommands and configured by
-//! environment only; neither knows that it runs on a single machine.
+//! `infinicache up` runs the whole system without Kubernetes. It emulates Knative for the nodes
+//! and keeps the proxies running. The nodes and proxies are the same programs as in a real cluster.
+//! They are started by re-executing this binary with hidden subcommands, are configured only
+//! through the environment, and do not know that they share a machine.
 //!
 //! In reading order:
 //!
-//! - [`command`]: the command tree, one subcommand a file;
-//! - [`cluster`]: the order in which `up` starts and stops everything;
-//! - [`activator`]: the activator that starts, reaches and stops node processes;
-//! - [`launcher`]: how a child process is started, signalled and waited for;
-//! - [`leash`]: why no child outlives `up`, however it ends;
-//! - [`http`]: one request over one connection;
-//! - [`temporary`]: a cache for a benchmark;
-//! - [`connect`]: how the other commands reach a cache, and take their leave;
+//! - [`command`]: the command tree, with one file per subcommand;
+//! - [`cluster`]: the startup and shutdown sequence of `up`;
+//! - [`activator`]: starts and stops node processes, and forwards requests to them;
+//! - [`launcher`]: starts, signals and stops child processes;
+//! - [`leash`]: ensures that no child outlives `up`;
+//! - [`http`]: a minimal HTTP client;
+//! - [`temporary`]: a temporary cache for benchmarks;
+//! - [`connect`]: connects the other commands to a cache;
 //! - [`key`] and [`listing`]: keys as arguments and output, and the keys under a prefix;
 //! - [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
-//! - [`pipe`] and [`destination`]: the files that values come from and go to;
-//! - `doctor`: what can be wrong with a cache on a cluster, with the feature `kubernetes`;
-//! - `kubeconfig`: how the API of a cluster is reached, with it too;
-//! - [`help`], [`progress`], [`table`] and [`human`]: what the user sees;
-//! - [`exit`]: how a command ends, and with which status.
+//! - [`pipe`] and [`destination`]: the input and output files of a transfer;
+//! - `doctor`: diagnoses a cache on a cluster (feature `kubernetes`);
+//! - `kubeconfig`: connects to the Kubernetes API (feature `kubernetes`);
+//! - [`help`], [`progress`], [`table`] and [`human`]: terminal output;
+//! - [`exit`]: error reporting and exit statuses.
 #![forbid(unsafe_code)]
 
 pub mod activator;

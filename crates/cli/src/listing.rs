@@ -1,11 +1,11 @@
-//! The keys under a prefix, sorted, and their sizes.
+//! Lists the keys under a prefix in sorted order, and looks up their metadata.
 
 use anyhow::Result;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use infinicache_client::{Client, ErrorKind, Metadata};
 
-/// How many keys to look up or delete at once. It bounds the memory for their metadata.
+/// The number of keys to look up or delete per batch. It bounds the memory for their metadata.
 pub const BATCH: usize = 1_000;
 
 /// A key that exists.
@@ -21,7 +21,7 @@ pub struct Entry {
 ///
 /// # Errors
 ///
-/// If any server fails to answer: a partial listing would look complete.
+/// If any server fails to respond: a partial listing would look complete.
 pub async fn sorted_keys(client: &Client, prefix: &[u8]) -> Result<Vec<Bytes>> {
     let mut keys: Vec<Bytes> = client.list(prefix).try_collect().await?;
     keys.sort_unstable();
@@ -35,7 +35,7 @@ pub async fn sorted_keys(client: &Client, prefix: &[u8]) -> Result<Vec<Bytes>> {
 ///
 /// # Errors
 ///
-/// If a server fails to answer.
+/// If a server fails to respond.
 pub async fn entries(client: &Client, keys: &[Bytes]) -> Result<Vec<Entry>> {
     let mut entries = Vec::with_capacity(keys.len());
     for (key, found) in keys.iter().zip(client.stat_many(keys).await?) {

@@ -1,4 +1,4 @@
-//! The `infinicache` command. What it does is in the library beside it.
+//! The entry point of the `infinicache` command. The logic is in the library crate.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -7,16 +7,16 @@ use clap::Parser;
 use infinicache::{command::Cli, exit};
 use infinicache_daemon::files;
 
-// A node and a proxy that it runs have the allocator that they have alone.
+// Nodes and proxies run from this binary, so it uses the allocator of their standalone binaries.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    // Of a cluster, or of a load, most files are sockets.
+    // A local cluster or a benchmark can need more sockets than the default limit allows.
     files::raise_limit();
     let outcome = match Cli::try_parse() {
         Ok(cli) => cli.run(),
-        Err(told) => exit::usage(&told),
+        Err(error) => exit::usage(&error),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,9 +1,8 @@
-//! Files, pipes and terminals at the ends of a transfer.
+//! Asynchronous reading and writing of files, pipes and terminals.
 //!
-//! The system reads and writes them only by blocking, so each gets a thread. A
-//! thread works a little ahead: while one piece is coded and sent, the next is
-//! read. It is left behind when the program ends, since a terminal may keep it
-//! for ever.
+//! These support only blocking I/O, so each gets a thread. The thread works slightly ahead: it
+//! reads the next block while the current one is encoded and sent. It is never joined, because a
+//! read from a terminal can block forever.
 
 use std::{
     fs::File,
@@ -21,39 +20,40 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-/// Bytes that are read at once: the thread is changed a thousand times a gigabyte.
+/// The number of bytes per read, which amounts to about a thousand thread switches per gigabyte.
 const BLOCK: usize = 1 << 20;
 
-/// Blocks that may have been read ahead, besides the one being read.
+/// The number of blocks to read ahead, in addition to the one being read.
 const BLOCKS_AHEAD: usize = 2;
 
-/// Pieces that may wait to be written. The client's budget limits their bytes.
+/// The number of pieces that may be queued for writing. The client's budget limits their size.
 const PIECES_WAITING: usize = 16;
 
-/// What is read from a file, block by block.
+/// An asynchronous reader that reads a file in blocks on its own thread.
+// RENAME Intake FileReader
 pub struct Intake {
     blocks: mpsc::Receiver<io::Result<Bytes>>,
     current: Bytes,
 }
 
 impl Intake {
-    /// Begins to read `file` from where it stands.
+    /// Starts reading `file` at its current position.
     ///
-    /// If the caller passes `whole`, the intake gives the last bytes only if the file has not
-    /// been changed since: what was read of it might never have been in it at once.
+    /// With a `snapshot`, the last read fails if the file has changed since the snapshot was taken,
+    /// because the data could be a mix of old and new contents.
     ///
     /// # Errors
     ///
-    /// If there can be no thread.
-    pub fn new(file: File, whole: Option<Whole>) -> io::Result<Self> {
+    /// If the thread cannot be spawned.
+    pub fn new(file: File, snapshot: Option<Whole>) -> io::Result<Self> {
         let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
         let read = move || {
             let mut total = 0;
             loop {
                 let block = read_block(&file).and_then(|block| {
                     total += block.len() as u64;
-                    let check = |whole: Whole| whole.check(&file, total, block.is_empty());
-                    whole.map_or(Ok(()), check)?;
+                    let check = |snapshot: Whole| snapshot.check(&file, total, block.is_empty());
+                    snapshot.map_or(Ok(()), check)?;
                     Ok(block)
                 });
                 let is_last = !matches!(&block, Ok(bytes) if !bytes.is_empty());
@@ -70,8 +70,9 @@ impl Intake {
     }
 }
 
-/// What a regular file was when it was opened.
+/// The length and modification time of a regular file, used to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Whole FileSnapshot
 pub struct Whole {
     /// Its length in bytes.
     pub length: u64,
@@ -79,12 +80,12 @@ pub struct Whole {
 }
 
 impl Whole {
-    /// What a file is now; nothing if it has no length, as a pipe, or what the kernel makes up
-    /// as it is read and claims to be empty.
+    /// Takes a snapshot of `file`. Returns `None` if its length is unknown, as for a pipe or for a
+    /// file in `/proc` that claims to be empty.
     ///
     /// # Errors
     ///
-    /// If the system does not tell.
+    /// If the file's metadata cannot be read.
     pub fn of(file: &File) -> io::Result<Option<Self>> {
         let metadata = file.metadata()?;
         let (is_file, length) = (metadata.is_file(), metadata.len());
@@ -92,17 +93,18 @@ impl Whole {
         Ok((is_file && length > 0).then_some(Self { length, modified }))
     }
 
-    /// Whether `total` bytes that were read, up to its end or not, can be the file.
+    /// Checks that the file is unchanged, once `total` bytes read reach its expected length or the
+    /// end of the file.
     fn check(self, file: &File, total: u64, is_end: bool) -> io::Result<()> {
         let is_over = is_end || total >= self.length;
         let is_same = !is_over || total == self.length && Self::of(file)? == Some(self);
         is_same
             .then_some(())
-            .ok_or_else(|| io::Error::other("the file changed as it was read"))
+            .ok_or_else(|| io::Error::other("the file changed while it was being read"))
     }
 }
 
-/// The bytes that come next, as many as are there; none at the end.
+/// Reads up to one block. Returns an empty buffer at the end of the file.
 fn read_block(file: &File) -> io::Result<Bytes> {
     let mut block = Vec::with_capacity(BLOCK);
     loop {
@@ -133,18 +135,19 @@ impl AsyncRead for Intake {
     }
 }
 
-/// What is written to a file, piece by piece.
+/// An asynchronous writer that writes to a file on its own thread.
+// RENAME Outlet FileWriter
 pub struct Outlet {
     pieces: mpsc::Sender<Bytes>,
     written: oneshot::Receiver<io::Result<()>>,
 }
 
 impl Outlet {
-    /// Writes to `file` from where it stands.
+    /// Starts writing to `file` at its current position.
     ///
     /// # Errors
     ///
-    /// If there can be no thread.
+    /// If the thread cannot be spawned.
     pub fn new(mut file: File) -> io::Result<Self> {
         let (pieces, mut waiting) = mpsc::channel::<Bytes>(PIECES_WAITING);
         let (done, written) = oneshot::channel();
@@ -163,9 +166,9 @@ impl Outlet {
         Ok(Self { pieces, written })
     }
 
-    /// Gives a piece to be written; whether there is any use in more.
+    /// Queues `piece` for writing. Returns `false` if an earlier write has failed.
     ///
-    /// If not, [`Outlet::finish`] tells why.
+    /// In that case, [`FileWriter::finish`] returns the error.
     pub async fn write(&mut self, piece: Bytes) -> bool {
         self.pieces.send(piece).await.is_ok()
     }
@@ -174,7 +177,7 @@ impl Outlet {
     ///
     /// # Errors
     ///
-    /// Why a piece could not be.
+    /// The error of the write that failed, if any.
     pub async fn finish(self) -> io::Result<()> {
         drop(self.pieces);
         let gone = |_| Err(io::Error::other("the writing thread panicked"));
@@ -191,7 +194,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_goes_into_an_outlet_comes_out_of_an_intake() {
+    async fn data_round_trips_through_a_pipe() {
         let (reader, writer) = pipe().unwrap();
         let mut outlet = Outlet::new(OwnedFd::from(writer).into()).unwrap();
         let mut intake = Intake::new(OwnedFd::from(reader).into(), None).unwrap();
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_outlet_whose_reader_left_says_so() {
+    async fn write_to_closed_pipe_fails() {
         let (reader, writer) = pipe().unwrap();
         drop(reader);
         let mut outlet = Outlet::new(OwnedFd::from(writer).into()).unwrap();
@@ -220,19 +223,19 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 
-    /// Reads a file of eight blocks that is changed when the first has been given: more of it is
-    /// not read ahead than three.
+    /// Reads a file of eight blocks, and calls `change` after the first. At most three more blocks
+    /// have been read ahead by then.
     async fn read_while(change: impl FnOnce(&mut File)) -> io::Result<Vec<u8>> {
         let name = format!("infinicache-test-{:016x}", getrandom::u64().unwrap());
         let path = std::env::temp_dir().join(name);
         std::fs::write(&path, vec![7; 8 * BLOCK]).unwrap();
         let file = File::open(&path).unwrap();
         let mut writer = File::options().append(true).open(&path).unwrap();
-        // Clocks of files are coarse.
+        // File timestamps are coarse, so make sure that a change is visible.
         writer.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        let whole = Whole::of(&file).unwrap();
+        let snapshot = Whole::of(&file).unwrap();
         std::fs::remove_file(&path).unwrap();
-        let mut intake = Intake::new(file, whole).unwrap();
+        let mut intake = Intake::new(file, snapshot).unwrap();
         let mut read = vec![0; BLOCK];
         intake.read_exact(&mut read).await?;
         change(&mut writer);
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_bytes_of_a_file_that_changed_are_not_given() {
+    async fn read_fails_if_file_changes() {
         let read = read_while(|_| {}).await.unwrap();
         assert!(read == vec![7; 8 * BLOCK]);
         let grows = |file: &mut File| file.write_all(b"more").unwrap();
@@ -253,12 +256,15 @@ mod tests {
         let changes: [&dyn Fn(&mut File); 3] = [&grows, &shrinks, &changes];
         for change in changes {
             let error = read_while(change).await.unwrap_err();
-            assert_eq!(error.to_string(), "the file changed as it was read");
+            assert_eq!(
+                error.to_string(),
+                "the file changed while it was being read"
+            );
         }
     }
 
     #[tokio::test]
-    async fn an_intake_tells_what_cannot_be_read() {
+    async fn read_error_is_returned() {
         let mut intake = Intake::new(File::open("/").unwrap(), None).unwrap();
         let error = intake.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::IsADirectory);

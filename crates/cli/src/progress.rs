@@ -1,4 +1,4 @@
-//! How far a transfer is: a bar on the terminal, if it takes longer than a moment.
+//! Shows a progress bar on the terminal for transfers that take noticeable time.
 
 use std::{
     fmt::Display,
@@ -17,17 +17,18 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{exit, human};
 
-/// What is over before this needs no bar.
+/// The delay before the bar appears, so that quick transfers show none.
+// RENAME MOMENT SHOW_AFTER
 const MOMENT: Duration = Duration::from_millis(400);
 
-/// How often the bar is drawn anew though nothing has moved.
+/// The interval at which the bar is redrawn even without progress.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Of a known size: how much of it, how fast, how long still.
+/// The template for a known size: bytes transferred, total, rate and remaining time.
 const BAR: &str = "{msg} [{wide_bar}] {binary_bytes}/{binary_total_bytes}  \
                    {binary_bytes_per_sec}  {eta}";
 
-/// Of an unknown size: how much so far, and how fast.
+/// The template for an unknown size: bytes transferred and rate.
 const SPINNER: &str = "{msg} {spinner} {binary_bytes}  {binary_bytes_per_sec}";
 
 /// The progress of one transfer.
@@ -35,13 +36,13 @@ pub struct Progress {
     bar: ProgressBar,
     label: String,
     begun: Instant,
-    /// Makes the bar appear. `None` if there is no terminal for it.
+    /// The task that shows the bar after a delay. `None` if the bar is disabled.
     appearing: Option<AbortOnDropHandle<()>>,
 }
 
 impl Progress {
-    /// A transfer of `size` bytes begins. It is shown if standard error is a
-    /// terminal and the user has not asked for silence.
+    /// Starts tracking a transfer of `size` bytes. The bar is shown if standard error is a
+    /// terminal and `is_quiet` is not set.
     ///
     /// Must be called within a tokio runtime.
     pub fn new(label: String, size: Option<u64>, is_quiet: bool) -> Self {
@@ -56,8 +57,8 @@ impl Progress {
                 bar.enable_steady_tick(TICK);
             }
         };
-        let is_seen = !is_quiet && io::stderr().is_terminal();
-        let appearing = is_seen.then(|| AbortOnDropHandle::new(tokio::spawn(appear)));
+        let is_visible = !is_quiet && io::stderr().is_terminal();
+        let appearing = is_visible.then(|| AbortOnDropHandle::new(tokio::spawn(appear)));
         Self {
             bar,
             label,
@@ -66,7 +67,7 @@ impl Progress {
         }
     }
 
-    /// So many bytes more have been moved.
+    /// Records that `bytes` more bytes were transferred.
     pub fn advance(&self, bytes: usize) {
         self.bar.inc(bytes as u64);
     }
@@ -83,11 +84,13 @@ impl Progress {
     }
 
     /// Writes a line to standard error without garbling the bar.
+    // RENAME say notice
     pub fn say(&self, line: impl Display) {
         self.bar.suspend(|| exit::say(line));
     }
 
-    /// Counts what is read from `reader`.
+    /// Wraps `reader` so that reading from it advances the progress.
+    // RENAME of wrap_reader
     pub fn of<R>(&self, reader: R) -> Counted<'_, R> {
         Counted {
             reader,
@@ -95,7 +98,7 @@ impl Progress {
         }
     }
 
-    /// Takes the bar away and says how it went.
+    /// Removes the bar and, if it was enabled, prints a summary of the transfer.
     pub fn finish(mut self) {
         let seen = self.appearing.take();
         self.bar.finish_and_clear();
@@ -119,7 +122,7 @@ impl Drop for Progress {
 fn style(size: Option<u64>) -> ProgressStyle {
     let style = ProgressStyle::with_template(if size.is_some() { BAR } else { SPINNER });
     style
-        .expect("a template that a test has read")
+        .expect("the progress templates are valid")
         .progress_chars("=> ")
 }
 
@@ -155,20 +158,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_templates_can_be_read() {
+    fn templates_are_valid() {
         style(None);
         style(Some(1));
     }
 
     #[test]
-    fn the_summary_tells_bytes_time_and_rate() {
+    fn summary_shows_bytes_time_and_rate() {
         let line = summary("put \"x\"", 3 << 30, Duration::from_millis(1500));
         assert_eq!(line, "put \"x\": 3.00 GiB in 1.50 s, 2.00 GiB/s");
         assert_eq!(summary("x", 0, Duration::ZERO), "x: 0 B in 0.00 s, 0 B/s");
     }
 
     #[tokio::test]
-    async fn what_is_read_is_counted() {
+    async fn wrapped_reader_advances_progress() {
         let progress = Progress::new(String::new(), None, true);
         let mut read = Vec::new();
         progress

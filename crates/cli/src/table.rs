@@ -1,15 +1,16 @@
-//! Text in columns.
+//! Formats text as a table.
 
-/// On which side of its column a text stands.
+/// The alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Side Align
 pub enum Side {
-    /// Words.
+    /// Left-aligned, for words.
     Left,
-    /// Numbers.
+    /// Right-aligned, for numbers.
     Right,
 }
 
-/// Lays rows out below the titles of their columns, each column as wide as it needs to be.
+/// Formats `rows` below the column titles. Each column is as wide as its widest cell.
 pub fn table<const N: usize>(columns: [(&str, Side); N], rows: &[[String; N]]) -> String {
     let titles = columns.map(|(title, _)| title.to_owned());
     let lines = || std::iter::once(&titles).chain(rows);
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell() {
+    fn columns_fit_their_widest_cell() {
         let row = |name: &str, used: &str, state: &str| [name.into(), used.into(), state.into()];
         let text = table(
             [

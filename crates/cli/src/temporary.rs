@@ -1,4 +1,4 @@
-//! A cache on this machine for as long as a command needs one: `infinicache up`, and its end.
+//! Runs `infinicache up` as a child process for as long as a command needs a cache.
 
 use std::{
     net::SocketAddr,
@@ -14,14 +14,15 @@ use tokio::runtime::Builder;
 
 use crate::{activator::process::Port, http, launcher, leash};
 
-/// How long it may take to be ready, and to stop.
+/// Timeouts for startup and for shutdown.
 const READY: Duration = Duration::from_secs(60);
 const STOPPED: Duration = Duration::from_secs(20);
 
-/// Between two looks at whether it is.
+/// The interval between checks while waiting for startup or shutdown.
+// RENAME PAUSE POLL_INTERVAL
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A cache that stops when this is dropped, or its thread ends.
+/// A local cache that stops when this is dropped, or when the thread that started it exits.
 #[derive(Debug)]
 pub struct TemporaryCache {
     process: Child,
@@ -30,11 +31,11 @@ pub struct TemporaryCache {
 }
 
 impl TemporaryCache {
-    /// Starts a cache of so many nodes, and waits until it is ready.
+    /// Starts a cache with `nodes` nodes, and waits until it is ready.
     ///
     /// # Errors
     ///
-    /// If it cannot be started, or ends, or is not ready in time.
+    /// If the cache cannot be started, exits, or is not ready in time.
     pub fn start(nodes: u64) -> Result<Self> {
         let (redis, admin) = (Port::pick()?, Port::pick()?);
         let number = |port: &Port| port.address().port().to_string();
@@ -57,7 +58,7 @@ impl TemporaryCache {
         Ok(cache)
     }
 
-    /// Where it serves Redis clients.
+    /// Returns the address for Redis clients.
     pub fn address(&self) -> SocketAddr {
         self.redis.address()
     }
@@ -67,21 +68,21 @@ impl TemporaryCache {
         let until = Instant::now() + READY;
         while Instant::now() < until {
             if let Some(status) = self.process.try_wait()? {
-                bail!("the cache ended: {status}");
+                bail!("the cache exited before it was ready: {status}");
             }
-            let asked = runtime.block_on(http::get(self.admin.address(), "/readyz", READY));
-            if let Ok((StatusCode::OK, _)) = asked {
+            let response = runtime.block_on(http::get(self.admin.address(), "/readyz", READY));
+            if let Ok((StatusCode::OK, _)) = response {
                 return Ok(());
             }
             thread::sleep(PAUSE);
         }
-        bail!("the cache is not ready after {READY:?}")
+        bail!("the cache was not ready within {READY:?}")
     }
 }
 
 impl Drop for TemporaryCache {
     fn drop(&mut self) {
-        // If it has ended already there is no process to tell.
+        // This fails only if the process has already exited.
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let until = Instant::now() + STOPPED;
         while Instant::now() < until {

@@ -51,23 +51,22 @@ impl UploadOptions {
 ///
 /// # Errors
 ///
-/// If the file cannot be read or no longer matches `whole`, or the cache does not store it.
+/// If the file cannot be read or no longer matches `snapshot`, or the cache does not store it.
 pub async fn send(
     client: &Client,
     key: &Key,
     file: File,
-    whole: Option<Whole>,
+    snapshot: Option<Whole>,
     options: UploadOptions,
     progress: &Progress,
 ) -> Result<bool> {
-    let reader = progress.of(Intake::new(file, whole)?);
-    let options = options.for_client(whole.map(|whole| whole.length));
+    let reader = progress.of(Intake::new(file, snapshot)?);
+    let options = options.for_client(snapshot.map(|snapshot| snapshot.length));
     match client.put_reader(key, reader, options).await {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == ErrorKind::PreconditionFailed => Ok(false),
-        Err(error) if error.kind() == ErrorKind::Unauthorized => {
-            Err(error).context("uploading needs a user with ~* +@read +@write and no tenant prefix")
-        }
+        Err(error) if error.kind() == ErrorKind::Unauthorized => Err(error)
+            .context("uploading requires a user with ~* +@read +@write and no tenant prefix"),
         Err(error) => Err(error.into()),
     }
 }
@@ -83,15 +82,15 @@ pub async fn receive(
     name: impl Display,
     progress: &Progress,
 ) -> Result<()> {
-    let mut outlet = Outlet::new(file)?;
+    let mut writer = Outlet::new(file)?;
     while let Some(piece) = download.try_next().await? {
         let length = piece.len();
-        if !outlet.write(piece).await {
+        if !writer.write(piece).await {
             break;
         }
         progress.advance(length);
     }
-    outlet
+    writer
         .finish()
         .await
         .map_err(|error| exit::unwritten(name, error))

@@ -1,4 +1,4 @@
-//! The activator with real processes behind it.
+//! Tests of the activator with real processes.
 #![cfg(target_os = "linux")]
 
 #[expect(dead_code, reason = "other tests use the rest of it")]
@@ -16,7 +16,7 @@ use stand_in::{NEVER, Stage, launcher, next, test_function};
 use tokio::{io::AsyncWriteExt, time};
 use tokio_util::io::ReaderStream;
 
-/// Not a test: the program that plays the node.
+/// Not a test: the entry point of the fake node.
 #[tokio::test]
 #[ignore = "started by the tests"]
 async fn stand_in() {
@@ -28,7 +28,7 @@ fn is_asleep(node: &Value) -> bool {
 }
 
 #[tokio::test]
-async fn nothing_runs_before_the_first_request() {
+async fn nothing_runs_before_first_request() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     let nodes = stage.status().await;
     assert_eq!(nodes[0]["name"], "a");
@@ -38,7 +38,7 @@ async fn nothing_runs_before_the_first_request() {
 }
 
 #[tokio::test]
-async fn a_request_starts_its_node_and_reaches_it_as_it_was_sent() {
+async fn request_starts_node_and_is_forwarded_intact() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     let seen = stage.ask("/a/wake?now").await;
     assert_eq!(seen["service"], "a");
@@ -55,7 +55,7 @@ async fn a_request_starts_its_node_and_reaches_it_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_name_that_no_node_has_is_not_found() {
+async fn unknown_node_returns_404() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     for path in ["/c/wake", "/", "//wake"] {
         let (status, _) = stage.post(path).await;
@@ -71,7 +71,7 @@ async fn a_name_that_no_node_has_is_not_found() {
 }
 
 #[tokio::test]
-async fn requests_at_once_start_one_process() {
+async fn concurrent_requests_start_one_process() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     let (first, second, third) =
         tokio::join!(stage.pid("/a/1"), stage.pid("/a/2"), stage.pid("/a/3"));
@@ -97,7 +97,7 @@ async fn bodies_are_streamed_both_ways() {
 }
 
 #[tokio::test]
-async fn an_idle_process_is_stopped_and_the_next_request_starts_another() {
+async fn idle_process_stops_and_restarts_on_demand() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
@@ -110,16 +110,16 @@ async fn an_idle_process_is_stopped_and_the_next_request_starts_another() {
 }
 
 #[tokio::test]
-async fn a_request_in_flight_keeps_its_process_until_its_client_leaves() {
+async fn request_in_flight_keeps_process_alive() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
     .await;
     let held = Request::get("/b/hold").body(Body::empty()).unwrap();
     let mut held = Box::pin(stage.send(held));
-    // While it is held, another node comes and goes for want of requests.
+    // While the request is held, the other node starts, becomes idle and stops.
     tokio::select! {
-        _ = &mut held => panic!("nobody answers this"),
+        _ = &mut held => panic!("/hold must never respond"),
         () = async {
             while stage.status().await[1]["state"] != "serving" {
                 time::sleep(Duration::from_millis(5)).await;
@@ -137,7 +137,7 @@ async fn a_request_in_flight_keeps_its_process_until_its_client_leaves() {
 }
 
 #[tokio::test]
-async fn a_killed_process_is_replaced_at_the_next_request() {
+async fn killed_process_is_replaced_on_next_request() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     let first = stage.pid("/a/wake").await;
     kill(first, Signal::KILL);
@@ -148,7 +148,7 @@ async fn a_killed_process_is_replaced_at_the_next_request() {
 }
 
 #[tokio::test]
-async fn a_process_that_is_leaving_lives_on_beside_its_successor() {
+async fn leaving_process_overlaps_with_successor() {
     let stage = Stage::new(launcher("stubborn"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
@@ -169,7 +169,7 @@ async fn a_process_that_is_leaving_lives_on_beside_its_successor() {
 }
 
 #[tokio::test]
-async fn a_process_lives_on_unaware_between_the_decision_and_its_sigterm() {
+async fn drained_process_runs_until_sigterm() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
         timing.term_delay = NEVER;
@@ -186,7 +186,7 @@ async fn a_process_lives_on_unaware_between_the_decision_and_its_sigterm() {
 }
 
 #[tokio::test]
-async fn a_process_that_got_sigterm_from_elsewhere_is_succeeded_at_the_next_request() {
+async fn external_sigterm_leads_to_replacement() {
     let stage = Stage::new(launcher("slow"), |_| {}).await;
     let first = stage.pid("/a/wake").await;
     let address = stage.status().await[0]["processes"][0]["address"].take();
@@ -210,7 +210,7 @@ async fn a_process_that_got_sigterm_from_elsewhere_is_succeeded_at_the_next_requ
 }
 
 #[tokio::test]
-async fn nodes_can_be_replaced_one_by_one_or_all_at_once() {
+async fn nodes_can_be_replaced_singly_or_together() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.term_delay = Duration::from_millis(50);
     })
@@ -231,7 +231,7 @@ async fn nodes_can_be_replaced_one_by_one_or_all_at_once() {
 }
 
 #[tokio::test]
-async fn a_start_suffers_what_was_asked_for_until_it_is_well_again() {
+async fn start_faults_apply_until_cleared() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.start = Duration::from_millis(500);
     })
@@ -246,7 +246,7 @@ async fn a_start_suffers_what_was_asked_for_until_it_is_well_again() {
 }
 
 #[tokio::test]
-async fn a_wake_suffers_what_was_asked_for_and_reaches_no_node() {
+async fn wake_faults_do_not_reach_the_node() {
     let stage = Stage::new(launcher("polite"), |_| {}).await;
     for (how, status) in [
         ("refused", StatusCode::INTERNAL_SERVER_ERROR),
@@ -268,7 +268,7 @@ async fn a_wake_suffers_what_was_asked_for_and_reaches_no_node() {
 }
 
 #[tokio::test]
-async fn a_stopped_process_is_killed_when_its_grace_ends() {
+async fn stopped_process_is_killed_after_grace() {
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
         timing.grace = Duration::from_millis(50);
@@ -282,7 +282,7 @@ async fn a_stopped_process_is_killed_when_its_grace_ends() {
 }
 
 #[tokio::test]
-async fn a_process_that_ends_at_its_start_is_a_bad_gateway() {
+async fn exit_during_startup_returns_502() {
     let stage = Stage::new(launcher("broken"), |_| {}).await;
     let (status, text) = stage.post("/a/wake").await;
     assert_eq!(status, StatusCode::BAD_GATEWAY);
@@ -291,7 +291,7 @@ async fn a_process_that_ends_at_its_start_is_a_bad_gateway() {
 }
 
 #[tokio::test]
-async fn a_program_that_does_not_exist_is_a_bad_gateway() {
+async fn missing_program_returns_502() {
     let launcher = Launcher {
         program: "/nowhere/infinicache".into(),
         ..launcher("polite")
@@ -304,7 +304,7 @@ async fn a_program_that_does_not_exist_is_a_bad_gateway() {
 }
 
 #[tokio::test]
-async fn a_process_that_is_never_healthy_is_a_gateway_timeout_and_is_killed() {
+async fn start_timeout_returns_504_and_kills_process() {
     let stage = Stage::new(launcher("mute"), |timing| {
         timing.start = Duration::from_millis(100);
     })
@@ -317,7 +317,7 @@ async fn a_process_that_is_never_healthy_is_a_gateway_timeout_and_is_killed() {
 }
 
 #[tokio::test]
-async fn no_process_is_left_when_the_front_stops() {
+async fn shutdown_stops_all_processes() {
     let stage = Stage::new(launcher("stubborn"), |_| {}).await;
     let (a, b) = tokio::join!(stage.pid("/a/wake"), stage.pid("/b/wake"));
     kill(b, Signal::STOP);
@@ -327,7 +327,7 @@ async fn no_process_is_left_when_the_front_stops() {
 
 const REPORT: &str = "HOST_REPORT";
 
-/// Not a test: a process that runs an activator, and says which processes it has.
+/// Not a test: runs an activator, and writes the PIDs of its nodes to a file.
 #[tokio::test]
 #[ignore = "started by the tests"]
 async fn host() {
@@ -342,7 +342,7 @@ async fn host() {
 }
 
 #[tokio::test]
-async fn no_process_survives_a_front_that_is_killed() {
+async fn nodes_die_when_activator_is_killed() {
     let report = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}", std::process::id()));
     let mut host = test_function("host")
         .env(REPORT, report.display())

@@ -81,7 +81,7 @@ impl Up {
         serde_json::from_slice(&body).unwrap()
     }
 
-    /// All processes besides `up` itself: the proxy's comes first.
+    /// Returns the PIDs of the children of `up`, starting with the proxy's.
     async fn pids(&self) -> Vec<u64> {
         let proxy = self.page("/proxy").await["pid"].as_u64();
         let nodes = self.page("/").await["nodes"].take();
@@ -105,7 +105,7 @@ impl Up {
 async fn request<T: FromRedisValue>(port: u16, command: &redis::Cmd) -> T {
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
     let config = AsyncConnectionConfig::new().set_response_timeout(Some(DEADLINE));
-    let give_up = time::Instant::now() + DEADLINE;
+    let deadline = time::Instant::now() + DEADLINE;
     loop {
         let attempt = async {
             let connecting = client.get_multiplexed_async_connection_with_config(&config);
@@ -113,7 +113,7 @@ async fn request<T: FromRedisValue>(port: u16, command: &redis::Cmd) -> T {
         };
         match attempt.await {
             Ok(reply) => return reply,
-            Err(error) => assert!(time::Instant::now() < give_up, "{error}"),
+            Err(error) => assert!(time::Instant::now() < deadline, "{error}"),
         }
         time::sleep(Duration::from_millis(20)).await;
     }
@@ -130,7 +130,7 @@ async fn is_leader(admin: SocketAddr) -> bool {
 }
 
 #[tokio::test]
-async fn ctrl_c_stops_everything_in_good_order() {
+async fn ctrl_c_stops_all_processes() {
     let mut up = Up::new().await;
     up.round_trip().await;
     let pids = up.pids().await;
@@ -142,7 +142,7 @@ async fn ctrl_c_stops_everything_in_good_order() {
 }
 
 #[tokio::test]
-async fn a_value_survives_two_killed_nodes() {
+async fn value_survives_two_killed_nodes() {
     let [redis, admin] = ports();
     let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
     command.arg("up").stdin(Stdio::null()).kill_on_drop(true);
@@ -165,7 +165,7 @@ async fn a_value_survives_two_killed_nodes() {
 }
 
 #[tokio::test]
-async fn a_follower_serves_a_value_after_the_leader_is_killed() {
+async fn follower_serves_after_leader_is_killed() {
     let [redis, admin] = ports();
     let mut command = command(redis, admin);
     command.args(["--proxies", "2"]);
@@ -188,7 +188,7 @@ async fn a_follower_serves_a_value_after_the_leader_is_killed() {
 }
 
 #[tokio::test]
-async fn a_missing_ca_bundle_is_reported_at_the_start() {
+async fn missing_ca_bundle_is_reported_at_startup() {
     let directory = tempfile::tempdir().unwrap();
     let (policies, log) = (
         directory.path().join("policies"),
@@ -209,7 +209,7 @@ async fn a_missing_ca_bundle_is_reported_at_the_start() {
 }
 
 #[tokio::test]
-async fn nodes_cannot_be_harmed_over_http_unless_that_was_asked_for() {
+async fn fault_routes_are_disabled_by_default() {
     let up = Up::new().await;
     for path in ["/faults/node-0", "/replace/node-0", "/replace"] {
         let request = Request::post(path)
@@ -237,7 +237,7 @@ async fn no_process_survives_when_up_is_killed() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_dies_is_restarted() {
+async fn killed_proxy_is_restarted() {
     let up = Up::new().await;
     kill(up.pids().await[0], Signal::KILL);
     let restarted = async {
@@ -250,12 +250,12 @@ async fn a_proxy_that_dies_is_restarted() {
 }
 
 #[tokio::test]
-async fn a_program_that_is_replaced_while_it_runs_goes_on() {
+async fn up_survives_replacement_of_its_binary() {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("replaced");
     let _ = fs::remove_dir_all(&directory);
     fs::create_dir_all(&directory).unwrap();
     let program = directory.join("infinicache");
-    // A copy might be held open for writing by another test that just starts a process.
+    // Not a copy: a concurrent fork could inherit its open descriptor and cause ETXTBSY.
     fs::hard_link(env!("CARGO_BIN_EXE_infinicache"), &program).unwrap();
     let up = Up::of(&program).await;
     fs::write(directory.join("next"), "not a program").unwrap();
@@ -276,8 +276,8 @@ async fn a_program_that_is_replaced_while_it_runs_goes_on() {
 }
 
 #[tokio::test]
-async fn a_closed_output_ends_it_quietly_and_a_full_one_with_an_error() {
-    for (output, status, says) in [
+async fn closed_stdout_is_quiet_and_full_stdout_fails() {
+    for (output, status, expected) in [
         (closed_pipe(), 141, ""),
         (full_device(), 1, "cannot write to standard output: "),
     ] {
@@ -289,15 +289,18 @@ async fn a_closed_output_ends_it_quietly_and_a_full_one_with_an_error() {
             .unwrap();
         let output = time::timeout(DEADLINE, up.wait_with_output()).await;
         let output = output.unwrap().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(status), "{said}");
-        assert!(said.starts_with(says) || said.contains(says), "{said}");
-        assert!(!said.contains("panicked"), "{said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(status), "{stderr}");
+        assert!(
+            stderr.starts_with(expected) || stderr.contains(expected),
+            "{stderr}"
+        );
+        assert!(!stderr.contains("panicked"), "{stderr}");
     }
 }
 
 #[tokio::test]
-async fn a_cache_runs_though_there_is_no_place_for_what_it_logs() {
+async fn cache_runs_with_unwritable_stderr() {
     for place in [closed_pipe(), full_device()] {
         let [redis, admin] = ports();
         let mut command = command(redis, admin);
@@ -306,7 +309,7 @@ async fn a_cache_runs_though_there_is_no_place_for_what_it_logs() {
     }
 }
 
-/// A pipe whose reader has left.
+/// Returns a pipe whose read end is closed.
 fn closed_pipe() -> Stdio {
     let (_, writer) = std::io::pipe().unwrap();
     writer.into()
@@ -317,7 +320,7 @@ fn full_device() -> Stdio {
 }
 
 #[tokio::test]
-async fn the_error_for_a_port_in_use_names_the_flag_that_changes_it() {
+async fn port_in_use_error_names_the_flag() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = listener.local_addr().unwrap().port();
     let [free] = ports();
@@ -330,28 +333,28 @@ async fn the_error_for_a_port_in_use_names_the_flag_that_changes_it() {
             .unwrap()
             .unwrap();
         assert_eq!(output.status.code(), Some(1));
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains(&format!("127.0.0.1:{taken}")), "{said}");
-        assert!(said.contains(&format!("with {flag}:")), "{said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(stderr.contains(&format!("127.0.0.1:{taken}")), "{stderr}");
+        assert!(stderr.contains(&format!("with {flag}:")), "{stderr}");
     }
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_before_anything_starts() {
+async fn invalid_flags_are_rejected_before_startup() {
     let output = Command::new(env!("CARGO_BIN_EXE_infinicache"))
         .args(["up", "--nodes", "2", "--parity", "2"])
         .output()
         .await
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("at least 3 needed"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("must be at least 3"), "{stderr}");
 }
 
 #[tokio::test]
-async fn a_code_that_is_none_is_refused_before_anything_is_bound() {
+async fn invalid_code_is_rejected_before_binding() {
     let [port] = ports();
-    // A port that is taken would be told first.
+    // If the ports were bound first, the error would be about this one.
     let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
     for (code, status) in [
         ("--data 0", 2),
@@ -371,17 +374,17 @@ async fn a_code_that_is_none_is_refused_before_anything_is_bound() {
                 .output()
                 .await
                 .unwrap();
-            let said = String::from_utf8(output.stderr).unwrap();
+            let stderr = String::from_utf8(output.stderr).unwrap();
             assert_eq!(
                 output.status.code(),
                 Some(status),
-                "{subcommand} {code}: {said}"
+                "{subcommand} {code}: {stderr}"
             );
             assert!(
-                said.contains("--data") || said.contains("--parity") || said.contains("255"),
-                "{said}"
+                stderr.contains("--data") || stderr.contains("--parity") || stderr.contains("255"),
+                "{stderr}"
             );
-            assert!(!said.contains("listen"), "{said}");
+            assert!(!stderr.contains("listen"), "{stderr}");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! The pages by which tests harm nodes.
+//! The HTTP routes that tests use to inject faults into nodes.
 //!
 //! ```text
-//! POST /faults/node-3   {"start": "fails"}              every process ends at once
-//!                       {"start": "hangs"}              no process is ever healthy
-//!                       {"start": {"slow_ms": 700}}     none is healthy earlier
-//!                       {"wakes": "refused"}            answered with 500
-//!                       {"wakes": "garbage"}            answered with 200 and no sense
-//!                       {"wakes": "swallowed"}          answered with 200, but no process gets it
-//!                       {"wakes": "hanging"}            never answered
-//!                       {}                              nothing of this any more
-//! POST /replace/node-3                                  a new process beside the one it has
-//! POST /replace                                         the same for all nodes at once
+//! POST /faults/node-3   {"start": "fails"}              new processes exit immediately
+//!                       {"start": "hangs"}              new processes never become healthy
+//!                       {"start": {"slow_ms": 700}}     they become healthy after 700 ms
+//!                       {"wakes": "refused"}            responds with 500
+//!                       {"wakes": "garbage"}            responds with 200 and an invalid body
+//!                       {"wakes": "swallowed"}          responds with 200 without forwarding
+//!                       {"wakes": "hanging"}            never responds
+//!                       {}                              clears all faults
+//! POST /replace/node-3                                  starts a replacement process
+//! POST /replace                                         starts a replacement for every node
 //! ```
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use axum::{
 
 use super::{faults::Faults, node::NodeHandle, nodes::Activator};
 
-/// The pages by which a node is harmed.
+/// Returns the fault injection routes.
 pub(super) fn pages(activator: Arc<Activator>) -> Router {
     Router::new()
         .route("/faults/{node}", post(harm))
@@ -33,6 +33,7 @@ pub(super) fn pages(activator: Arc<Activator>) -> Router {
         .with_state(activator)
 }
 
+// RENAME harm set_faults
 async fn harm(
     State(activator): State<Arc<Activator>>,
     Path(name): Path<String>,

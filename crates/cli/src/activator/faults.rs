@@ -1,7 +1,7 @@
-//! Harm that the platform may do to a node, on demand: for tests, and off unless asked for.
+//! Simulated Knative faults, for tests. They are disabled by default.
 //!
-//! What a start becomes is decided by [`lifecycle`](super::lifecycle); what a wake
-//! becomes is decided here, before the life hears of a request.
+//! [`lifecycle`](super::lifecycle) applies start faults. Wake faults are applied here, before the
+//! request reaches the state machine.
 
 use std::{future, time::Duration};
 
@@ -11,36 +11,36 @@ use axum::{
 };
 use serde::Deserialize;
 
-/// The path of a wake, behind the node's name.
+/// The path of a wake, after the node's name.
 const WAKE: &str = "/wake";
 
-/// What a node suffers from now on.
+/// The faults that are injected into one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Faults {
-    /// Its processes that start.
+    /// The fault for new processes.
     pub start: Start,
-    /// Its wakes.
+    /// The fault for wakes.
     pub wakes: Wakes,
 }
 
-/// What becomes of a process that is started.
+/// The behavior of a newly started process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Start {
-    /// It is healthy as soon as it says so.
+    /// No fault: it is healthy as soon as its health check passes.
     #[default]
     Well,
-    /// It ends before it is healthy.
+    /// It exits before it becomes healthy.
     Fails,
-    /// It is never healthy.
+    /// It never becomes healthy.
     Hangs,
-    /// It is not healthy before so many milliseconds.
+    /// It takes at least this many milliseconds to become healthy.
     SlowMs(u32),
 }
 
 impl Start {
-    /// The least time from a start to the first healthy answer.
+    /// Returns the minimum time from the start of a process until it counts as healthy.
     pub fn delay(self) -> Duration {
         match self {
             Self::SlowMs(millis) => Duration::from_millis(millis.into()),
@@ -49,39 +49,40 @@ impl Start {
     }
 }
 
-/// What becomes of a wake.
+/// The handling of wake requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wakes {
-    /// The node gets it.
+    /// No fault: the wake is forwarded to the node.
     #[default]
     Forwarded,
-    /// It is answered with an error.
+    /// The activator responds with 500.
     Refused,
-    /// It is answered with what no node says.
+    /// The activator responds with 200 and an invalid body.
     Garbage,
-    /// It is answered as if all were well, and no node hears of it.
+    /// The activator responds with 200, but does not forward the wake.
     Swallowed,
-    /// It is not answered.
+    /// The activator never responds.
     Hanging,
 }
 
 impl Wakes {
-    /// The answer to a request for `path`, if it is not for the node to give.
+    /// Returns the injected response to a request for `path`, or `None` to forward the request.
+    // RENAME answer injected_response
     pub(super) async fn answer(self, path: &str) -> Option<Response<Body>> {
         if path != WAKE {
             return None;
         }
         let (status, body) = match self {
             Self::Forwarded => return None,
-            Self::Refused => (StatusCode::INTERNAL_SERVER_ERROR, "not today\n".into()),
+            Self::Refused => (StatusCode::INTERNAL_SERVER_ERROR, "injected fault\n".into()),
             Self::Garbage => (StatusCode::OK, b"\0\xff{\"".repeat(1 << 14).into()),
             Self::Swallowed => (StatusCode::OK, Body::from("{}")),
             Self::Hanging => future::pending().await,
         };
-        let mut answer = Response::new(body);
-        *answer.status_mut() = status;
-        Some(answer)
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        Some(response)
     }
 }
 
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_names_what_is_not_well() {
+    fn faults_parse_from_json() {
         let read = |text| serde_json::from_str::<Faults>(text);
         assert_eq!(read("{}").unwrap(), Faults::default());
         let slow = read(r#"{"start": {"slow_ms": 700}, "wakes": "hanging"}"#).unwrap();
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_wakes_are_answered_in_place_of_a_node() {
+    async fn only_wakes_are_intercepted() {
         assert!(Wakes::Refused.answer("/healthz").await.is_none());
         assert!(Wakes::Forwarded.answer("/wake").await.is_none());
         let refused = Wakes::Refused.answer("/wake").await.unwrap();

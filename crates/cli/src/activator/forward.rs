@@ -1,4 +1,4 @@
-//! Requests in, answers out: bodies are streamed both ways and never held.
+//! Forwards requests to node processes. Bodies are streamed in both directions, never buffered.
 
 use std::{
     net::SocketAddr,
@@ -27,30 +27,34 @@ use super::{
 };
 use crate::http::{self, HttpError};
 
-/// How long a request looks for a process that accepts its connection.
+/// How long a request keeps retrying to connect to a process.
 ///
-/// A process that was just killed refuses connections some moments before the
-/// system says that it is dead. Nothing has been sent yet, so the request may
-/// as well wait for the next process.
+/// A process that was just killed refuses connections shortly before its exit is reported.
+/// Nothing has been sent at that point, so the request can safely wait for the next process.
+// RENAME LOOKING CONNECT_TIMEOUT
 const LOOKING: Duration = Duration::from_secs(2);
 
-/// The pause between two looks.
+/// The interval between connection attempts.
+// RENAME PAUSE RETRY_INTERVAL
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How long a process may take to say whether it is about to go. One that is stopped says
-/// nothing, and gets the request all the same.
+/// The timeout for the readiness probe. A process stopped by SIGSTOP does not respond, and the
+/// request is forwarded to it anyway.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends a request for `/<node>/<path>` to the node, as one for `/<path>`.
+/// Forwards a request for `/<node>/<path>` to that node as `/<path>`.
 pub(super) async fn forward(
     State(activator): State<Arc<Activator>>,
     mut request: Request,
 ) -> Response<Body> {
     let Some((name, uri)) = split(request.uri()) else {
-        return text(StatusCode::NOT_FOUND, "a path is /<node>/<path>");
+        return text(
+            StatusCode::NOT_FOUND,
+            "expected a path of the form /<node>/<path>",
+        );
     };
     let Some(node) = activator.nodes.get(&name) else {
-        return text(StatusCode::NOT_FOUND, format!("no node {name:?}"));
+        return text(StatusCode::NOT_FOUND, format!("unknown node {name:?}"));
     };
     *request.uri_mut() = uri;
     if let Some(answer) = node.wakes().answer(request.uri().path()).await {
@@ -85,12 +89,13 @@ async fn exchange(
     Ok(response)
 }
 
-/// Finds a process that is not about to go, and connects to it.
+/// Connects to a process of `node` that is not terminating.
 ///
-/// A process that got SIGTERM from elsewhere is succeeded by another one: once for a request, so
-/// that one which is never ready does not start processes without end.
+/// A process that got SIGTERM from elsewhere is replaced. That happens at most once per request,
+/// so that a program that is never ready cannot cause an endless series of starts.
+// RENAME reach connect_to_node
 async fn reach(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
-    let give_up = Instant::now() + LOOKING;
+    let deadline = Instant::now() + LOOKING;
     let mut is_successor = false;
     loop {
         let admission = node.admit().await?;
@@ -101,7 +106,7 @@ async fn reach(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
                 continue;
             }
             Ok(stream) => return Ok((admission, stream)),
-            Err(error) if Instant::now() >= give_up => return Err(error.into()),
+            Err(error) if Instant::now() >= deadline => return Err(error.into()),
             Err(_) => {}
         }
         drop(admission);
@@ -109,13 +114,13 @@ async fn reach(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
     }
 }
 
-/// Whether a process says that it is about to go, as Knative's activator asks before it forwards.
+/// Returns whether the process reports that it is terminating. Knative's activator probes too.
 async fn is_terminating(address: SocketAddr) -> bool {
-    let answer = http::get(address, "/readyz", PROBE_TIMEOUT).await;
-    matches!(answer, Ok((StatusCode::SERVICE_UNAVAILABLE, _)))
+    let response = http::get(address, "/readyz", PROBE_TIMEOUT).await;
+    matches!(response, Ok((StatusCode::SERVICE_UNAVAILABLE, _)))
 }
 
-/// Why a request was not answered by its node.
+/// The reason why a request got no response from its node.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -160,7 +165,7 @@ fn split(uri: &Uri) -> Option<(String, Uri)> {
     Some((name.to_owned(), uri.parse().ok()?))
 }
 
-/// Removes what describes a connection rather than a message.
+/// Removes the hop-by-hop headers, which describe a connection rather than a message.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<_> = headers
         .get_all(header::CONNECTION)
@@ -184,7 +189,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
     headers.remove("keep-alive");
 }
 
-/// The body of an answer; until it has passed, the request is in flight.
+/// A response body that keeps its request counted as in flight until it is dropped.
 struct Counted {
     body: Incoming,
     _admission: Admission,
@@ -215,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_split_into_a_node_and_its_path() {
+    fn path_splits_into_node_and_rest() {
         for (uri, name, rest) in [
             ("/node-1/wake", "node-1", "/wake"),
             ("/node-1/a/b?c=/d?e", "node-1", "/a/b?c=/d?e"),
@@ -236,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_the_connection_are_not_passed_on() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut headers = HeaderMap::new();
         for name in ["connection", "x-hop", "keep-alive", "te", "content-type"] {
             headers.insert(name, "x-hop, close".parse().unwrap());

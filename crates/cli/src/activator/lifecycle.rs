@@ -1,44 +1,42 @@
-//! The life of one node name: which processes it has, and what is to be done with them.
+//! The state machine that decides when the processes of one node start and stop.
 //!
 //! ```text
 //!          request             healthy                idle                 drained
 //! (asleep) -------> Starting ----------> Serving ----------> Drained -----------> Leaving
 //!                      |                                                             |
-//!                      | too late                                         grace over |
+//!                      | timed out                                         grace over |
 //!                      +------------------------> Killed <---------------------------+
 //! ```
 //!
-//! A process that terminates though nothing here asked it to, because it
-//! got SIGTERM from elsewhere, goes from Serving to Leaving.
+//! A process that got SIGTERM from elsewhere moves directly from Serving to Leaving.
 //!
-//! Every state is left at once when the process exits. At most one process is
-//! Starting or Serving: the *current* one, which has the requests. Any number
-//! may be on their way out beside it.
+//! A process is removed as soon as it exits, whatever its state. At most one process is Starting
+//! or Serving: the *current* one, which receives the requests. Any number of others may be
+//! shutting down at the same time.
 //!
-//! Nothing here starts a process or reads a clock: events and the time come
-//! in, actions go out.
+//! The state machine is pure: it takes events and the time, and returns actions.
 
 use std::time::{Duration, Instant};
 
 use super::faults::Start;
 
-/// Which process of its name, counted from 1.
+/// The sequence number of a process within its node, starting at 1.
 pub type Serial = u64;
 
-/// How long everything may take.
+/// The timeouts and delays in the lifecycle of a node process.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessTimings {
-    /// From the start of a process to its first healthy answer.
+    /// The maximum time from the start of a process until it is healthy.
     pub start: Duration,
-    /// Without any request in flight, until a process gets SIGTERM.
+    /// The time without a request in flight after which a process is drained.
     pub idle_window: Duration,
-    /// From there to its SIGTERM; Knative takes 30 s.
+    /// The delay between draining a process and its SIGTERM. Knative takes 30 s.
     pub term_delay: Duration,
-    /// From SIGTERM to SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     pub grace: Duration,
-    /// From SIGTERM to SIGKILL when the whole activator stops.
+    /// The time between SIGTERM and SIGKILL when the activator shuts down.
     pub stop_grace: Duration,
-    /// From a request to the head of its answer, once the process is healthy.
+    /// The maximum time from forwarding a request until the response headers arrive.
     pub answer: Duration,
 }
 
@@ -55,35 +53,35 @@ impl Default for ProcessTimings {
     }
 }
 
-/// What happens.
+/// An input to the state machine.
 #[derive(Clone, Debug)]
 pub enum ProcessEvent {
-    /// A request wants a process.
+    /// A request has arrived and needs a process.
     Request,
-    /// A request that was admitted is over.
+    /// An admitted request has finished.
     Ended(Serial),
-    /// A process answered that it is healthy.
+    /// A process passed its health check.
     Healthy(Serial),
-    /// A process ended, or could not be started: why.
+    /// A process exited or could not be started, for this reason.
     Exited(Serial, String),
-    /// A process says that it is about to go, though it was not asked to.
+    /// A process reports that it is terminating, although the activator did not signal it.
     Terminating(Serial),
-    /// The platform wants another process in the place of the current one.
+    /// The current process should be replaced with a new one.
     Replace,
-    /// What becomes of processes that are started from now on.
+    /// Sets the start fault for future processes.
     Starts(Start),
-    /// Everything shall end.
+    /// The activator is shutting down.
     Stop,
 }
 
-/// What is to be done.
+/// An output of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessAction {
     /// Start a process.
     Launch(Serial),
-    /// Send all requests that wait to this process.
+    /// Forward all waiting requests to this process.
     Admit(Serial),
-    /// Answer all requests that wait with this.
+    /// Fail all waiting requests with this error.
     Refuse(Refusal),
     /// Send SIGTERM.
     Terminate(Serial),
@@ -91,68 +89,69 @@ pub enum ProcessAction {
     Kill(Serial),
 }
 
-/// Why a request gets no process.
+/// The reason why a request cannot be given a process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The process ended before it was healthy.
+    /// The process exited before it became healthy.
     #[error("the node process did not start: {0}")]
     Failed(String),
     /// The process was not healthy in time, and has been killed.
     #[error("the node process was not healthy within {0:?}")]
+    // RENAME Late StartTimeout
     Late(Duration),
     /// Too many requests are in flight.
-    #[error("{0} requests are in flight already")]
+    #[error("too many requests in flight (limit {0})")]
     Busy(usize),
     /// The activator is stopping.
     #[error("shutting down")]
     Stopping,
 }
 
-/// Where a process is in its life.
+/// The lifecycle state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessPhase {
     /// Started, not healthy yet.
     Starting {
-        /// When it is given up.
+        /// The startup deadline.
         until: Instant,
-        /// What becomes of it.
+        /// The start fault that applies to this process.
         start: Start,
-        /// When it is taken to be healthy, if it has said that it is.
+        /// The time from which it counts as healthy, once its health check has passed.
         healthy_at: Option<Instant>,
     },
-    /// Has the requests.
+    /// Receiving requests.
     Serving {
-        /// How many are in flight.
+        /// The number of requests in flight.
         in_flight: usize,
-        /// Since when none is, if none is.
+        /// The start of the idle period. Only meaningful while `in_flight` is 0.
         quiet_since: Instant,
     },
-    /// Gets no request any more, and does not know it yet.
+    /// No longer receiving requests, but not signaled yet.
     Drained {
-        /// When the activator sends it SIGTERM.
+        /// The time at which it gets SIGTERM.
         term_at: Instant,
     },
-    /// Told to go.
+    /// Shutting down after SIGTERM.
     Leaving {
-        /// When it is made to.
+        /// The time at which it gets SIGKILL.
         kill_at: Instant,
     },
-    /// Made to go.
+    /// Sent SIGKILL, but not reaped yet.
     Killed,
 }
 
-/// One process of the name.
+/// One process of a node.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// Which one.
+    /// Its sequence number.
     pub serial: Serial,
-    /// Since when.
+    /// Its start time.
     pub since: Instant,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub phase: ProcessPhase,
 }
 
-/// All processes of one name, oldest first.
+/// The state machine for all processes of one node.
 #[derive(Debug)]
 pub struct NodeProcesses {
     timing: ProcessTimings,
@@ -164,7 +163,7 @@ pub struct NodeProcesses {
 }
 
 impl NodeProcesses {
-    /// A name without a process.
+    /// Creates the state of a node that has no process.
     pub fn new(timing: ProcessTimings) -> Self {
         Self {
             timing,
@@ -176,22 +175,23 @@ impl NodeProcesses {
         }
     }
 
-    /// The processes that have not exited.
+    /// Returns the processes that have not exited, oldest first.
     pub fn processes(&self) -> &[Process] {
         &self.processes
     }
 
-    /// How many have ever been started.
+    /// Returns the total number of processes started.
     pub fn started(&self) -> u64 {
         self.started
     }
 
-    /// Whether everything has ended, as was asked.
+    /// Returns whether shutdown was requested and all processes have exited.
+    // RENAME is_over is_stopped
     pub fn is_over(&self) -> bool {
         self.stopping && self.processes.is_empty()
     }
 
-    /// Takes an event.
+    /// Handles `event`, and returns the actions to perform.
     pub fn on(&mut self, now: Instant, event: ProcessEvent) -> Vec<ProcessAction> {
         match event {
             ProcessEvent::Request => self.request(now),
@@ -208,7 +208,7 @@ impl NodeProcesses {
         }
     }
 
-    /// When [`tick`](Self::tick) has something to do.
+    /// Returns the next time at which [`tick`](Self::tick) must be called.
     pub fn deadline(&self) -> Option<Instant> {
         let due = |process: &Process| match process.phase {
             ProcessPhase::Starting {
@@ -225,7 +225,7 @@ impl NodeProcesses {
         self.processes.iter().filter_map(due).min()
     }
 
-    /// Does what is due.
+    /// Handles expired timers, and returns the actions to perform.
     pub fn tick(&mut self, now: Instant) -> Vec<ProcessAction> {
         let mut actions = Vec::new();
         while self.deadline().is_some_and(|due| due <= now) {
@@ -236,7 +236,7 @@ impl NodeProcesses {
         actions
     }
 
-    /// Moves one process on, if its time has come.
+    /// Moves one process to its next state if its timer has expired.
     fn advance(&mut self, now: Instant, index: usize, actions: &mut Vec<ProcessAction>) {
         let ProcessTimings {
             start,
@@ -321,14 +321,14 @@ impl NodeProcesses {
         });
         let mut actions = vec![ProcessAction::Launch(self.started)];
         if self.starts == Start::Fails {
-            // It is still Starting when it has exited, and so has failed to.
+            // The phase stays Starting, so the exit is treated as a failed start.
             actions.push(ProcessAction::Kill(self.started));
         }
         actions
     }
 
-    /// As the platform removes a pod: its successor comes at once, and the pod
-    /// itself hears of it later. One that is only starting is as good as new.
+    /// Replaces the serving process as Knative replaces a pod: the new one starts immediately, and
+    /// the old one gets SIGTERM later. A process that is still starting is not replaced.
     fn replace(&mut self, now: Instant) -> Vec<ProcessAction> {
         let is_serving =
             |process: &&mut Process| matches!(process.phase, ProcessPhase::Serving { .. });

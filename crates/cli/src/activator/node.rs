@@ -1,7 +1,7 @@
-//! One node of the activator: a [`NodeProcesses`] with real processes and a real clock.
+//! Drives the [`NodeProcesses`] state machine of one node with real processes and a real clock.
 //!
-//! A task owns the life, the requests that wait and the way to signal each
-//! process. Everything else tells it things through one mailbox.
+//! One task owns the state machine, the waiting requests and the channels that signal each
+//! process. Everything else communicates with that task through its mailbox.
 
 use std::{collections::BTreeMap, future::Future, net::SocketAddr, sync::Arc};
 
@@ -20,13 +20,13 @@ use super::{
 };
 use crate::launcher::Launcher;
 
-/// Most requests of one node at once.
+/// The maximum number of concurrent requests per node.
 const MAX_IN_FLIGHT: usize = 256;
 
-/// The way to a node.
+/// A handle to the task of one node.
 pub struct NodeHandle {
-    /// Unbounded, because a destructor reports the end of a request. What
-    /// bounds it are the permits: a request sends three messages, a process three.
+    /// Unbounded, because a destructor reports the end of a request and cannot wait. The permits
+    /// bound it in practice: each request and each process sends at most three messages.
     mailbox: mpsc::UnboundedSender<Message>,
     permits: Arc<Semaphore>,
     wakes: watch::Sender<Wakes>,
@@ -38,16 +38,16 @@ enum Message {
     Event(ProcessEvent),
 }
 
-/// Who waits for a process: how to answer, and the right to be in flight.
+/// A request that is waiting for a process.
 struct Waiter {
     answer: oneshot::Sender<Result<Admission, Refusal>>,
     permit: OwnedSemaphorePermit,
 }
 
-/// The right to send one request to a process. While it is held, the process is not idle.
+/// A permit to send one request to a process. The process is not idle while it is held.
 #[derive(Debug)]
 pub struct Admission {
-    /// Where the process listens.
+    /// The address that the process listens on.
     pub address: SocketAddr,
     serial: Serial,
     mailbox: mpsc::UnboundedSender<Message>,
@@ -55,17 +55,17 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// The process says that it is about to go: requests are for its successor from now on.
+    /// Reports that the process is terminating, so that further requests go to a new one.
     pub(super) fn terminating(&self) {
         let terminating = ProcessEvent::Terminating(self.serial);
-        // Fails only when the activator is gone.
+        // Fails only if the activator has stopped.
         let _ = self.mailbox.send(Message::Event(terminating));
     }
 }
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        // Fails only when the activator is gone.
+        // Fails only if the activator has stopped.
         let _ = self
             .mailbox
             .send(Message::Event(ProcessEvent::Ended(self.serial)));
@@ -82,7 +82,7 @@ impl std::fmt::Debug for Message {
 }
 
 impl NodeHandle {
-    /// A node without a process, and the task that lives its life until it is stopped.
+    /// Creates a node without a process. Returns its handle and the task that drives it.
     pub fn new(
         name: &str,
         launcher: Launcher,
@@ -108,11 +108,11 @@ impl NodeHandle {
         (node, task.run(mail))
     }
 
-    /// Waits until a process is there for one request.
+    /// Waits until a process is available for one request.
     ///
     /// # Errors
     ///
-    /// If there is none in time.
+    /// If the process does not start in time, the node is too busy, or the activator is stopping.
     pub async fn admit(&self) -> Result<Admission, Refusal> {
         let permit = Arc::clone(&self.permits)
             .try_acquire_owned()
@@ -124,39 +124,42 @@ impl NodeHandle {
         answered.await.unwrap_or(Err(Refusal::Stopping))
     }
 
-    /// Tells all processes to go, for good.
+    /// Stops all processes, and refuses further requests.
     pub fn stop(&self) {
         self.tell(ProcessEvent::Stop);
     }
 
-    /// Puts a new process in the place of the one that has the requests, if there is one.
+    /// Replaces the serving process with a new one, if there is one.
     pub fn replace(&self) {
         self.tell(ProcessEvent::Replace);
     }
 
-    /// Changes what the node suffers.
+    /// Sets the faults that are injected into this node.
+    // RENAME harm set_faults
     pub fn harm(&self, faults: Faults) {
         self.wakes.send_replace(faults.wakes);
         self.tell(ProcessEvent::Starts(faults.start));
     }
 
-    /// What becomes of its wakes.
+    /// Returns the current wake fault.
     pub fn wakes(&self) -> Wakes {
         *self.wakes.borrow()
     }
 
+    // RENAME tell send_event
     fn tell(&self, event: ProcessEvent) {
-        // Fails only when everything has ended.
+        // Fails only if the node's task has ended.
         let _ = self.mailbox.send(Message::Event(event));
     }
 
-    /// What is now.
+    /// Returns the current status.
     pub fn status(&self) -> NodeStatus {
         self.status.borrow().clone()
     }
 }
 
-/// How a process is reached.
+/// The address and signal channel of a running process.
+// RENAME Handle ProcessHandle
 struct Handle {
     pid: Option<u32>,
     address: SocketAddr,
@@ -188,6 +191,7 @@ impl NodeTask {
         }
     }
 
+    // RENAME take handle_message
     fn take(&mut self, message: Message) -> Vec<ProcessAction> {
         let event = match message {
             Message::Request(waiter) => {
@@ -198,18 +202,18 @@ impl NodeTask {
         };
         if let ProcessEvent::Exited(serial, why) = &event {
             let pid = self.handles.remove(serial).and_then(|handle| handle.pid);
-            info!(node = %self.name, pid, why, "node process ended");
+            info!(node = %self.name, pid, why, "node process exited");
         }
         self.processes.on(Instant::now().into_std(), event)
     }
 
     fn act(&mut self, action: ProcessAction) {
-        debug!(node = %self.name, ?action, "acting");
+        debug!(node = %self.name, ?action, "performing lifecycle action");
         match action {
             ProcessAction::Launch(serial) => self.launch(serial),
             ProcessAction::Admit(serial) => self.admit(serial),
             ProcessAction::Refuse(refusal) => {
-                warn!(node = %self.name, reason = %refusal, "requests refused");
+                warn!(node = %self.name, reason = %refusal, "refusing waiting requests");
                 for waiter in self.waiters.drain(..) {
                     let _ = waiter.answer.send(Err(refusal.clone()));
                 }
@@ -242,14 +246,14 @@ impl NodeTask {
 
         let (signals, incoming) = mpsc::unbounded_channel();
         let mailbox = self.mailbox.clone();
-        let tell = move |news| {
+        let report = move |news| {
             let event = match news {
                 News::Healthy => ProcessEvent::Healthy(serial),
                 News::Exited(why) => ProcessEvent::Exited(serial, why),
             };
             let _ = mailbox.send(Message::Event(event));
         };
-        tokio::spawn(process::watch(child, port, incoming, tell));
+        tokio::spawn(process::watch(child, port, incoming, report));
         let handle = Handle {
             pid,
             address,
@@ -264,7 +268,7 @@ impl NodeTask {
             return;
         };
         for Waiter { answer, permit } in self.waiters.drain(..) {
-            // One who has left drops the admission, and so ends the request.
+            // If the client has disconnected, the admission is dropped, which ends the request.
             let _ = answer.send(Ok(Admission {
                 address: handle.address,
                 serial,
@@ -276,7 +280,7 @@ impl NodeTask {
 
     fn signal(&self, serial: Serial, signal: Signal) {
         if let Some(handle) = self.handles.get(&serial) {
-            // Fails only when the process has ended, and the news is on its way.
+            // Fails only if the process has exited, in which case that event is already queued.
             let _ = handle.signals.send(signal);
         }
     }

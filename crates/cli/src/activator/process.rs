@@ -1,4 +1,4 @@
-//! One process of a node, watched from its start to its end.
+//! Watches one node process until it exits, and picks ports for new processes.
 
 use std::{
     collections::BTreeSet,
@@ -15,29 +15,29 @@ use tokio::{process::Child, sync::mpsc, time};
 
 use crate::{http, launcher};
 
-/// How soon a process is asked again whether it is healthy.
+/// The backoff between health checks.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 
-/// How long one such question may take: a stopped process accepts connections and says nothing.
+/// The timeout for a health check. A stopped process accepts connections but never responds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the task that watches a process reports.
+/// An event from the task that watches a process.
+// RENAME News WatchEvent
 pub(super) enum News {
-    /// It answered that it is healthy.
+    /// The process passed its health check.
     Healthy,
-    /// It ended.
+    /// The process exited, with this status.
     Exited(String),
 }
 
-/// Watches a process until it ends; passes on the signals that come in.
+/// Watches a process until it exits, and delivers the `signals` to it.
 ///
-/// The one task both reaps and signals, so that no signal can hit another
-/// process that got the same id.
+/// The same task reaps and signals, so a signal cannot reach another process that reused the PID.
 pub(super) async fn watch(
     mut child: Child,
     port: Port,
     mut signals: mpsc::UnboundedReceiver<Signal>,
-    tell: impl Fn(News),
+    report: impl Fn(News),
 ) {
     let healthy = healthy(port.address());
     tokio::pin!(healthy);
@@ -47,24 +47,24 @@ pub(super) async fn watch(
             status = child.wait() => break status,
             signal = signals.recv() => match signal {
                 Some(signal) => launcher::send(&child, signal),
-                // No task is left to care for the process: it is killed with its handle.
+                // The node's task has ended. Dropping `child` kills the process.
                 None => return,
             },
             () = &mut healthy, if !is_healthy => {
                 is_healthy = true;
-                tell(News::Healthy);
+                report(News::Healthy);
             }
         }
     };
-    // The receiver may give the port to the next one.
+    // Release the port first, so that the next process can use it.
     drop(port);
-    tell(News::Exited(match status {
+    report(News::Exited(match status {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     }));
 }
 
-/// Waits until `GET /healthz` is answered with 200.
+/// Waits until `GET /healthz` returns 200.
 async fn healthy(address: SocketAddr) {
     for failures in 0.. {
         match http::get(address, "/healthz", PROBE_TIMEOUT).await {
@@ -74,10 +74,10 @@ async fn healthy(address: SocketAddr) {
     }
 }
 
-/// A free port of the loopback interface, given only once by this process.
+/// A loopback port that this process does not hand out again until it is dropped.
 ///
-/// It was free when it was picked. Should a stranger take it before the node
-/// does, the node fails to start, and the next wake tries another.
+/// The port was free when it was picked. If another program binds it before the node does, the
+/// node fails to start, and the next wake picks another port.
 #[derive(Debug)]
 pub(crate) struct Port(u16);
 
@@ -85,7 +85,7 @@ static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 impl Port {
     pub(crate) fn pick() -> io::Result<Self> {
-        // The listeners are held until the end, so that the system does not offer one port twice.
+        // Keep rejected listeners open, so that the system does not offer their ports again.
         let mut refused = Vec::new();
         loop {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_while_it_is_held() {
+    fn held_ports_are_not_picked_again() {
         let ports: Vec<_> = (0..200).map(|_| Port::pick().unwrap()).collect();
         let distinct: BTreeSet<_> = ports.iter().map(Port::address).collect();
         assert_eq!(distinct.len(), ports.len());

@@ -1,27 +1,27 @@
-//! What is known of a node and its processes.
+//! The status of a node and its processes.
 
 use std::net::SocketAddr;
 
 use super::lifecycle::{ProcessPhase, Serial};
 
-/// What is known of a node.
+/// The status of a node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeStatus {
-    /// How many processes have been started for it.
+    /// The total number of processes started for the node.
     pub started: u64,
-    /// Those that have not exited, oldest first.
+    /// The processes that have not exited, oldest first.
     pub processes: Vec<ProcessStatus>,
 }
 
-/// What is known of a process.
+/// The status of a node process.
 #[derive(Clone, Debug)]
 pub struct ProcessStatus {
-    /// Which one of its name.
+    /// Its sequence number within the node.
     pub serial: Serial,
-    /// Its process id; none if it could not be started.
+    /// Its PID, or `None` if it could not be started.
     pub pid: Option<u32>,
-    /// Where it listens.
+    /// The address that it listens on.
     pub address: Option<SocketAddr>,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub phase: ProcessPhase,
 }

@@ -1,4 +1,4 @@
-//! `GET /`: what the activator knows of its nodes, for people and for tests.
+//! Serves the status of all nodes as JSON at `GET /`.
 //!
 //! ```json
 //! {"nodes":[{"name":"node-0","state":"serving","started":2,"processes":[
@@ -17,7 +17,8 @@ use super::{
     status::{NodeStatus, ProcessStatus},
 };
 
-/// Answers with the state of all nodes.
+/// Responds with the status of all nodes.
+// RENAME show serve_status
 pub(super) async fn show(State(activator): State<Arc<Activator>>) -> Json<Value> {
     let nodes = activator
         .nodes
@@ -27,7 +28,7 @@ pub(super) async fn show(State(activator): State<Arc<Activator>>) -> Json<Value>
 }
 
 fn node_as_json(name: &str, node: &NodeStatus) -> Value {
-    // Only the youngest can be the one that has the requests.
+    // Only the newest process can be the current one.
     let state = match node.processes.last().map(|process| process.phase) {
         Some(phase @ (ProcessPhase::Starting { .. } | ProcessPhase::Serving { .. })) => {
             state(phase)

@@ -1,6 +1,6 @@
 //! The password file or ACL file of a local cache.
 //!
-//! The proxies read and reload the file. This module applies their checks before any of them starts.
+//! The proxies read and reload the file. This module runs their checks before any proxy starts.
 
 use std::{
     fs,
@@ -17,14 +17,14 @@ use crate::launcher::Launcher;
 const PASSWORD_VARIABLE: &str = "INFINICACHE_PASSWORD_FILE";
 const ACL_VARIABLE: &str = "INFINICACHE_ACL_FILE";
 
-/// How clients authenticate.
+/// The files that configure client authentication.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessFiles {
-    /// File with the password that clients must give, like requirepass in Redis; reloaded when it changes
+    /// File with the client password, like requirepass in Redis; reloaded when it changes
     #[arg(long, env = PASSWORD_VARIABLE, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 
-    /// File with users and their rules, like aclfile in Redis; reloaded when it changes. Not with --password-file
+    /// File with users and their rules, like aclfile in Redis; reloaded when it changes. Conflicts with --password-file
     #[arg(long, env = ACL_VARIABLE, value_name = "FILE")]
     pub acl_file: Option<PathBuf>,
 
@@ -34,11 +34,11 @@ pub struct AccessFiles {
 }
 
 impl AccessFiles {
-    /// Checks the file as a proxy does: at its start the first time, and then as for a reload.
+    /// Validates the file as a proxy does: as at startup on the first call, then as for a reload.
     ///
     /// # Errors
     ///
-    /// If both files are set, or the file is unusable or not a regular file.
+    /// If both files are set, or the file is invalid or not a regular file.
     pub fn check(&self) -> Result<()> {
         let (flag, file) = match (&self.password_file, &self.acl_file) {
             (None, None) => return Ok(()),
@@ -54,7 +54,7 @@ impl AccessFiles {
         self.checked.get_or_init(options).check()
     }
 
-    /// Passes the file on to a proxy.
+    /// Adds the file to the environment of `proxy`.
     pub(super) fn configure(&self, mut proxy: Launcher) -> Launcher {
         for (variable, file) in [
             (PASSWORD_VARIABLE, &self.password_file),

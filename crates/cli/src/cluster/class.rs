@@ -1,4 +1,4 @@
-//! The nodes of a class besides memory, as `up --class` names them.
+//! The value of `up --class`, which adds nodes of a class other than memory.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
@@ -9,16 +9,16 @@ use infinicache_wire::NodeClass;
 
 use crate::launcher::Launcher;
 
-/// `CLASS=NxSIZE` in memory, or `CLASS=NxSIZE:DIRECTORY` on a disk.
+/// The nodes of one class: `CLASS=NxSIZE` in memory, or `CLASS=NxSIZE:DIRECTORY` on disk.
 #[derive(Clone, Debug)]
 pub struct ClassPlan {
-    /// Their class.
+    /// The class of the nodes.
     pub class: NodeClass,
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// What each may hold.
+    /// The capacity of each node.
     pub size: ByteSize,
-    /// Where they all hold it.
+    /// The directory that the nodes share, or `None` if they store chunks in memory.
     pub directory: Option<PathBuf>,
 }
 
@@ -27,7 +27,7 @@ impl ClassPlan {
         (0..self.nodes).map(|number| format!("{}-{number}", self.class))
     }
 
-    /// How one of them is started, by how any node is. Makes its directory.
+    /// Adapts the generic launcher `node` to this class, and creates the class's directory.
     pub(super) fn launcher(&self, node: Launcher) -> Result<Launcher> {
         let Some(directory) = &self.directory else {
             return Ok(node.env("INFINICACHE_NODE_MEMORY", self.size.0));
@@ -46,13 +46,13 @@ impl FromStr for ClassPlan {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        const FORM: &str = "not of the form disk=4x2GiB:DIRECTORY, or remote=4x1GiB";
+        const FORM: &str = "expected a value such as disk=4x2GiB:DIRECTORY or remote=4x1GiB";
         let (class, rest) = text.split_once('=').context(FORM)?;
         let (nodes, rest) = rest.split_once('x').context(FORM)?;
         let (size, directory) = rest.split_once(':').unwrap_or((rest, ""));
         ensure!(
             !["memory", "node"].contains(&class),
-            "--nodes and --memory are about these"
+            "the class name {class} is reserved; use --nodes and --memory for memory nodes"
         );
         ensure!(class != "disk" || !directory.is_empty(), FORM);
         Ok(Self {

@@ -1,4 +1,4 @@
-//! What `up` prints when the cache is ready.
+//! The message that `up` prints when the cache is ready.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -13,14 +13,14 @@ use super::{
 };
 use crate::exit;
 
-/// Where the other commands look for a cache that they are not told of.
+/// The address that the other commands use without `--server`.
 const DEFAULT_SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6378);
 
-/// Prints it to standard output.
+/// Prints the greeting to standard output.
 ///
 /// # Errors
 ///
-/// As of [`exit::unwritten`].
+/// As for [`exit::write_error`].
 pub(super) fn print(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> Result<()> {
     exit::print(&text(plan, proxies, activator))
 }
@@ -38,7 +38,7 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
     let redis = usual(&proxies[0]);
     let admin = reachable(plan.admin);
     let (host, port) = (redis.ip(), redis.port());
-    let others = line("the same cache  ", proxies[1..].iter().map(usual));
+    let others = line("replicas  ", proxies[1..].iter().map(usual));
     let tls = line("TLS       ", proxies.iter().filter_map(|it| it.tls));
     let classes = plan
         .classes
@@ -69,7 +69,7 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
          metrics   http://{admin}/metrics\n\
          nodes     http://{activator}/\n\
          \n\
-         Ctrl-C stops everything.\n"
+         Press Ctrl-C to stop.\n"
     )
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use crate::cluster::plan::tests::{plan, replica};
 
     #[test]
-    fn the_announced_code_is_one_that_the_nodes_can_hold() {
+    fn announced_code_fits_the_node_count() {
         for (nodes, code) in [(6, "code 4+2\n"), (12, "code 10+2\n"), (14, "code 10+2\n")] {
             let plan = Plan {
                 nodes,

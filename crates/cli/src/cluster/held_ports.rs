@@ -30,19 +30,19 @@ use super::plan::reachable;
 /// How long a proxy may take to acknowledge that it has stopped accepting.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the ports of all proxies share.
+/// The doorman state that the ports of all proxies share.
 pub(super) struct Doorman {
     pub(super) lobby: Lobby,
     /// The number of ports at which clients wait for a proxy.
     pub(super) waiting: watch::Sender<usize>,
-    /// Whether clients must authenticate; `None` if the cache has no user file.
+    /// True if clients must authenticate; `None` if the cache has no user file.
     pub(super) requires_password: Option<watch::Receiver<bool>>,
 }
 
 /// The client ports of one proxy.
 pub(super) struct HeldPorts {
     listeners: Vec<TcpListener>,
-    /// Since when the proxy accepts; `None` while the doorman does.
+    /// The time since which the proxy accepts connections; `None` while the doorman does.
     served_since: watch::Sender<Option<Instant>>,
     /// The channel to the latest proxy process.
     control: Option<AcceptControl>,
@@ -95,7 +95,7 @@ impl HeldPorts {
         Ok(stdin)
     }
 
-    /// Returns since when the proxy accepts connections, if it does.
+    /// Returns the time since which the proxy accepts connections, if it does.
     pub(super) fn served_since(&self) -> Option<Instant> {
         *self.served_since.borrow()
     }
@@ -109,7 +109,7 @@ impl HeldPorts {
         }
     }
 
-    /// Lets the doorman accept. Returns whether the proxy is known to accept no more.
+    /// Lets the doorman accept. Returns whether the proxy is known to have stopped accepting.
     pub(super) async fn hand_to_doorman(&mut self) -> bool {
         self.served_since.send_replace(None);
         let Some(control) = &mut self.control else {
@@ -122,6 +122,7 @@ impl HeldPorts {
 }
 
 /// Accepts clients at `door` whenever the proxy does not.
+// RENAME attend run_doorman
 async fn attend(
     door: Door,
     listener: Listener,

@@ -31,19 +31,21 @@ use super::{
 };
 use crate::http;
 
-/// How often the proxies are asked whether the cache is used.
+/// The interval between checks of whether the cache is idle.
+// RENAME ASKING POLL_INTERVAL
 const ASKING: Duration = Duration::from_millis(500);
 
-/// How long such a question may take.
+/// The timeout for one such check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the last clients that a proxy has accepted may take to send their first command.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// How long a proxy may take to deliver the rest of its replies. Less than the doorman holds clients.
+/// How long a proxy may take to send its remaining replies. This is less than the time for which
+/// the doorman holds clients.
 const STOP_GRACE: Duration = Duration::from_secs(20);
 
-/// The most connections that the doorman takes on all ports: as many as a proxy does by default.
+/// The doorman's connection limit across all ports, which equals a proxy's default limit.
 const MAX_CONNECTIONS: u32 = 10_000;
 
 /// Open files that are reserved for the activator, or half of the limit if that is less.
@@ -151,7 +153,7 @@ impl Hibernation {
     /// Waits until the doorman holds a client.
     async fn until_needed(&self) {
         let mut waiting = self.doorman.waiting.subscribe();
-        // The sender is ours, so this cannot fail.
+        // `self` owns the sender, so this cannot fail.
         let _ = waiting.wait_for(|ports| *ports > 0).await;
     }
 
@@ -174,7 +176,7 @@ impl Hibernation {
         self.are_nodes_asleep().await.then_some(leader)
     }
 
-    /// Returns whether no node has a process, so that nothing is held.
+    /// Returns whether no node has a process, which implies that no node holds data.
     async fn are_nodes_asleep(&self) -> bool {
         let nodes: Option<Value> = page(self.activator, "/").await;
         let nodes = nodes.and_then(|mut it| serde_json::from_value(it["nodes"].take()).ok());
@@ -192,7 +194,7 @@ fn followers_then_leader(
     [followers, leader].into_iter().filter(|it| !it.is_empty())
 }
 
-/// Returns how many connections the doorman may take. Each needs two descriptors once it is forwarded.
+/// Returns the doorman's connection limit. A forwarded connection needs two file descriptors.
 fn connection_limit(open_files: u64) -> u32 {
     let available = open_files - RESERVED_FILES.min(open_files / 2);
     u32::try_from(available / 2).map_or(MAX_CONNECTIONS, |it| it.min(MAX_CONNECTIONS))
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_connection_limit_leaves_descriptors_for_the_activator() {
+    fn connection_limit_reserves_descriptors() {
         let limits = [1024, 4096, 524_288, u64::MAX].map(connection_limit);
         assert_eq!(limits, [256, 1536, 10_000, 10_000]);
     }

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::plan::Plan;
 
-/// How often the files are read.
+/// The interval at which the files are read.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// A private directory with the copies. It is updated until this is dropped, and then removed.

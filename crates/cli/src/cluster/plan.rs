@@ -1,4 +1,4 @@
-//! What is to be started, and the environment that says so to each process.
+//! The configuration of a local cache, and the environment of each of its processes.
 
 use std::{
     fmt::Write,
@@ -16,59 +16,59 @@ use crate::{
     launcher::Launcher,
 };
 
-/// What of its grace a node may spend handing over its chunks: all but a
-/// second, in which it ends in good order before it is killed.
+/// The part of a node's grace period that is reserved for a clean exit. The node may spend the
+/// rest on handing over its chunks.
 const DRAIN_MARGIN: Duration = Duration::from_secs(1);
 
-/// Not for the children: they get the secret itself.
+/// The variable that is removed for children, which get the secret itself instead.
 const SECRET_FILE: &str = "INFINICACHE_SECRET_FILE";
 
-/// A cache on one machine.
+/// The validated configuration of a local cache.
 // Not `Debug`: it holds the secret.
 #[derive(Clone)]
 pub struct Plan {
-    /// How many nodes.
+    /// The number of memory nodes.
     pub nodes: usize,
-    /// Data chunks of a large value.
+    /// The number of data chunks of a large value.
     pub data: usize,
-    /// Parity chunks.
+    /// The number of parity chunks.
     pub parity: usize,
     /// The fewest nodes that values are kept on. `None` means the full width of the code.
     pub min_nodes: Option<usize>,
-    /// Memory of a node.
+    /// The memory per node.
     pub memory: ByteSize,
     /// The nodes of other classes.
     pub classes: Vec<ClassPlan>,
-    /// How long a node without requests is kept.
+    /// The time without requests after which a node is stopped.
     pub idle_window: Duration,
-    /// Where Redis clients connect.
+    /// The address for Redis clients.
     pub redis: SocketAddr,
-    /// Where health and metrics are.
+    /// The address for health checks and metrics.
     pub admin: SocketAddr,
-    /// How many proxies.
+    /// The number of proxies.
     pub proxies: usize,
-    /// How long the cache has to be idle for them to end.
+    /// The idle time after which the proxies are stopped.
     pub hibernate_after: Option<Duration>,
-    /// Largest value, if the proxy's own limit is not meant.
+    /// The maximum size of a value, or `None` for the proxy's default.
     pub max_object_bytes: Option<ByteSize>,
-    /// Buffers of the proxy.
+    /// The buffer memory of each proxy.
     pub buffer_bytes: ByteSize,
-    /// How clients authenticate.
+    /// The files that configure client authentication.
     pub access: AccessFiles,
     /// TLS for clients. The port is that of the first proxy.
     pub tls: TlsOptions,
-    /// What is behind the pool.
+    /// The options for the backing store and the policies.
     pub tiers: TierOptions,
     /// The secret of the pool.
     pub secret: String,
-    /// What all of them log.
+    /// The log filter for all processes.
     pub log: String,
-    /// What tests change about the platform.
+    /// The hidden options for tests.
     pub test_options: TestOptions,
 }
 
 impl Plan {
-    /// What the user should know about the plan before it is carried out.
+    /// Returns a warning if there are too few nodes for the configured code.
     pub fn warning(&self) -> Option<String> {
         let Self {
             nodes,
@@ -80,8 +80,8 @@ impl Plan {
         (*nodes < width).then(|| {
             let narrow = self.widest_data();
             format!(
-                "{nodes} nodes hold no stripe of {data}+{parity}, which needs {width}: \
-                 values will be coded {narrow}+{parity} at most"
+                "{nodes} nodes are too few for the code {data}+{parity}, which requires {width}: \
+                 values will be encoded with at most {narrow}+{parity}"
             )
         })
     }
@@ -96,7 +96,7 @@ impl Plan {
         Some(SocketAddr::new(self.redis.ip(), self.tls.tls_port?))
     }
 
-    /// The activator and its nodes.
+    /// Returns the configuration of the activator and its nodes.
     pub(super) fn activator(&self) -> Result<activator::ActivatorConfig> {
         let timing = ProcessTimings {
             idle_window: self.idle_window,
@@ -126,7 +126,7 @@ impl Plan {
         })
     }
 
-    /// A proxy of the nodes behind `activator`.
+    /// Returns the launcher for `replica`, whose nodes are behind `activator`.
     pub(super) fn proxy(&self, activator: SocketAddr, replica: &Replica) -> Result<Launcher> {
         let mut launcher = Launcher::subcommand("proxy")
             .context("cannot start the proxy")?
@@ -189,7 +189,7 @@ impl Plan {
     }
 }
 
-/// Where a listener on `address` answers on this machine.
+/// Returns the address for connecting to a local listener, replacing a wildcard with loopback.
 pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -197,16 +197,16 @@ pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// A random secret: 256 bits, in hexadecimal.
+/// Returns a random 256-bit secret in hexadecimal.
 ///
 /// # Errors
 ///
-/// If the system has no randomness.
+/// If the system's random number generator fails.
 pub fn random_secret() -> Result<String> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).context("no randomness for a secret")?;
+    getrandom::fill(&mut bytes).context("cannot generate a random secret")?;
     Ok(bytes.iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("a string takes everything");
+        write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
         hex
     }))
 }
@@ -266,7 +266,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_plan_tells_the_proxy_where_to_wake_each_node() {
+    fn proxy_gets_the_wake_url_of_each_node() {
         let proxy = proxy(&plan(), "127.0.0.1:99");
         assert_eq!(
             variable(&proxy, "INFINICACHE_NODES").unwrap(),
@@ -281,7 +281,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nodes_and_proxy_share_the_secret_and_a_node_has_time_to_drain_within_its_grace() {
+    fn nodes_get_secret_and_drain_within_grace() {
         let plan = plan();
         let activator = plan.activator().unwrap();
         let secret = "INFINICACHE_SECRET";
@@ -293,7 +293,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nodes_dial_the_port_of_the_proxy_unless_a_test_says_otherwise() {
+    fn test_options_override_node_address() {
         let alone = proxy(&plan(), "127.0.0.1:99");
         let listen = variable(&alone, "INFINICACHE_NODE_LISTEN").unwrap();
         assert_eq!(listen, "127.0.0.1:0");
@@ -312,7 +312,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_listener_on_all_addresses_is_reached_on_the_loopback() {
+    fn wildcard_address_maps_to_loopback() {
         assert_eq!(reachable(plan().admin).to_string(), "127.0.0.1:6380");
         let one = "10.0.0.1:80".parse().unwrap();
         assert_eq!(reachable(one), one);

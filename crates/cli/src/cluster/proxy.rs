@@ -1,4 +1,4 @@
-//! The proxy process: started, waited for, and started again when it dies.
+//! Supervises a proxy process: starts it, waits until it is ready, and restarts it if it exits.
 
 use std::{
     future::pending,
@@ -28,43 +28,46 @@ use crate::{
     launcher::{self, Launcher},
 };
 
-/// The pauses before restarts.
+/// The backoff between restarts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// A proxy that ran so long has not failed at its start: the pauses begin anew.
+/// The uptime after which a proxy counts as started successfully, which resets the backoff.
+// RENAME SETTLED STABLE_UPTIME
 const SETTLED: Duration = Duration::from_secs(30);
 
-/// How often a proxy is asked whether it is ready.
+/// The interval between readiness probes.
+// RENAME ASKING PROBE_INTERVAL
 const ASKING: Duration = Duration::from_millis(20);
 
-/// How long one such question may take.
+/// The timeout for one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A proxy process of this machine.
+/// A supervised proxy process.
 pub(super) struct ProxyProcess {
     launcher: Launcher,
     replica: Replica,
     /// Its client ports, if the cache can hibernate. Otherwise the proxy binds them itself.
     ports: Option<HeldPorts>,
     child: Option<Child>,
-    /// Whether there has been one.
+    /// True if an earlier process may have left data on the nodes.
     started: bool,
     seen: Arc<Seen>,
 }
 
-/// What the activator says about it at `GET /proxies`.
+/// The state of a proxy that the activator serves at `GET /proxies`.
 #[derive(Default)]
+// RENAME Seen ProxyState
 struct Seen {
-    /// 0 while there is none.
+    /// The PID, or 0 while there is no process.
     pid: AtomicU32,
     restarts: AtomicU64,
 }
 
-/// The pages that tell of each proxy its process id, how often it was restarted, and where it is; the
-/// first has one of its own.
+/// Returns the routes that report the PID, restart count and addresses of the proxies: `/proxies`
+/// for all of them, and `/proxy` for the first.
 pub(super) fn pages(proxies: &[ProxyProcess]) -> Router {
-    let tell = |it: &ProxyProcess| (it.replica.clone(), it.seen.clone());
-    let proxies: Arc<[(Replica, Arc<Seen>)]> = proxies.iter().map(tell).collect();
+    let entry = |it: &ProxyProcess| (it.replica.clone(), it.seen.clone());
+    let proxies: Arc<[(Replica, Arc<Seen>)]> = proxies.iter().map(entry).collect();
     let first = proxies[0].clone();
     let all = move || async move {
         Json(
@@ -107,24 +110,24 @@ impl ProxyProcess {
         }
     }
 
-    /// Starts it, and waits until it says that it is ready.
+    /// Starts the proxy and waits until it is ready.
     ///
     /// # Errors
     ///
-    /// If it ends before, or is not ready in time.
+    /// If it exits first, or is not ready within `deadline`.
     pub(super) async fn start(&mut self, deadline: Duration) -> Result<()> {
         let admin = reachable(self.replica.admin);
         let child = self.spawn()?;
         tokio::select! {
-            // Someone else may answer at that address: then ours ends, and that counts.
+            // Check for an exit first: another process may be responding on that address.
             biased;
             status = child.wait() => {
                 let status = status.context("cannot wait for the proxy")?;
-                bail!("the proxy ended before it was ready: {status}; what it said is above");
+                bail!("the proxy exited before it was ready ({status}); see its output above");
             }
             () = until_ok(admin, "/readyz") => {}
             () = time::sleep(deadline) => {
-                bail!("the proxy was not ready within {deadline:?}, asked at http://{admin}/readyz");
+                bail!("the proxy was not ready within {deadline:?}; see http://{admin}/readyz");
             }
         }
         if let Some(ports) = &mut self.ports {
@@ -133,15 +136,15 @@ impl ProxyProcess {
         Ok(())
     }
 
-    /// Starts it unless it runs, and restarts it whenever it exits.
+    /// Starts the proxy unless it is running, and restarts it whenever it exits.
     ///
     /// # Errors
     ///
-    /// If it cannot be waited for, or another cache has claimed the store. It does not return otherwise.
+    /// If waiting for it fails, or another cache has claimed the store. Never returns otherwise.
     ///
     /// # Cancellation
     ///
-    /// The proxy runs on.
+    /// The proxy keeps running.
     pub(super) async fn keep_running(&mut self, claim: &StoreClaim) -> Result<()> {
         let mut failures = 0u32;
         loop {
@@ -150,21 +153,21 @@ impl ProxyProcess {
                 // A new proxy would take the store back from the other cache.
                 claim.check().await?;
                 if let Err(error) = self.spawn() {
-                    warn!(%error, "the proxy cannot be started");
+                    warn!(%error, "cannot start the proxy");
                 }
             }
             self.until_exited().await?;
             if since.elapsed() >= SETTLED {
                 failures = 0;
             }
-            // Without randomness there is no jitter, and that is all.
+            // If the random number generator fails, only the jitter is lost.
             let random = getrandom::u32().unwrap_or(u32::MAX);
             time::sleep(BACKOFF.jittered(failures, random)).await;
             failures = failures.saturating_add(1);
         }
     }
 
-    /// Waits for the process to exit. It gets the held ports from when it is ready until then.
+    /// Waits for the process to exit. It serves the held ports from when it is ready until then.
     async fn until_exited(&mut self) -> Result<()> {
         let Some(child) = &mut self.child else {
             return Ok(());
@@ -184,13 +187,13 @@ impl ProxyProcess {
         self.child = None;
         self.seen.pid.store(0, Relaxed);
         let restarts = self.seen.restarts.fetch_add(1, Relaxed) + 1;
-        error!(%status, restarts, "the proxy ended and is restarted");
+        error!(%status, restarts, "the proxy exited; restarting it");
         self.stop_accepting().await;
         Ok(())
     }
 
     /// Gives the held ports to the doorman, until [`Self::keep_running`] is called. Returns whether
-    /// the proxy is known to accept no more connections.
+    /// the proxy is known to have stopped accepting connections.
     pub(super) async fn stop_accepting(&mut self) -> bool {
         match &mut self.ports {
             Some(ports) => ports.hand_to_doorman().await,
@@ -204,17 +207,17 @@ impl ProxyProcess {
         since.is_some_and(|since| since.elapsed() < time)
     }
 
-    /// Asks it to go, and after `grace` makes it.
+    /// Sends SIGTERM, then SIGKILL after `grace`, and waits for the proxy to exit.
     pub(super) async fn stop(&mut self, grace: Duration) {
         if let Some(mut child) = self.child.take()
             && let Err(error) = launcher::stop(&mut child, grace).await
         {
-            warn!(%error, "the proxy cannot be waited for");
+            warn!(%error, "cannot wait for the proxy");
         }
         self.seen.pid.store(0, Relaxed);
     }
 
-    /// Returns where its admin port is reached.
+    /// Returns the address of its admin port.
     pub(super) fn admin(&self) -> SocketAddr {
         reachable(self.replica.admin)
     }
@@ -224,13 +227,14 @@ impl ProxyProcess {
         self.child.as_mut()
     }
 
-    /// No node holds anything: the next proxy need not ask for it.
+    /// Records that no node holds data, so that the next process can skip recovery.
+    // RENAME forget skip_next_recovery
     pub(super) fn forget(&mut self) {
         self.started = false;
     }
 
     fn spawn(&mut self) -> Result<&mut Child> {
-        // A caller that waits for its end knows that it has ended; before the first there was none.
+        // The supervisor has reaped any earlier process, so a predecessor is known to be dead.
         let predecessor = if self.started { "dead" } else { "none" };
         self.started = true;
         let mut launcher = self
@@ -250,7 +254,7 @@ impl ProxyProcess {
     }
 }
 
-/// Waits until a page of the admin port answers with 200.
+/// Waits until `GET path` on the admin port returns 200.
 pub(super) async fn until_ok(admin: SocketAddr, path: &str) {
     while !matches!(
         http::get(admin, path, PROBE_TIMEOUT).await,
@@ -266,7 +270,7 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(30);
 
-    /// A proxy that is a line of shell script.
+    /// Returns a fake proxy that runs a shell `script`.
     fn proxy(script: &str) -> ProxyProcess {
         let launcher = Launcher {
             program: "/bin/sh".into(),
@@ -274,7 +278,7 @@ mod tests {
             env: Vec::new(),
             without: Vec::new(),
         };
-        // No server answers there.
+        // Nothing listens on this port.
         let [redis, admin, peer, nodes] = ["127.0.0.1:1"; 4].map(|it| it.parse().unwrap());
         let replica = Replica {
             redis,
@@ -294,19 +298,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_error_has_the_status_of_a_proxy_that_ends_before_it_is_ready() {
+    async fn early_exit_error_includes_status() {
         let error = start_error("exit 3", DEADLINE).await;
         assert!(error.contains("exit status: 3"), "{error}");
     }
 
     #[tokio::test]
-    async fn the_error_has_the_address_of_a_proxy_that_is_not_ready_in_time() {
+    async fn readiness_timeout_error_includes_url() {
         let error = start_error("exec sleep 3600", Duration::from_millis(50)).await;
         assert!(error.contains("http://127.0.0.1:1/readyz"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_proxy_that_ends_is_started_again_and_again() {
+    async fn exiting_proxy_is_restarted_repeatedly() {
         let mut proxy = proxy("exit 3");
         let (seen, claim) = (Arc::clone(&proxy.seen), StoreClaim::default());
         let twice = async {
@@ -321,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_that_does_not_go_is_made_to() {
+    async fn proxy_that_ignores_sigterm_is_killed() {
         let mut proxy = proxy("trap '' TERM; exec sleep 3600");
         proxy.spawn().unwrap();
         proxy.stop(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! Where each proxy of a local cache is, and what they have in common.
+//! Chooses the addresses of the proxies of a local cache, and creates their witness.
 
 use std::{
     fs, io,
@@ -12,21 +12,21 @@ use anyhow::{Context, Result};
 use infinicache_platform::witness::{Electorate, FileWitness, Record, Witness};
 use infinicache_wire::RunId;
 
-/// How far the ports of one proxy are from those of the next, if they are free.
+/// The distance between the ports of consecutive proxies, if those ports are free.
 const STEP: u16 = 10;
 
-/// Where one proxy is.
+/// The addresses of one proxy.
 #[derive(Clone, Debug)]
 pub(super) struct Replica {
-    /// Where it serves Redis clients.
+    /// The address for Redis clients.
     pub(super) redis: SocketAddr,
-    /// Where it serves TLS clients, if it does.
+    /// The address for TLS clients, if TLS is enabled.
     pub(super) tls: Option<SocketAddr>,
-    /// Where its health and metrics are.
+    /// The address for health checks and metrics.
     pub(super) admin: SocketAddr,
-    /// Where the others hear it.
+    /// The address for the other replicas.
     pub(super) peer: SocketAddr,
-    /// Where nodes dial it while it leads.
+    /// The address that nodes connect to while this proxy is the leader.
     pub(super) nodes: SocketAddr,
 }
 
@@ -34,8 +34,8 @@ pub(super) struct Replica {
 #[derive(Debug)]
 pub(super) struct Replicas {
     pub(super) all: Vec<Replica>,
-    /// The folder of their witness, if there are several.
-    folder: Option<PathBuf>,
+    /// The directory of the witness file, if there are several proxies.
+    directory: Option<PathBuf>,
 }
 
 impl Replicas {
@@ -43,7 +43,7 @@ impl Replicas {
     ///
     /// # Errors
     ///
-    /// If there are no ports, or the witness cannot be written.
+    /// If no port is free, or the witness cannot be written.
     pub(super) async fn plan(
         count: usize,
         redis: SocketAddr,
@@ -57,7 +57,7 @@ impl Replicas {
                 .collect(),
             held: Vec::new(),
         };
-        // Where two series overlap, client ports get their usual place.
+        // Client ports come first, so that they get their usual numbers if two series overlap.
         let redis = ports.series(redis, count)?;
         let tls = tls.map(|first| ports.series(first, count)).transpose()?;
         let admin = ports.series(admin, count)?;
@@ -72,33 +72,33 @@ impl Replicas {
                 nodes: ports.take(any)?,
             });
         }
-        let folder = if count > 1 {
+        let directory = if count > 1 {
             Some(begin_witness().await?)
         } else {
             None
         };
-        Ok(Self { all, folder })
+        Ok(Self { all, directory })
     }
 
-    /// The variables that make a proxy one of several; none if it is the only one.
+    /// Returns the variables that configure the proxy `of` as a replica; none for a single proxy.
     pub(super) fn variables(&self, of: &Replica) -> Vec<(&'static str, String)> {
-        let Some(folder) = &self.folder else {
+        let Some(directory) = &self.directory else {
             return Vec::new();
         };
         let peers: Vec<String> = self.all.iter().map(|it| it.peer.to_string()).collect();
-        // Nodes dial the one that wakes them, and find the next one if it is gone.
+        // Nodes connect to the proxy that wakes them, and try the others if it is down.
         let others = self.all.iter().map(|it| it.nodes);
         let others = others.filter(|it| *it != of.nodes);
-        let dialled = [of.nodes].into_iter().chain(others);
-        let dialled: Vec<String> = dialled.map(|it| it.to_string()).collect();
+        let advertised = [of.nodes].into_iter().chain(others);
+        let advertised: Vec<String> = advertised.map(|it| it.to_string()).collect();
         vec![
             ("INFINICACHE_NODE_LISTEN", of.nodes.to_string()),
-            ("INFINICACHE_ADVERTISE", dialled.join(",")),
+            ("INFINICACHE_ADVERTISE", advertised.join(",")),
             ("INFINICACHE_PEERS", peers.join(",")),
             ("INFINICACHE_PEER_LISTEN", of.peer.to_string()),
             (
                 "INFINICACHE_WITNESS",
-                format!("file:{}", file(folder).display()),
+                format!("file:{}", file(directory).display()),
             ),
         ]
     }
@@ -141,23 +141,24 @@ impl PortChoice {
 
 impl Drop for Replicas {
     fn drop(&mut self) {
-        if let Some(folder) = &self.folder {
-            // What is left in the folder of temporary files does no harm.
-            let _ = fs::remove_dir_all(folder);
+        if let Some(directory) = &self.directory {
+            // A leftover temporary directory is harmless.
+            let _ = fs::remove_dir_all(directory);
         }
     }
 }
 
-fn file(folder: &std::path::Path) -> PathBuf {
-    folder.join("leader")
+fn file(directory: &std::path::Path) -> PathBuf {
+    directory.join("leader")
 }
 
-/// Makes a witness that says that there is nothing yet.
+/// Creates a witness that records an empty pool. Returns its directory.
+// RENAME begin_witness create_witness
 async fn begin_witness() -> Result<PathBuf> {
-    let random = getrandom::u64().context("no randomness for a name")?;
+    let random = getrandom::u64().context("cannot generate a random directory name")?;
     let name = format!("infinicache-{}-{random:x}", process::id());
-    let folder = std::env::temp_dir().join(name);
-    fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    let directory = std::env::temp_dir().join(name);
+    fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let record = Record {
         epoch: 0,
         run: RunId(0),
@@ -165,10 +166,10 @@ async fn begin_witness() -> Result<PathBuf> {
         lease_ms: Duration::ZERO.as_millis() as u64,
         told_ms: 0,
     };
-    let witness = FileWitness::new(file(&folder));
+    let witness = FileWitness::new(file(&directory));
     let written = witness.compare_and_swap(None, record).await;
-    written.with_context(|| format!("cannot write to {}", folder.display()))?;
-    Ok(folder)
+    written.with_context(|| format!("cannot write to {}", directory.display()))?;
+    Ok(directory)
 }
 
 #[cfg(test)]
@@ -176,7 +177,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_proxy_alone_hears_of_no_others_and_several_of_all() {
+    async fn peers_are_set_only_with_several_proxies() {
         let [redis, admin] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| it.parse().unwrap());
         let one = Replicas::plan(1, redis, None, admin).await.unwrap();
         assert_eq!(one.variables(&one.all[0]), []);
@@ -191,14 +192,14 @@ mod tests {
                 .all(|it| peers.contains(&it.peer.to_string()))
         );
         assert_eq!(three.all[0].redis, redis);
-        let folder = three.folder.clone().unwrap();
-        assert!(file(&folder).exists());
+        let directory = three.directory.clone().unwrap();
+        assert!(file(&directory).exists());
         drop(three);
-        assert!(!folder.exists());
+        assert!(!directory.exists());
     }
 
     #[tokio::test]
-    async fn no_port_is_chosen_twice_where_the_series_overlap() {
+    async fn overlapping_series_get_distinct_ports() {
         let [redis, tls, admin] = [26378, 26390, 26380].map(|it| (Ipv4Addr::LOCALHOST, it).into());
         let three = Replicas::plan(3, redis, Some(tls), admin).await.unwrap();
         let ports = |it: &Replica| [it.redis, it.tls.unwrap(), it.admin, it.peer, it.nodes];

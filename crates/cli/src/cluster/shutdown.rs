@@ -19,7 +19,7 @@ const PROXY_GRACE: Duration = Duration::from_secs(5);
 /// How long an interrupted proxy may take to report what is not backed up.
 const REPORT_GRACE: Duration = Duration::from_secs(2);
 
-/// How long a failover that is under way is waited for.
+/// How long to wait for a failover that is in progress.
 const FAILOVER: Duration = Duration::from_secs(10);
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,8 +30,8 @@ pub(super) async fn stop_proxies(proxies: &mut [ProxyProcess]) {
     join_all(proxies.iter_mut().map(|it| it.stop(PROXY_GRACE))).await;
 }
 
-/// Stops the proxies for good, and lets the leader make its final backup if there is a store. The proxy
-/// logs its progress and what is left. Returns `false` if one of the `signals` cut that short.
+/// Stops the proxies permanently, after the leader's final backup if there is a store. The proxy
+/// logs its progress and what remains. Returns `false` if one of the `signals` interrupted this.
 pub(super) async fn stop_cache(
     proxies: &mut [ProxyProcess],
     tiers: &TierOptions,
@@ -107,7 +107,8 @@ async fn find_leader(proxies: &[ProxyProcess]) -> usize {
     }
 }
 
-/// Completes when a proxy has not answered its health check for its whole grace period.
+/// Completes when a proxy has not responded to its health check for a full grace period.
+// RENAME until_silent until_unresponsive
 async fn until_silent(admin: SocketAddr) {
     let answer = async || {
         while http::get(admin, "/healthz", PROXY_GRACE).await.is_err() {
@@ -122,7 +123,7 @@ async fn until_silent(admin: SocketAddr) {
 /// Makes a proxy report what is not backed up and exit, or kills it.
 async fn interrupt(proxy: &mut ProxyProcess) {
     let Some(child) = proxy.child() else { return };
-    // A proxy takes SIGINT as an interruption only after another signal.
+    // A proxy treats SIGINT as an interruption only after another signal.
     launcher::send(child, Signal::TERM);
     launcher::send(child, Signal::INT);
     if time::timeout(REPORT_GRACE, child.wait()).await.is_err() {

@@ -1,8 +1,8 @@
-//! Ends a cache when another `up` starts on the same backing store.
+//! Stops a cache when another `up` starts on the same backing store.
 //!
 //! The store's log already fences the earlier writer, which keeps the data safe. But a fenced proxy
 //! is restarted or replaced by a replica, and would fence the other cache in turn. So each `up`
-//! creates an empty object `claims/N` with the next free number, and ends when `claims/N+1` exists.
+//! creates an empty object `claims/N` with the next free number, and exits if `claims/N+1` exists.
 
 use std::{cell::OnceCell, convert::Infallible, future::pending, time::Duration};
 
@@ -16,13 +16,13 @@ use crate::exit::Ending;
 
 const FOLDER: &str = "claims";
 
-/// How often the next claim is looked for.
+/// The interval between checks for a newer claim.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the start of a proxy waits for that answer.
+/// The timeout for the check that precedes the start of a proxy.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pauses between attempts to create the claim.
+/// The backoff between attempts to create the claim.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// This cache's claim to its backing store. Without a store it is never lost.
@@ -42,7 +42,7 @@ impl StoreClaim {
     pub(super) fn new(location: Option<&str>) -> Result<Self> {
         let open = |it: &str| Provider::new(it).map(|store| (store, it.to_owned()));
         Ok(Self {
-            store: location.map(open).transpose().context("unusable --store")?,
+            store: location.map(open).transpose().context("invalid --store")?,
             number: OnceCell::new(),
         })
     }
@@ -51,7 +51,7 @@ impl StoreClaim {
     ///
     /// # Errors
     ///
-    /// [`Ending::StoreTaken`], which is the only way in which it returns.
+    /// [`ExitReason::StoreTaken`], which is the only way in which it returns.
     pub(super) async fn hold(&self) -> Result<Infallible, Ending> {
         let Some((store, _)) = &self.store else {
             return pending().await;
@@ -80,12 +80,13 @@ impl StoreClaim {
     ///
     /// # Errors
     ///
-    /// [`Ending::StoreTaken`] if one has.
+    /// [`ExitReason::StoreTaken`] if one has.
     pub(super) async fn check(&self) -> Result<(), Ending> {
         let checked = time::timeout(CHECK_TIMEOUT, self.look_for_successor()).await;
         checked.unwrap_or(Ok(()))
     }
 
+    // RENAME look_for_successor check_for_newer_claim
     async fn look_for_successor(&self) -> Result<(), Ending> {
         match (&self.store, self.number.get()) {
             (Some((store, location)), Some(number))

@@ -1,4 +1,4 @@
-//! What tests change about the platform; users are not shown it.
+//! Hidden options of `up` for tests.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use infinicache_daemon::parse_duration;
 
 use crate::activator::lifecycle::ProcessTimings;
 
-/// How the activator imitates the platform, and what may be put between the processes.
+/// Options that tune the Knative emulation, and let tests intercept traffic between processes.
 #[derive(Args, Clone, Debug)]
 pub struct TestOptions {
-    /// From the end of the idle window to SIGTERM; Knative takes 30s
+    /// Delay between the end of the idle window and SIGTERM; Knative takes 30s
     #[arg(
         long,
         env = "INFINICACHE_TERM_DELAY",
@@ -20,7 +20,7 @@ pub struct TestOptions {
     )]
     pub term_delay: Duration,
 
-    /// From SIGTERM to SIGKILL
+    /// Time between SIGTERM and SIGKILL
     #[arg(
         long,
         env = "INFINICACHE_GRACE",
@@ -30,7 +30,7 @@ pub struct TestOptions {
     )]
     pub grace: Duration,
 
-    /// From the start of a node's process to its first healthy answer
+    /// Timeout for a node process to become healthy
     #[arg(
         long,
         env = "INFINICACHE_START_TIMEOUT",
@@ -40,15 +40,15 @@ pub struct TestOptions {
     )]
     pub start_timeout: Duration,
 
-    /// Port where the proxy takes its nodes' links; any free one if 0
+    /// Port on which the proxy accepts links from nodes; 0 picks a free port
     #[arg(long, env = "INFINICACHE_NODE_PORT", default_value_t = 0, hide = true)]
     pub node_port: u16,
 
-    /// HOST:PORT that nodes dial, instead of that port
+    /// HOST:PORT that nodes connect to instead of --node-port
     #[arg(long, env = "INFINICACHE_ADVERTISE", hide = true)]
     pub advertise: Option<String>,
 
-    /// Lets the activator be told to harm its nodes: POST /faults/NODE and /replace/NODE
+    /// Enable fault injection with POST /faults/NODE and /replace/NODE on the activator
     #[arg(long, env = "INFINICACHE_FAULTS", hide = true)]
     pub faults: bool,
 }

@@ -1,4 +1,4 @@
-//! `infinicache bench`: how fast a cache is, alone or against another.
+//! `infinicache bench`: measures the throughput and latency of a server, or compares two.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -138,13 +138,13 @@ impl Bench {
                 None => selected.clone(),
             };
             let plan = self.plan(target, nodes);
-            let told = |step| {
+            let report_step = |step| {
                 if !self.quiet {
                     exit::say(step);
                 }
             };
-            let failed = || format!("cannot measure {}", plan.targets[0]);
-            measured.extend(plan.run(told).with_context(failed)?);
+            let failed = || format!("cannot benchmark {}", plan.targets[0]);
+            measured.extend(plan.run(report_step).with_context(failed)?);
         }
         let document = Document::new(self.names(&selected), &measured);
         if let Some(file) = &self.json {
@@ -162,7 +162,7 @@ impl Bench {
         Ok(())
     }
 
-    /// What the targets are called.
+    /// Returns the names of the targets, for the report.
     fn names(&self, target: &Target) -> Vec<String> {
         let own = if self.nodes.is_empty() {
             target.to_string()
@@ -200,14 +200,14 @@ impl Bench {
                 }
             }
         }
-        let alone = if self.versus.is_some() { 5 } else { 1 };
+        let default_rounds = if self.versus.is_some() { 5 } else { 1 };
         Plan {
             targets: [Some(target), self.versus.clone()]
                 .into_iter()
                 .flatten()
                 .collect(),
             workloads,
-            rounds: self.rounds.unwrap_or(alone),
+            rounds: self.rounds.unwrap_or(default_rounds),
             warm_up: self.warm_up,
             threads: self.threads,
             prefix: self.prefix.clone(),
@@ -216,7 +216,8 @@ impl Bench {
     }
 }
 
-/// Each of some numbers, or once none.
+/// Wraps each number in `Some`. Returns a single `None` for an empty list.
+// RENAME each each_or_none
 fn each(numbers: &[u64]) -> Vec<Option<u64>> {
     match numbers {
         [] => vec![None],
@@ -224,7 +225,7 @@ fn each(numbers: &[u64]) -> Vec<Option<u64>> {
     }
 }
 
-/// Writes a report to its file.
+/// Writes a report to `file`.
 pub(super) fn write(file: &PathBuf, text: &str) -> Result<()> {
     fs::write(file, text).with_context(|| format!("cannot write to {}", file.display()))
 }
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn workloads_are_all_sizes_with_all_mixes_keys_connections_and_pipelines() {
+    fn workloads_cover_every_flag_combination() {
         let line =
             "--size 1KiB --size 1MiB=9,2MiB=1 --mix get --mix set -c 1,8 -P 1,16 --keys 5,10";
         let plan = plan(&line.split(' ').collect::<Vec<_>>());
@@ -263,19 +264,19 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_is_made_of_five_alternations() {
+    fn versus_defaults_to_five_rounds() {
         assert_eq!((plan(&[]).targets.len(), plan(&[]).rounds), (1, 1));
         let versus = plan(&["--versus", "redis://127.0.0.1:6379"]);
         assert_eq!((versus.targets.len(), versus.rounds), (2, 5));
     }
 
     #[test]
-    fn without_a_target_the_bench_asks_this_machine() {
+    fn default_target_is_localhost() {
         assert_eq!(plan(&[]).targets[0].to_string(), "redis://127.0.0.1:6378");
     }
 
     #[test]
-    fn the_target_can_be_given_in_several_ways() {
+    fn target_accepts_several_forms() {
         for (line, target) in [
             ("a:1", "redis://a:1"),
             ("--server a:1 --db 2", "redis://a:1/2"),
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_refused() {
+    fn unbounded_or_empty_runs_are_rejected() {
         for args in [
             &["--rate", "0"][..],
             &["--rate", "inf"],

@@ -1,4 +1,4 @@
-//! `infinicache cache`: the caches of a cluster, whose operator looks after them.
+//! `infinicache cache`: manages the `Cache` resources of a Kubernetes cluster.
 
 mod create;
 mod quotas;
@@ -23,7 +23,7 @@ const EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Cache {
-    /// Which context of the kubeconfig; the current one, if not given
+    /// Kubeconfig context to use; by default the current one
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
 
@@ -33,44 +33,44 @@ pub struct Cache {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Make a cache, and the namespace of its organisation if there is none
+    /// Create a cache, and its namespace if that does not exist
     Create(Create),
 
-    /// Show all caches
+    /// List caches
     List {
-        /// Of this namespace only
+        /// List only the caches in this namespace
         #[arg(long, short, value_name = "NAME")]
         namespace: Option<String>,
     },
 
-    /// Show how a cache is, and what is wrong with it
+    /// Show the status and conditions of a cache
     Status {
-        /// Which one: NAMESPACE/NAME
+        /// The cache, as NAMESPACE/NAME
         cache: CacheName,
     },
 
-    /// Let a cache have so many nodes at most
+    /// Set the maximum number of nodes of a cache
     Scale {
-        /// Which one: NAMESPACE/NAME
+        /// The cache, as NAMESPACE/NAME
         cache: CacheName,
 
-        /// How many nodes
+        /// New maximum number of nodes
         nodes: i32,
 
-        /// Only tell what that would mean
+        /// Print the effects without changing anything
         #[arg(long)]
         dry_run: bool,
     },
 
-    /// Print the URL by which applications connect, with the password
+    /// Print the connection URL of a cache, including its password
     Credentials {
-        /// Which one: NAMESPACE/NAME
+        /// The cache, as NAMESPACE/NAME
         cache: CacheName,
     },
 
-    /// Delete a cache, and all that it holds
+    /// Delete a cache and all its data
     Delete {
-        /// Which one: NAMESPACE/NAME
+        /// The cache, as NAMESPACE/NAME
         cache: CacheName,
     },
 }
@@ -109,15 +109,13 @@ impl Task {
                     .await
                     .map_err(explained)?;
                 let credentials = found.with_context(|| {
-                    format!("nothing tells how to connect to {cache} yet: is there an operator?")
+                    format!("{cache} has no credentials yet; check that the operator is running")
                 })?;
                 exit::print(&format!("{}\n", credentials.uri))
             }
             Self::Delete { cache } => {
                 caches::delete(client, &cache).await.map_err(explained)?;
-                exit::print(&format!(
-                    "{cache} is deleted, and goes with all that it holds\n"
-                ))
+                exit::print(&format!("{cache} is being deleted with all its data\n"))
             }
         }
     }

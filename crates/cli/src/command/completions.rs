@@ -16,7 +16,7 @@ const EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Completions {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 
@@ -28,7 +28,7 @@ impl Completions {
             .version(env!("CARGO_PKG_VERSION"))
             .args(cli.get_arguments())
             .subcommands(visible.cloned());
-        // They also panic if a write fails, so they do not get standard output itself.
+        // The generators panic if a write fails, so they write to a buffer.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut cli, NAME, &mut script);
         exit::print(&String::from_utf8(script)?)

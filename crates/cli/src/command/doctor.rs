@@ -1,4 +1,4 @@
-//! `infinicache doctor`: what is wrong with a cache on a cluster.
+//! `infinicache doctor`: diagnoses a cache on a Kubernetes cluster.
 
 use std::fmt::Write;
 
@@ -17,14 +17,14 @@ const EXAMPLES: &str = "  \
   infinicache doctor --caches
   infinicache doctor --json | jq '.[] | select(.level == \"bad\")'
 
-It looks, and changes nothing but this: within the cluster it wakes each node
-without the secret, which has to be refused. Exit status 1 says that something
-is bad.";
+The checks are read-only, with one exception: inside the cluster, each node is
+sent a wake without the secret, to verify that it is reachable and rejects the
+request. The exit status is 1 if any check fails.";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Doctor {
-    /// The namespace of the pool
+    /// Namespace of the cache
     #[arg(
         long,
         env = "POD_NAMESPACE",
@@ -33,7 +33,7 @@ pub struct Doctor {
     )]
     namespace: String,
 
-    /// The labels of the nodes' Services
+    /// Label selector for the Knative Services of the nodes
     #[arg(
         long,
         env = "INFINICACHE_SELECTOR",
@@ -42,19 +42,19 @@ pub struct Doctor {
     )]
     selector: String,
 
-    /// The name of the proxy's Deployment and of the Secret
+    /// Name of the proxy's Deployment and Secret
     #[arg(long, default_value = "infinicache", value_name = "NAME")]
     name: String,
 
-    /// Which context of the kubeconfig; the current one, if not given
+    /// Kubeconfig context to use; by default the current one
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
 
-    /// Look at the operator and at all Cache resources of the cluster, instead of a cache that was applied by hand
+    /// Check the operator and all Cache resources, instead of a cache installed from manifests
     #[arg(long, conflicts_with_all = ["selector", "name", "no_wake"])]
     caches: bool,
 
-    /// Wake no nodes
+    /// Skip the check that wakes the nodes
     #[arg(long)]
     no_wake: bool,
 
@@ -69,7 +69,7 @@ impl Doctor {
             .enable_all()
             .build()?;
         let findings = runtime.block_on(self.findings())?;
-        // A program wants to find each node; a reader wants to know what is wrong.
+        // JSON has one finding per node, for programs. Text merges identical findings.
         let findings = if self.json {
             exit::print(&format!("{}\n", serde_json::to_string_pretty(&findings)?))?;
             findings
@@ -80,14 +80,14 @@ impl Doctor {
         };
         match count(&findings, Level::Bad) {
             0 => Ok(()),
-            1 => bail!("1 thing is bad"),
-            bad => bail!("{bad} things are bad"),
+            1 => bail!("1 check failed"),
+            bad => bail!("{bad} checks failed"),
         }
     }
 
     async fn findings(&self) -> Result<Vec<Finding>> {
         let (config, inside) = kubeconfig::config(self.context.as_deref()).await?;
-        let client = Client::try_from(config).context("unusable Kubernetes configuration")?;
+        let client = Client::try_from(config).context("invalid Kubernetes configuration")?;
         if self.caches {
             return Ok(check_caches(&examine_caches(&client).await));
         }
@@ -106,7 +106,7 @@ fn count(findings: &[Finding], level: Level) -> usize {
     findings.iter().filter(|it| it.level == level).count()
 }
 
-/// A line for each finding, and one below it for what to do.
+/// Formats one line per finding, each followed by its advice, and then the totals.
 fn text(findings: &[Finding]) -> String {
     let mut text = String::new();
     for finding in findings {
@@ -132,13 +132,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_finding_is_a_line_and_what_to_do_another() {
+    fn text_prints_advice_below_each_finding() {
         let findings = [
             Finding::good("kubernetes", "v1.32.1"),
-            Finding::bad("ingress", "none is chosen", "choose one"),
+            Finding::bad("ingress", "not configured", "choose one"),
         ];
         let expected = "good      kubernetes: v1.32.1\n\
-                        bad       ingress: none is chosen\n          > choose one\n\
+                        bad       ingress: not configured\n          > choose one\n\
                         \n1 good, 0 unknown, 0 doubtful, 1 bad\n";
         assert_eq!(text(&findings), expected);
     }

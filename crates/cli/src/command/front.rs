@@ -1,4 +1,4 @@
-//! `infinicache front`: serves Redis clients beside them.
+//! `infinicache front`: runs a sidecar that serves local Redis clients from a remote cache.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::connect::{Servers, time_span};
 // The clients of a front select their own database.
 #[command(mut_arg("db", |db| db.hide(true)))]
 pub struct Front {
-    /// Where Redis clients connect
+    /// Address to listen on for Redis clients
     #[arg(
         long,
         env = "INFINICACHE_FRONT_LISTEN",
@@ -26,7 +26,7 @@ pub struct Front {
     )]
     listen: SocketAddr,
 
-    /// How long a client waits while no proxy serves it, before its command is refused
+    /// How long a command waits for a proxy to become available before it fails
     #[arg(
         long,
         env = "INFINICACHE_FAILOVER_WAIT",
@@ -62,9 +62,9 @@ impl Front {
                 has_secret,
                 ..FrontOptions::default()
             };
-            let entrances = vec![Arc::new(listener).into()];
+            let listeners = vec![Arc::new(listener).into()];
             let serve = infinicache_front::serve(
-                entrances,
+                listeners,
                 LeadingProxy::search(first, reach),
                 options,
                 Box::pin(stop),

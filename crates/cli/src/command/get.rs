@@ -36,7 +36,7 @@ pub struct Get {
     #[arg(conflicts_with = "output")]
     file: Option<PathBuf>,
 
-    /// The file, or the directory with --recursive; `-`, or none, is standard output
+    /// Output file, or directory with --recursive; `-` or no value means standard output
     ///
     /// A file is written under a temporary name and renamed when it is complete.
     #[arg(long, short, value_name = "FILE")]
@@ -92,7 +92,7 @@ impl Get {
     }
 
     fn get_directory(&self, output: Option<&Path>) -> Result<()> {
-        let missing = || Ending::Invalid("--recursive needs an output directory".into());
+        let missing = || Ending::Invalid("--recursive requires an output directory".into());
         let output = output.filter(|path| *path != "-").ok_or_else(missing)?;
         let prefix = self.key.to_directory_prefix();
         let get = async |client: &Client| {
@@ -105,9 +105,11 @@ impl Get {
     }
 }
 
-/// Reads `start..end`, either of which may be missing.
+/// Parses `START..END`, where either bound may be omitted.
 fn range(text: &str) -> Result<Range<u64>, String> {
-    let (start, end) = text.split_once("..").ok_or("START..END expected")?;
+    let (start, end) = text
+        .split_once("..")
+        .ok_or("expected START..END, such as 0..4KiB")?;
     let bound = |text: &str, missing: u64| match text {
         "" => Ok(missing),
         text => text
@@ -119,7 +121,7 @@ fn range(text: &str) -> Result<Range<u64>, String> {
     if start <= end {
         Ok(start..end)
     } else {
-        Err("the end is before the start".into())
+        Err("END must not be less than START".into())
     }
 }
 
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_a_start_an_end_both_or_neither() {
+    fn range_bounds_are_optional() {
         for (text, expected) in [
             ("0..10", 0..10),
             ("1KiB..1536KiB", 1 << 10..3 << 19),

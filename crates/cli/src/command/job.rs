@@ -1,4 +1,4 @@
-//! `infinicache job`: a policy with an end, written to where the policies are.
+//! `infinicache job`: starts or ends a job by editing the policies of a cache.
 
 mod policy_file;
 
@@ -21,7 +21,7 @@ const EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct JobCommand {
-    /// The file of policies that the proxies follow
+    /// Policy file that the proxies read
     #[arg(
         long,
         global = true,
@@ -30,7 +30,7 @@ pub struct JobCommand {
     )]
     policy_file: Option<PathBuf>,
 
-    /// The Cache resource that has the policies instead
+    /// Edit the policies of this Cache resource instead of a file
     #[cfg(feature = "kubernetes")]
     #[arg(long, global = true, value_name = "NAMESPACE/NAME")]
     cache: Option<infinicache_operator::caches::CacheName>,
@@ -45,31 +45,31 @@ pub struct JobCommand {
 
 #[derive(Subcommand)]
 enum JobChange {
-    /// Start a job, and print what its keys are to begin with
+    /// Start a job and print its key prefix
     Start {
-        /// Its name
+        /// Name of the job
         name: String,
 
-        /// Bytes of values that it has at most; nodes are woken for them
+        /// Maximum total size of the job's values; nodes are woken in advance to hold them
         #[arg(long, value_name = "SIZE")]
         capacity: Option<ByteSize>,
 
-        /// Keep its values as copies in memory: a read asks one node
+        /// Replicate the job's values in memory, so that a read needs only one node
         #[arg(long)]
         latency_bound: bool,
 
-        /// Keep its values on disks, if the cache has some
+        /// Store the job's values on disk nodes, if the cache has any
         #[arg(long, conflicts_with = "latency_bound")]
         throughput_bound: bool,
 
-        /// After how long it ends by itself
+        /// End the job automatically after this time
         #[arg(long, default_value = "1h", value_name = "TIME", value_parser = parse_duration)]
         ttl: Duration,
     },
 
-    /// End a job: the proxy drops its values, and takes no others
+    /// End a job: delete its values and reject further writes
     End {
-        /// Its name
+        /// Name of the job
         name: String,
     },
 }
@@ -86,7 +86,7 @@ impl JobCommand {
         let file = self
             .policy_file
             .as_ref()
-            .context("name the --policy-file that the proxies follow")?;
+            .context("--policy-file is required: pass the file that the proxies read")?;
         let (replaced, output) = policy_file::replace(file, |text| self.change.apply(text))
             .with_context(|| format!("cannot change {}", file.display()))?;
         let is_applied = replaced.until_applied(self.timeout);
@@ -122,7 +122,7 @@ impl JobCommand {
 }
 
 impl JobChange {
-    /// The policies after it, and what is to be printed.
+    /// Applies the change to the policies in `text`. Returns the new policies and the output.
     fn apply(&self, text: &str) -> Result<(String, String)> {
         match *self {
             Self::End { ref name } => Ok((job::end(text, name, SystemTime::now())?, String::new())),

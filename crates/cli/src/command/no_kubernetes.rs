@@ -1,9 +1,9 @@
-//! Commands about clusters, of a build without Kubernetes.
+//! Stubs for `cache` and `doctor` in a build without the `kubernetes` feature.
 
 use anyhow::{Result, bail};
 use clap::Args;
 
-/// Takes whatever it is given.
+/// A command that accepts any arguments and always fails.
 #[derive(Args)]
 pub struct Unavailable {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
@@ -15,6 +15,6 @@ pub(super) use Unavailable as Doctor;
 
 impl Unavailable {
     pub fn run(self) -> Result<()> {
-        bail!("this is a build without Kubernetes: build it with `--features kubernetes`")
+        bail!("this build has no Kubernetes support; rebuild with `--features kubernetes`")
     }
 }

@@ -1,4 +1,4 @@
-//! `infinicache node`: a cache node, as `up` starts it.
+//! `infinicache node`: runs a node as a child process of `up`.
 
 use anyhow::Result;
 use clap::Args;

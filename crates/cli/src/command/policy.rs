@@ -1,4 +1,4 @@
-//! `infinicache policy`: the policies that a cache follows.
+//! `infinicache policy`: prints the policies that are in effect.
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -23,12 +23,12 @@ impl ShowPolicies {
             }
             Ok(())
         };
-        let what = || format!("cannot look at the policies of {}", self.servers);
+        let what = || format!("cannot get the policies of {}", self.servers);
         self.servers.inspect(show).with_context(what)
     }
 }
 
-/// The policies of `INFO`, as a file has them.
+/// Converts the policies in an `INFO` reply to the syntax of a policy file.
 fn lines(info: &str) -> String {
     let policies = info
         .lines()
@@ -37,7 +37,7 @@ fn lines(info: &str) -> String {
         let class = fields.split(',').find_map(|it| it.strip_prefix("class="));
         let absent = class.filter(|it| !info.contains(&format!("class_{it}:")));
         let note = absent.map_or(String::new(), |it| {
-            format!("# no node is of the class {it}: memory is used\n")
+            format!("# class {it} has no nodes; using memory instead\n")
         });
         format!("{note}{}\n", fields.replace(',', " ").replace("%2C", ","))
     };
@@ -49,12 +49,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_without_nodes_is_pointed_out() {
+    fn class_without_nodes_gets_a_comment() {
         let info =
             "class_disk:nodes=4\r\npolicy0:keys=a%2C*,class=disk\r\npolicy1:keys=*,class=far\r\n";
         assert_eq!(
             lines(info),
-            "a,* class=disk\n# no node is of the class far: memory is used\n* class=far\n"
+            "a,* class=disk\n# class far has no nodes; using memory instead\n* class=far\n"
         );
     }
 }

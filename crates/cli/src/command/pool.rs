@@ -1,4 +1,4 @@
-//! `infinicache pool`: the nodes, and how full they are.
+//! `infinicache pool`: prints the state and memory usage of each node.
 
 use std::{fmt::Write, time::Duration};
 
@@ -36,7 +36,7 @@ pub struct Pool {
     servers: Servers,
 }
 
-/// What each proxy says, or why it says nothing.
+/// The address of each server, with its pool status or the error from requesting it.
 type Pools = [(String, Result<PoolStatus, Error>)];
 
 impl Pool {
@@ -51,7 +51,7 @@ impl Pool {
             pools.into_iter().try_for_each(|(_, view)| view.map(drop))?;
             Ok(())
         };
-        let what = || format!("cannot look at all pools of {}", self.servers);
+        let what = || format!("cannot get the pool status of {}", self.servers);
         self.servers.inspect(pool).with_context(what)
     }
 }
@@ -89,7 +89,7 @@ fn text(pools: &Pools) -> String {
     text
 }
 
-/// A line for each proxy, if there are several: `10.0.0.7  leader, epoch 1766420`.
+/// Returns a table of the proxies and their roles, or an empty string if there are no replicas.
 fn proxies(view: &PoolStatus) -> String {
     let row = |proxy: &ProxyStatus| {
         let mut role = proxy.role.as_str().to_owned();
@@ -122,7 +122,7 @@ fn proxies(view: &PoolStatus) -> String {
         ("proxy", Left),
         ("role", Left),
         ("failovers", Right),
-        ("last took", Right),
+        ("last failover", Right),
         ("waiting", Right),
         ("repeated", Right),
         ("in doubt", Right),
@@ -130,7 +130,7 @@ fn proxies(view: &PoolStatus) -> String {
     format!("\n{}", table(columns, &rows))
 }
 
-/// A table of nodes for each class.
+/// Returns one table of nodes per class.
 fn classes(view: &PoolStatus) -> String {
     let classes = ClassUsage::of(&view.nodes);
     if classes.len() < 2 {
@@ -150,7 +150,7 @@ fn classes(view: &PoolStatus) -> String {
 
 fn nodes(view: &PoolStatus) -> String {
     let row = |node: &NodeStatus| {
-        // A name without a process has no memory either.
+        // A node without a process has no capacity.
         let of_process = |cell: String| if node.capacity > 0 { cell } else { "-".into() };
         [
             node.name.clone(),
@@ -172,13 +172,13 @@ fn nodes(view: &PoolStatus) -> String {
         ("capacity", Right),
         ("fill", Right),
         ("chunks", Right),
-        ("heard", Right),
+        ("last seen", Right),
     ];
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
     format!("{}\n{}\n", table(columns, &rows), summary(view))
 }
 
-/// `active, slow, resting`, `lost, wake refused`.
+/// Formats the state of a node, such as `active, slow, resting` or `lost, wake refused`.
 fn state(node: &NodeStatus) -> String {
     let mut state = format!("{}{}", node.state.as_str(), human::slow(node.slow));
     if node.resting {
@@ -191,12 +191,13 @@ fn state(node: &NodeStatus) -> String {
     state
 }
 
+// RENAME heard last_seen
 fn heard(node: &NodeStatus) -> String {
     let ago = |millis| format!("{} ago", human::time(Duration::from_millis(millis)));
     node.heard_ms.map_or("-".into(), ago)
 }
 
-/// `14 nodes: 12 active, 2 asleep; 1.20 GiB of 3.00 GiB used (40%), 24 chunks`.
+/// Formats totals: `14 nodes: 12 active, 2 asleep; 1.20 GiB of 3.00 GiB used (40%), 24 chunks`.
 fn summary(view: &PoolStatus) -> String {
     const STATES: [NodeState; 5] = [
         NodeState::Active,
@@ -289,15 +290,15 @@ mod tests {
     }
 
     #[test]
-    fn the_text_has_a_table_for_each_proxy_and_its_sum() {
+    fn text_has_tables_and_totals_per_server() {
         let expected = "\
 a:1, code 2+1
 
-proxy          role                failovers  last took  waiting  repeated  in doubt
+proxy          role                failovers  last failover  waiting  repeated  in doubt
 10.0.0.7:6383  leader, epoch 1             1     2040ms        3         4         5
 10.0.0.8:6383  follower, draining          0          -        3         4         5
 
-node    state                     instance              used    capacity  fill  chunks      heard
+node    state                     instance              used    capacity  fill  chunks      last seen
 node-0  active, resting           0000000000000000  64.00 MiB  256.00 MiB   25%       3  120ms ago
 node-1  active, slow              0000000000000001  64.00 MiB  256.00 MiB   25%       3  120ms ago
 node-2  asleep                    -                         -           -     -       -          -
@@ -315,7 +316,7 @@ b:2: unreachable: b:2: gone
     }
 
     #[test]
-    fn the_json_is_a_list_of_pools() {
+    fn json_is_an_array_of_pools() {
         let document: Value = serde_json::from_str(&json(&pools())).unwrap();
         assert_eq!(document[0]["server"], "a:1");
         assert_eq!(document[0]["nodes"][2]["state"], "asleep");

@@ -1,4 +1,4 @@
-//! `infinicache proxy`: the proxy, as `up` starts it.
+//! `infinicache proxy`: runs a proxy as a child process of `up`.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Proxy {
             let stop = signals::stop_then_interrupt(move || interrupted.cancel())?;
             infinicache_proxy::replica::run(self.options, Box::pin(stop)).await
         });
-        // A thread may be stuck in a store on a frozen volume.
+        // Do not wait for a thread that is blocked on a backing store whose volume has frozen.
         runtime.shutdown_timeout(Duration::from_secs(1));
         ended
     }

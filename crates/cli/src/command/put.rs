@@ -69,11 +69,11 @@ impl Put {
             self.file.display()
         );
         let input = || format!("cannot read {}", self.file.display());
-        let (file, whole) = open(&self.file).with_context(input)?;
-        let size = whole.map(|whole| whole.length);
+        let (file, snapshot) = open(&self.file).with_context(input)?;
+        let size = snapshot.map(|snapshot| snapshot.length);
         let put = async |client: &Client| {
             let progress = Progress::new(format!("put {}", self.key), size, self.quiet);
-            if !transfer::send(client, &self.key, file, whole, self.options, &progress).await? {
+            if !transfer::send(client, &self.key, file, snapshot, self.options, &progress).await? {
                 let unmet = if self.options.nx {
                     Ending::Present
                 } else {
@@ -107,10 +107,10 @@ impl Put {
     }
 }
 
-/// Opens a file, and finds out what it is, if it is a regular one.
+/// Opens `path`, or standard input for `-`. Also returns a snapshot if it is a regular file.
 fn open(path: &Path) -> Result<(File, Option<Whole>)> {
     if path == "-" {
-        // Without the buffer of `Stdin`, which only copies.
+        // Bypass the buffer of `Stdin`, which would only add a copy.
         let file = io::stdin().as_fd().try_clone_to_owned()?.into();
         return Ok((file, None));
     }
@@ -119,8 +119,8 @@ fn open(path: &Path) -> Result<(File, Option<Whole>)> {
         !file.metadata()?.is_dir(),
         io::Error::from(io::ErrorKind::IsADirectory)
     );
-    let whole = Whole::of(&file)?;
-    Ok((file, whole))
+    let snapshot = Whole::of(&file)?;
+    Ok((file, snapshot))
 }
 
 #[cfg(test)]
@@ -128,9 +128,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_regular_file_has_a_known_length() {
-        let (_, whole) = open(Path::new("Cargo.toml")).unwrap();
-        assert!(whole.unwrap().length > 100);
+    fn only_regular_files_have_a_known_length() {
+        let (_, snapshot) = open(Path::new("Cargo.toml")).unwrap();
+        assert!(snapshot.unwrap().length > 100);
         for path in ["-", "/dev/null", "/proc/version"] {
             assert!(matches!(open(Path::new(path)), Ok((_, None))), "{path}");
         }

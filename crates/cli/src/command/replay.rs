@@ -1,4 +1,4 @@
-//! `infinicache replay`: how a cache does with requests that were once made.
+//! `infinicache replay`: replays a recorded request trace against a cache.
 
 use std::{
     fs::File,
@@ -29,7 +29,8 @@ const EXAMPLES: &str = "  \
   infinicache replay trace.csv --server 127.0.0.1:6379 --speed max --connections 8
   infinicache replay trace.csv infinicache://127.0.0.1:6378 --metrics 127.0.0.1:6380 --json out.json";
 
-/// How long the proxy may take to tell its metrics.
+/// Timeout for scraping the proxy's metrics.
+// RENAME METRICS METRICS_TIMEOUT
 const METRICS: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
@@ -90,7 +91,7 @@ pub struct Replay {
     json: Option<PathBuf>,
 }
 
-/// How many times as fast as a trace was recorded; `None` is as fast as possible.
+/// The replay speed relative to the recording. `None` means as fast as possible.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Speed(Option<f64>);
 
@@ -143,19 +144,19 @@ impl Replay {
         }
     }
 
-    /// What the proxy tells of its nodes, if the user gave the address of its metrics.
+    /// Reads the node time counters from the proxy's metrics, if `--metrics` was given.
     fn node_time(&self) -> Result<Option<NodeTime>> {
         let Some(address) = &self.metrics else {
             return Ok(None);
         };
         let failed = || format!("cannot read the metrics at {address}");
         let page = page(address).with_context(failed)?;
-        let time = NodeTime::read(&page).context("no node-seconds among them");
+        let time = NodeTime::read(&page).context("the node-seconds metrics are missing");
         time.map(Some).with_context(failed)
     }
 }
 
-/// Gets the page of metrics.
+/// Fetches `/metrics` from `address`.
 fn page(address: &str) -> Result<String> {
     let first: Option<SocketAddr> = address.to_socket_addrs()?.next();
     let address = first.context("no such host")?;
@@ -171,16 +172,16 @@ fn speed(text: &str) -> Result<Speed, String> {
     match (text, text.parse()) {
         ("max", _) => Ok(Speed(None)),
         (_, Ok(factor)) if (1e-6..=1e9).contains(&factor) => Ok(Speed(Some(factor))),
-        _ => Err("a number above 0, or max, is expected".into()),
+        _ => Err("expected a number greater than 0, or max".into()),
     }
 }
 
-/// Reads a size that a value may have; it is kept in memory.
+/// Parses `--largest`, which is limited because values are held in memory.
 fn largest(text: &str) -> Result<ByteSize, String> {
     use infinicache_bench::workload::LARGEST;
     match text.parse::<ByteSize>() {
         Ok(size) if size.0 <= LARGEST => Ok(size),
-        Ok(_) => Err(format!("at most {} can be replayed", ByteSize(LARGEST))),
+        Ok(_) => Err(format!("must be at most {}", ByteSize(LARGEST))),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -189,14 +190,14 @@ fn largest(text: &str) -> Result<ByteSize, String> {
 mod tests {
     use super::*;
 
-    /// The traces that come with the program.
+    /// The bundled sample traces.
     const TRACES: [&str; 2] = [
         include_str!("../../data/ibm-docker-registry-dal09.csv"),
         include_str!("../../data/ibm-object-store-sample.csv"),
     ];
 
     #[test]
-    fn the_traces_that_come_with_it_can_be_replayed() {
+    fn bundled_traces_parse() {
         let limits = TraceLimits {
             requests: 10_000,
             largest: 256 << 20,
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_speed_has_an_end() {
+    fn speed_must_be_positive_and_finite() {
         assert_eq!(speed("max"), Ok(Speed(None)));
         assert_eq!(speed("0.5"), Ok(Speed(Some(0.5))));
         for text in ["", "0", "-1", "NaN", "inf", "fast", "1e300"] {
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn values_fit_into_memory() {
+    fn largest_is_limited() {
         assert_eq!(largest("4GiB"), Ok(ByteSize(4 << 30)));
         assert!(largest("5GiB").is_err());
     }

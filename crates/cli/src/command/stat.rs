@@ -1,4 +1,4 @@
-//! `infinicache stat`: what is known of a value, and where its chunks are.
+//! `infinicache stat`: prints the metadata of a value and the location of its chunks.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -51,12 +51,12 @@ impl Stat {
                 text(&self.key, &value, &views, SystemTime::now())
             })
         };
-        let what = || format!("cannot look at {} at {}", self.key, self.servers);
+        let what = || format!("cannot stat {} on {}", self.key, self.servers);
         self.servers.inspect(stat).with_context(what)
     }
 }
 
-/// How much of its chunks a value has left, in one word.
+/// Returns the health of a value in one word, based on how many of its chunks remain.
 fn health(value: &Value) -> &'static str {
     match value.chunks_held() {
         _ if value.chunks.is_empty() => "parked",
@@ -70,19 +70,19 @@ fn role(chunk: &ChunkStat) -> &'static str {
     if chunk.is_parity { "parity" } else { "data" }
 }
 
-/// The instance that holds a chunk, if exactly one node of the pools can be meant.
+/// Returns the instance that holds `chunk`, if exactly one node in `views` matches.
 fn instance(chunk: &ChunkStat, views: &[PoolStatus]) -> Option<InstanceId> {
     let nodes = views.iter().flat_map(|view| &view.nodes);
-    let mut meant = nodes.filter(|node| {
+    let mut matching = nodes.filter(|node| {
         node.member.is_some()
             && node.member == chunk.member
             && Some(&node.name) == chunk.node.as_ref()
     });
-    let node = meant.next()?;
-    node.instance.filter(|_| meant.next().is_none())
+    let node = matching.next()?;
+    node.instance.filter(|_| matching.next().is_none())
 }
 
-/// The class of the nodes that hold a value.
+/// Returns the class of the nodes that hold `value`.
 fn class(value: &Value, views: &[PoolStatus]) -> Option<NodeClass> {
     let holder = value.chunks.iter().find_map(|chunk| chunk.node.as_ref())?;
     let mut nodes = views.iter().flat_map(|view| &view.nodes);
@@ -106,7 +106,7 @@ fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> Stri
              size     {size} bytes ({human})\n\
              version  {version}\n\
              expires  {expires}\n\
-             health   parked: on no node until it is read\n"
+             health   parked: only in the backing store until it is read\n"
         );
     }
     let (held, width, data) = (value.chunks_held(), chunks.len(), code.data());
@@ -146,7 +146,7 @@ fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> Stri
         health = health(value),
         class = class(value, views)
             .filter(|it| !it.is_memory())
-            .map_or(String::new(), |it| format!(", in the class {it}")),
+            .map_or(String::new(), |it| format!(", class {it}")),
         table = table(columns, &rows),
     )
 }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_tells_where_each_chunk_is() {
+    fn text_shows_chunk_locations() {
         let text = text(&key(), &value(&[true, true, false]), &[view()], UNIX_EPOCH);
         let expected = "\
 key      \"backup\"
@@ -271,7 +271,7 @@ chunk  role        size  node    instance          state
     }
 
     #[test]
-    fn the_json_tells_the_same() {
+    fn json_shows_chunk_locations() {
         let text = json(&key(), &value(&[true, true, false]), &[view()]);
         let document: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(document["size"], 2 << 20);
@@ -284,14 +284,14 @@ chunk  role        size  node    instance          state
     }
 
     #[test]
-    fn health_is_counted_in_chunks() {
+    fn health_depends_on_remaining_chunks() {
         assert_eq!(health(&value(&[true, true, true])), "whole");
         assert_eq!(health(&value(&[false, true, true])), "degraded");
         assert_eq!(health(&value(&[false, false, true])), "lost");
     }
 
     #[test]
-    fn stat_names_an_instance_only_if_it_is_certain() {
+    fn ambiguous_instance_is_omitted() {
         let chunk = value(&[true]).chunks.remove(0);
         assert_eq!(instance(&chunk, &[view()]), Some(InstanceId(0)));
         assert_eq!(instance(&chunk, &[view(), view()]), None);

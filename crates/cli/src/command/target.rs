@@ -69,7 +69,7 @@ impl TargetArgs {
         let mut target = match &flags.target {
             Some(_) if self.is_server_explicit => {
                 return Err(
-                    Ending::Invalid("give either TARGET or --server, not both".into()).into(),
+                    Ending::Invalid("pass either TARGET or --server, not both".into()).into(),
                 );
             }
             Some(target) => target.clone(),

@@ -1,4 +1,4 @@
-//! `infinicache up`: a whole cache on this machine.
+//! `infinicache up`: runs a complete cache on this machine.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -15,10 +15,10 @@ use crate::{
     exit, launcher, leash,
 };
 
-/// Smallest memory of a node that is worth a process.
+/// The minimum memory per node.
 const MIN_MEMORY: ByteSize = ByteSize(1 << 20);
 
-/// Most nodes of one machine; each is a process.
+/// The maximum number of nodes per class. Each node is a process.
 const MAX_NODES: usize = 512;
 
 const EXAMPLES: &str = "\
@@ -30,18 +30,18 @@ Examples:
 Exit status:
   0  stopped by a signal
   1  could not start
-  2  wrong usage
+  2  invalid arguments
   7  another cache has started on the same --store";
 
 // Not `Debug`: it holds the secret.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Up {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, env = "INFINICACHE_NODE_COUNT", default_value_t = 14)]
     nodes: usize,
 
-    /// Into how many data chunks a large value is cut
+    /// Number of data chunks that a large value is split into
     #[arg(
         long,
         env = "INFINICACHE_DATA",
@@ -50,7 +50,7 @@ pub struct Up {
     )]
     data: usize,
 
-    /// How many parity chunks are added: so many nodes can be lost at once
+    /// Number of parity chunks, which is the number of simultaneous node failures tolerated
     #[arg(
         long,
         env = "INFINICACHE_PARITY",
@@ -59,12 +59,12 @@ pub struct Up {
     )]
     parity: usize,
 
-    /// Keep values on as few as this many nodes, but at least parity + 1, while they fit. The code widens
-    /// as the content grows. By default, large values always use data + parity nodes
+    /// Keep values on as few as this many nodes (at least parity + 1) while they fit, and widen the
+    /// code as the data grows. By default, large values always use data + parity nodes
     #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
     min_nodes: Option<usize>,
 
-    /// Memory of a node
+    /// Memory per node
     #[arg(
         long,
         env = "INFINICACHE_NODE_MEMORY",
@@ -73,7 +73,7 @@ pub struct Up {
     )]
     memory: ByteSize,
 
-    /// More nodes, to which cold values move: disk=4x2GiB:DIRECTORY, or in memory remote=4x1GiB
+    /// Additional nodes for cold values: disk=4x2GiB:DIRECTORY on disk, or remote=4x1GiB in memory
     #[arg(
         long = "class",
         env = "INFINICACHE_CLASSES",
@@ -82,7 +82,7 @@ pub struct Up {
     )]
     classes: Vec<ClassPlan>,
 
-    /// How long a node without requests is kept; the proxy keeps those that hold data
+    /// Stop a node after this long without requests; the proxy keeps nodes with data running
     #[arg(
         long,
         env = "INFINICACHE_NODE_IDLE_WINDOW",
@@ -100,7 +100,8 @@ pub struct Up {
     #[arg(long, env = "INFINICACHE_ADMIN_PORT", default_value_t = 6380, value_parser = port())]
     admin_port: u16,
 
-    /// How many proxies serve the cache: one leads, the others take over. Each has ports higher by 10
+    /// Number of proxies: one leader, and followers that can take over. Each proxy's ports are 10
+    /// higher than the previous one's
     #[arg(
         long,
         env = "INFINICACHE_PROXY_COUNT",
@@ -109,8 +110,8 @@ pub struct Up {
     )]
     proxies: usize,
 
-    /// Ends the proxies of a cache that has nothing on nodes and got no command for so long; the first
-    /// command starts them again
+    /// Stop the proxies after this long without commands, if no node holds data. The next command
+    /// restarts them
     #[arg(
         long,
         env = "INFINICACHE_HIBERNATE_AFTER",
@@ -119,7 +120,7 @@ pub struct Up {
     )]
     hibernate_after: Option<Duration>,
 
-    /// Address of all ports; clients need no password unless one is set
+    /// IP address to listen on; clients need no password unless one is configured
     #[arg(
         long,
         env = "INFINICACHE_BIND",
@@ -128,11 +129,11 @@ pub struct Up {
     )]
     bind: IpAddr,
 
-    /// Largest value that is accepted
+    /// Maximum size of a value
     #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES", value_name = "SIZE")]
     max_object_bytes: Option<ByteSize>,
 
-    /// Memory of the proxy for values that pass through it
+    /// Proxy memory for buffering values in transit
     #[arg(
         long,
         env = "INFINICACHE_BUFFER_BYTES",
@@ -141,7 +142,7 @@ pub struct Up {
     )]
     buffer_bytes: ByteSize,
 
-    /// The secret that the proxy and the nodes share; random if not given
+    /// Secret shared by the proxy and the nodes; random by default
     #[arg(long, env = "INFINICACHE_SECRET", hide_env_values = true)]
     secret: Option<String>,
 
@@ -158,7 +159,7 @@ pub struct Up {
     test_options: TestOptions,
 }
 
-/// Any port but 0, which would be another after each restart.
+/// Returns a parser for ports. It rejects 0, which would select a new port on each restart.
 fn port() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..)
 }
@@ -171,7 +172,7 @@ impl Up {
         if let Some(warning) = plan.warning() {
             exit::say(warning);
         }
-        // One thread, the main one: children die with the thread that started them.
+        // Stay on the main thread: a child is killed when the thread that spawned it exits.
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(cluster::run(plan))
     }
@@ -181,17 +182,18 @@ impl Up {
     }
 
     fn check_classes(&self) -> Result<()> {
-        let least = self.parity + 1;
+        let min_nodes = self.parity + 1;
         for (at, it) in self.classes.iter().enumerate() {
             ensure!(
-                (least..=MAX_NODES).contains(&it.nodes) && it.size >= MIN_MEMORY,
-                "--class is {it}, {least} to {MAX_NODES} of at least {MIN_MEMORY} needed"
+                (min_nodes..=MAX_NODES).contains(&it.nodes) && it.size >= MIN_MEMORY,
+                "invalid --class ({it}): a class requires {min_nodes} to {MAX_NODES} nodes of at \
+                 least {MIN_MEMORY}"
             );
             ensure!(
                 self.classes[..at]
                     .iter()
                     .all(|other| other.class != it.class),
-                "--class names {} twice",
+                "--class {} is given more than once",
                 it.class
             );
         }
@@ -205,40 +207,41 @@ impl Up {
             parity,
             ..
         } = self;
-        Code::new(data, parity)
-            .with_context(|| format!("--data {data} and --parity {parity} are no code"))?;
+        Code::new(data, parity).with_context(|| {
+            format!("--data {data} and --parity {parity} are not a valid erasure code")
+        })?;
         ensure!(
             nodes > parity,
-            "--nodes is {nodes}, at least {} needed for --parity {parity}",
+            "--nodes {nodes}: must be at least {} for --parity {parity}",
             parity + 1
         );
         ensure!(
             nodes <= MAX_NODES,
-            "--nodes is {nodes}, at most {MAX_NODES} possible"
+            "--nodes {nodes}: must be at most {MAX_NODES}"
         );
         ensure!(
             self.memory >= MIN_MEMORY,
-            "--memory is {}, at least {MIN_MEMORY} needed",
+            "--memory {}: must be at least {MIN_MEMORY}",
             self.memory
         );
         ensure!(
             !self.idle_window.is_zero(),
-            "--idle-window is 0, some time needed"
+            "--idle-window must be greater than 0"
         );
         ensure!(
             self.hibernate_after
                 .is_none_or(|it| it >= Duration::from_secs(1)),
-            "--hibernate-after is less than a second"
+            "--hibernate-after must be at least 1s"
         );
         ensure!(
             self.port != self.admin_port,
-            "--port and --admin-port are both {}",
+            "--port and --admin-port must differ, but are both {}",
             self.port
         );
         for (flag, port) in [("--port", self.port), ("--admin-port", self.admin_port)] {
             ensure!(
                 self.tls.tls_port != Some(port) || (flag == "--port" && self.has_no_plain_port()),
-                "--tls-port and {flag} are both {port}"
+                "--tls-port and {flag} must differ, but are both {port}"
             );
         }
         self.tls.check()?;
@@ -248,7 +251,7 @@ impl Up {
             Some(secret) => secret,
             None => cluster::random_secret()?,
         };
-        Secret::new(secret.as_bytes()).context("unusable INFINICACHE_SECRET")?;
+        Secret::new(secret.as_bytes()).context("invalid INFINICACHE_SECRET")?;
         Ok(Plan {
             nodes,
             data,
@@ -291,12 +294,13 @@ mod tests {
             .plan("warn".into())
     }
 
+    // RENAME refusal plan_error
     fn refusal(line: &str) -> String {
         plan(line).map(drop).expect_err(line).to_string()
     }
 
     #[test]
-    fn the_defaults_are_a_plan_without_a_warning() {
+    fn defaults_give_a_plan_without_warning() {
         let plan = plan("").unwrap();
         assert_eq!((plan.nodes, plan.data, plan.parity), (14, 10, 2));
         assert_eq!(plan.redis.to_string(), "127.0.0.1:6378");
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_can_have_the_platform_of_its_wishes_and_a_user_is_not_shown_it() {
+    fn test_options_parse_but_are_hidden() {
         let test_options = plan("--term-delay 30s --grace 5s --faults")
             .unwrap()
             .test_options;
@@ -319,19 +323,19 @@ mod tests {
     }
 
     #[test]
-    fn two_plans_have_different_secrets() {
+    fn each_plan_gets_a_random_secret() {
         assert_ne!(plan("").unwrap().secret, plan("").unwrap().secret);
     }
 
     #[test]
-    fn fewer_nodes_than_a_stripe_needs_is_a_warning() {
+    fn too_few_nodes_for_a_stripe_warns() {
         let plan = plan("--nodes 8").unwrap();
         assert!(plan.warning().unwrap().contains("6+2"));
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_the_numbers() {
-        assert!(refusal("--nodes 2").contains("at least 3 needed"));
+    fn invalid_flags_are_rejected_with_their_limits() {
+        assert!(refusal("--nodes 2").contains("must be at least 3"));
         let too_large = "18446744073709551615";
         for data in ["0", "256"] {
             assert!(refusal(&format!("--data {data}")).contains("is not in 1..=255"));
@@ -340,10 +344,10 @@ mod tests {
             assert!(refusal(&format!("--parity {parity}")).contains("is not in 0..255"));
         }
         for option in ["--data", "--parity"] {
-            let said = refusal(&format!("{option} {too_large}"));
+            let message = refusal(&format!("{option} {too_large}"));
             assert!(
-                said.contains("too large") && said.contains(option),
-                "{said}"
+                message.contains("too large") && message.contains(option),
+                "{message}"
             );
         }
         for code in [
@@ -356,8 +360,11 @@ mod tests {
                 code.ends_with(' ')
             );
         }
-        let said = format!("{:#}", plan("--data 254 --parity 2").map(drop).unwrap_err());
-        assert!(said.contains("254") && said.contains("255"), "{said}");
+        let message = format!("{:#}", plan("--data 254 --parity 2").map(drop).unwrap_err());
+        assert!(
+            message.contains("254") && message.contains("255"),
+            "{message}"
+        );
         assert!(refusal("--nodes 1000").contains("at most 512"));
         assert!(refusal("--memory 1KiB").contains("at least 1MiB"));
         assert!(refusal("--memory lots").contains("expected a size such as"));

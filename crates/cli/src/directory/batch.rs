@@ -74,7 +74,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     ///
-    /// [`Ending::Incomplete`] if any file failed.
+    /// [`ExitReason::Incomplete`] if any file failed.
     ///
     /// # Cancellation
     ///
@@ -109,7 +109,7 @@ impl<'a> Batch<'a> {
         );
         let abandoned = self.total - self.succeeded - self.failed;
         if abandoned > 0 {
-            summary = format!("{summary}; gave up on the remaining {abandoned}");
+            summary = format!("{summary}; did not transfer the remaining {abandoned}");
         }
         Err(Ending::Incomplete { summary, status }.into())
     }
@@ -121,15 +121,15 @@ impl<'a> Batch<'a> {
 ///
 /// The error of the last attempt.
 pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let (mut give_up, mut failures) = (None, 0);
+    let (mut deadline, mut failures) = (None, 0);
     loop {
         let error = match attempt().await {
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        let give_up = *give_up.get_or_insert_with(|| Instant::now() + RETRY_FOR);
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR);
         let is_retryable = error.downcast_ref().is_some_and(ClientError::is_retryable);
-        if !is_retryable || Instant::now() >= give_up {
+        if !is_retryable || Instant::now() >= deadline {
             return Err(error);
         }
         time::sleep(BACKOFF.wait(failures)).await;
@@ -138,6 +138,7 @@ pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
 }
 
 /// Returns whether `error` is likely to affect the other files too.
+// RENAME is_failure_of_cache is_cache_failure
 fn is_failure_of_cache(error: &Error) -> bool {
     let error = error.downcast_ref::<ClientError>();
     error.is_some_and(|it| it.is_retryable() || it.kind() == ErrorKind::Unauthorized)
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn concurrency_reaches_the_limit_and_stays_within_it() {
+    async fn concurrency_reaches_but_never_exceeds_limit() {
         let (running, peak) = (Cell::new(0), Cell::new(0));
         let transfer = async |_| {
             running.set(running.get() + 1);
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_is_that_of_the_failures_if_they_agree() {
+    async fn exit_status_is_shared_by_failures_or_1() {
         let transfer = async |number| match number {
             0 | 1 => Err(Ending::NoSuchKey.into()),
             2 => Ok(()),

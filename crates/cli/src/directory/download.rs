@@ -22,7 +22,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// [`Ending::NoSuchKey`] if there are none, and [`Ending::Incomplete`] if any failed.
+/// [`ExitReason::NoSuchKey`] if there are none, and [`ExitReason::Incomplete`] if any failed.
 pub async fn run(
     client: &Client,
     prefix: &Key,

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_could_escape_or_collide_are_rejected() {
+    fn escaping_or_colliding_paths_are_rejected() {
         for path in ["", "/a", "a/", "a//b", ".", "./a", "..", "a/../b", "a\0b"] {
             assert!(SafePath::new(path.as_bytes()).is_err(), "{path:?}");
         }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_only_when_complete_and_keeps_its_permissions() {
+    fn replacement_is_atomic_and_keeps_permissions() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");
         fs::write(&path, "old").unwrap();

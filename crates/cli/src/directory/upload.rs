@@ -24,13 +24,13 @@ use crate::{
 pub struct DirectoryUpload<'a> {
     /// The files.
     pub tree: &'a SourceTree,
-    /// What precedes the relative path of a file in its key.
+    /// The prefix that is prepended to a file's relative path to form its key.
     pub prefix: &'a Key,
     /// The expiry and the condition for each file.
     pub options: UploadOptions,
-    /// How many files to upload at once.
+    /// The number of concurrent uploads.
     pub concurrency: Concurrency,
-    /// Whether to print only failures.
+    /// True to print only failures.
     pub quiet: bool,
 }
 
@@ -39,7 +39,7 @@ impl DirectoryUpload<'_> {
     ///
     /// # Errors
     ///
-    /// [`Ending::Incomplete`] if a file failed, or was evicted before the last one was stored.
+    /// [`ExitReason::Incomplete`] if a file failed, or was evicted before the last one was stored.
     pub async fn run(&self, client: &Client) -> Result<()> {
         let SourceTree { files, errors, .. } = self.tree;
         if files.is_empty() && errors.is_empty() {
@@ -91,8 +91,8 @@ impl DirectoryUpload<'_> {
             return Ok(false);
         }
         let file = source::open(&self.tree.root.join(&file.relative))?;
-        let whole = Whole::of(&file)?;
-        transfer::send(client, &key, file, whole, self.options, progress).await
+        let snapshot = Whole::of(&file)?;
+        transfer::send(client, &key, file, snapshot, self.options, progress).await
     }
 
     async fn count_missing(&self, client: &Client) -> Result<usize> {

@@ -1,4 +1,4 @@
-//! The operator and its caches: what is seen of them, and what that means.
+//! Checks the operator and the caches that it manages.
 
 use infinicache_operator::{
     Cache,
@@ -22,20 +22,20 @@ use super::{
 };
 use crate::human;
 
-/// The Deployments of the operator and of the doorman.
+/// The label selector for the Deployments of the operator and the doorman.
 const PROGRAMS: &str = "app.kubernetes.io/part-of=infinicache,\
     app.kubernetes.io/component in (operator, doorman)";
 
-/// What is looked at.
+/// The objects that [`check_caches`] checks.
 #[derive(Clone, Debug)]
 pub struct CacheFacts {
-    /// The Deployments of operator and doorman, wherever they are.
+    /// The Deployments of the operator and the doorman, in any namespace.
     pub(super) programs: Seen<Vec<DynamicObject>>,
     /// All caches of the cluster.
     pub(super) caches: Seen<Vec<DynamicObject>>,
 }
 
-/// Looks at the operator, and at all caches.
+/// Fetches the operator's Deployments and all caches.
 pub async fn examine_caches(client: &Client) -> CacheFacts {
     let list = async |resource: ApiResource, labels: &str| {
         let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
@@ -48,39 +48,36 @@ pub async fn examine_caches(client: &Client) -> CacheFacts {
     }
 }
 
-/// Everything that is to be said of them.
+/// Returns the findings for the operator, the doorman and each cache.
 pub fn check_caches(facts: &CacheFacts) -> Vec<Finding> {
     let caches = match &facts.caches {
         Ok(caches) => caches,
         Err(error) => {
             let missing = || {
                 let advice = "install the operator: kubectl apply -k deploy/operator";
-                Finding::bad(
-                    "caches",
-                    "the cluster does not know the resource Cache",
-                    advice,
-                )
+                Finding::bad("caches", "the Cache resource type is not installed", advice)
             };
             return unseen("caches", error, missing);
         }
     };
     let mut findings = Vec::new();
     let may_sleep = |cache: &DynamicObject| text_at(cache, "/spec/idle/hibernateAfter").is_some();
-    let missed = Some("caches stay as they are");
-    findings.extend(program(&facts.programs, "operator", missed));
+    let impact = Some("caches are not reconciled");
+    findings.extend(program(&facts.programs, "operator", impact));
     let sleepers = caches.iter().any(may_sleep);
-    let missed = sleepers.then_some("caches do not hibernate, though some are to");
-    findings.extend(program(&facts.programs, "doorman", missed));
+    let impact = sleepers.then_some("caches with spec.idle.hibernateAfter cannot hibernate");
+    findings.extend(program(&facts.programs, "doorman", impact));
     if caches.is_empty() {
-        let advice = "make one: infinicache cache create NAMESPACE/NAME";
-        findings.push(Finding::doubtful("caches", "there is none", advice));
+        let advice = "create one: infinicache cache create NAMESPACE/NAME";
+        findings.push(Finding::doubtful("caches", "none found", advice));
     }
     findings.extend(caches.iter().flat_map(cache));
     findings
 }
 
-/// Whether one of the programs runs. What is missed without it; nothing, if it need not be there.
-fn program(programs: &Seen<Vec<DynamicObject>>, name: &str, missed: Option<&str>) -> Vec<Finding> {
+/// Checks that the Deployment `name` is available. `impact` describes the effect of its absence,
+/// and is `None` if it is optional.
+fn program(programs: &Seen<Vec<DynamicObject>>, name: &str, impact: Option<&str>) -> Vec<Finding> {
     let programs = match programs {
         Ok(programs) => programs,
         Err(error) => return unseen(name, error, || Finding::bad(name, "is not installed", "")),
@@ -93,43 +90,47 @@ fn program(programs: &Seen<Vec<DynamicObject>>, name: &str, missed: Option<&str>
     let all: Vec<&DynamicObject> = programs.iter().filter(is_it).collect();
     let finding = match all[..] {
         [] => {
-            let Some(missed) = missed else {
+            let Some(impact) = impact else {
                 return Vec::new();
             };
             let advice = "install it: kubectl apply -k deploy/operator";
-            Finding::bad(name, format!("is not installed: {missed}"), advice)
+            Finding::bad(name, format!("is not installed: {impact}"), advice)
         }
-        // Kubernetes calls a Deployment without replicas available.
+        // Kubernetes reports a Deployment with zero replicas as available.
         [one] if one.data["spec"]["replicas"] == 0 => {
-            let (place, deployment) = (one.namespace().unwrap_or_default(), one.name_any());
-            let advice = format!("kubectl -n {place} scale deployment {deployment} --replicas=2");
+            let (namespace, deployment) = (one.namespace().unwrap_or_default(), one.name_any());
+            let advice =
+                format!("kubectl -n {namespace} scale deployment {deployment} --replicas=2");
             Finding::bad(name, "is scaled to 0 replicas", &advice)
         }
         [one] => match condition(one, "Available") {
             Condition::True => Finding::good(name, "is available"),
             Condition::False(why) | Condition::Unknown(why) => {
-                let place = one.namespace().unwrap_or_default();
-                let advice = format!("kubectl -n {place} describe deployment {}", one.name_any());
+                let namespace = one.namespace().unwrap_or_default();
+                let advice = format!(
+                    "kubectl -n {namespace} describe deployment {}",
+                    one.name_any()
+                );
                 Finding::bad(name, format!("is not available: {why}"), &advice)
             }
         },
         _ => {
-            let places = all.iter().filter_map(|it| it.namespace());
+            let namespaces = all.iter().filter_map(|it| it.namespace());
             let found = format!(
-                "there are several, in {}",
-                places.collect::<Vec<_>>().join(", ")
+                "is installed more than once, in {}",
+                namespaces.collect::<Vec<_>>().join(", ")
             );
             Finding::bad(
                 name,
                 found,
-                "delete all but one: each would undo what the other does",
+                "delete all but one: they would overwrite each other's changes",
             )
         }
     };
     vec![finding]
 }
 
-/// What the operator tells of a cache.
+/// Returns the findings for the status that the operator reports for `cache`.
 fn cache(cache: &DynamicObject) -> Vec<Finding> {
     let name = format!(
         "{}/{}",
@@ -139,45 +140,40 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     let subject = format!("cache {name}");
     let seen = cache.data.pointer("/status/observedGeneration");
     if seen.and_then(serde_json::Value::as_i64) != cache.metadata.generation {
-        let advice = "see whether the operator runs, and what it logs";
+        let advice = "check that the operator is running, and read its logs";
         return vec![Finding::bad(
             &subject,
-            "the operator has not seen its spec",
+            "the operator has not observed the latest spec",
             advice,
         )];
     }
-    let is_so = |aspect: &str| told(cache, aspect).filter(|(status, _)| status == "True");
+    let if_true = |aspect: &str| told(cache, aspect).filter(|(status, _)| status == "True");
     let mut findings = Vec::new();
     if let Some(age) = text_at(cache, "/status/observedAt").and_then(|it| staleness(&it)) {
         let found = format!(
             "the status is stale: it was last confirmed {} ago",
             human::time(age)
         );
-        let advice = "see whether the operator runs, and what it logs; the cache may be down";
+        let advice = "check that the operator is running, and read its logs; the cache may be down";
         findings.push(Finding::bad(&subject, found, advice));
     }
-    if let Some((_, why)) = is_so(DATA_LOST) {
+    if let Some((_, why)) = if_true(DATA_LOST) {
         let advice = format!(
-            "reload the values if needed; this clears after 24 hours, or by: \
+            "reload the values if needed; this clears after 24 hours, or with: \
              kubectl -n {} annotate cache {} {LOSSES_SEEN}=\"$(date +%s)\" --overwrite",
             cache.namespace().unwrap_or_default(),
             cache.name_any()
         );
         findings.push(Finding::bad(&subject, why, &advice));
     }
-    if let Some((_, why)) = is_so("Stalled") {
-        let advice = "docs/operator.md says what each reason means";
-        findings.push(Finding::bad(
-            &subject,
-            format!("does not get better by waiting: {why}"),
-            advice,
-        ));
+    if let Some((_, why)) = if_true("Stalled") {
+        let advice = "see docs/operator.md for the meaning of each reason";
+        findings.push(Finding::bad(&subject, format!("is stalled: {why}"), advice));
     }
     let ready = told(cache, "Ready");
-    let ready_why = ready.as_ref().map_or("nothing is known", |(_, why)| why);
+    let ready_why = ready.as_ref().map_or("no Ready condition", |(_, why)| why);
     if ready.as_ref().is_none_or(|(status, _)| status != "True") {
-        let advice =
-            "wait for it: kubectl wait --for=condition=Ready; Stalled says if that is in vain";
+        let advice = "unless it is also Stalled, wait for it: kubectl wait --for=condition=Ready";
         findings.push(Finding::bad(
             &subject,
             format!("is not ready: {ready_why}"),
@@ -189,17 +185,20 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         findings.push(Finding::bad(&subject, why, advice));
     }
     for (aspect, advice) in [
-        ("Degraded", "it repairs itself, if nodes can be had"),
+        (
+            "Degraded",
+            "the cache repairs itself if nodes are available",
+        ),
         (
             "Full",
-            "check spec.nodes.max, and that the cluster and the quota have room for more nodes",
+            "check spec.nodes.max, and that the cluster and the quota have capacity for more nodes",
         ),
         (
             "UpdateAvailable",
-            "set spec.version to what the operator makes",
+            "set spec.version to the operator's version",
         ),
     ] {
-        if let Some((_, why)) = is_so(aspect) {
+        if let Some((_, why)) = if_true(aspect) {
             findings.push(Finding::doubtful(&subject, why, advice));
         }
     }
@@ -209,11 +208,12 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     findings
 }
 
-/// The status of a condition, and its reason and message.
+/// Returns the status of the condition of type `aspect`, and its `reason: message`.
+// RENAME told condition_status
 fn told(cache: &DynamicObject, aspect: &str) -> Option<(String, String)> {
     let conditions = cache.data.pointer("/status/conditions")?.as_array()?;
-    let told = conditions.iter().find(|it| it["type"] == aspect)?;
-    let text = |name: &str| told[name].as_str().unwrap_or_default();
+    let found = conditions.iter().find(|it| it["type"] == aspect)?;
+    let text = |name: &str| found[name].as_str().unwrap_or_default();
     Some((
         text("status").into(),
         format!("{}: {}", text("reason"), text("message")),

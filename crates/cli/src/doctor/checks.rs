@@ -1,4 +1,4 @@
-//! The checks: from facts to findings.
+//! The checks, which turn facts into findings.
 
 mod access;
 mod nodes;
@@ -10,7 +10,7 @@ pub(super) mod unseen;
 
 use super::{facts::Facts, finding::Finding};
 
-/// Everything that is to be said, in the order in which it is to be put right.
+/// Runs all checks. The findings are in the order in which they should be fixed.
 pub fn check(facts: &Facts) -> Vec<Finding> {
     [
         platform::kubernetes(&facts.kubernetes),

@@ -1,4 +1,4 @@
-//! Asks the API for the facts.
+//! Collects the facts from the Kubernetes API.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -16,16 +16,17 @@ use super::{
     wake::try_wake,
 };
 
-/// How long each answer may take.
+/// The timeout for each API request.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Most objects of one sort that are looked at.
+/// The maximum number of objects per list request.
+// RENAME MOST LIST_LIMIT
 const MOST: u32 = 1000;
 
-/// Where Knative Serving keeps its settings.
+/// The namespace of Knative Serving.
 const SERVING: &str = "knative-serving";
 
-/// Settings that matter.
+/// The Knative ConfigMaps to check.
 const SETTINGS: [&str; 4] = [
     "config-autoscaler",
     "config-defaults",
@@ -33,13 +34,13 @@ const SETTINGS: [&str; 4] = [
     "config-network",
 ];
 
-/// Nodes, and the proxy.
+/// The label selector for the pods of the nodes and the proxy.
 const PODS: &str = "app.kubernetes.io/part-of=infinicache";
 
-/// Events that tell of what is wrong with a pod.
+/// The field selector for warning events about pods.
 const WARNINGS: &str = "type=Warning,involvedObject.kind=Pod";
 
-/// What the proxy has to be allowed: group, resource, verb.
+/// The permissions that the proxy needs, as group, resource and verb.
 const RIGHTS: [(&str, &str, &str); 6] = [
     ("serving.knative.dev", "services", "get"),
     ("serving.knative.dev", "services", "list"),
@@ -49,55 +50,58 @@ const RIGHTS: [(&str, &str, &str); 6] = [
     ("", "pods", "watch"),
 ];
 
-/// What is examined, and from where.
+/// The cache to examine, and how.
 #[derive(Clone, Debug)]
+// RENAME Place ExamineOptions
 pub struct Place {
     /// The namespace of the pool.
     pub namespace: String,
-    /// The labels of the nodes' Services.
+    /// The label selector for the nodes' Services.
     pub selector: String,
     /// The name of the Secret, and of the proxy's Deployment and ConfigMap.
     pub name: String,
-    /// Whether this is within the cluster.
+    /// True if this process runs inside the cluster.
     pub inside: bool,
-    /// Whether nodes are to be woken.
+    /// True to test wakes.
     pub wakes: bool,
 }
 
-/// Looks at everything.
+/// Fetches everything that the checks need.
 pub async fn examine(client: &Client, place: &Place) -> Facts {
-    let asking = Asking { client, place };
+    let fetcher = Asking { client, place };
     let ours = Some(&*place.namespace);
-    let proxy = asking.get("apps", "Deployment", ours, &place.name).await;
+    let proxy = fetcher.get("apps", "Deployment", ours, &place.name).await;
     let pool = labelled(&place.selector);
-    let nodes = asking.list("serving.knative.dev", "Service", ours, &pool);
+    let nodes = fetcher.list("serving.knative.dev", "Service", ours, &pool);
     let nodes = nodes.await;
     let all = ListParams::default();
     let warnings = all.clone().fields(WARNINGS);
     let mut settings = BTreeMap::new();
     for name in SETTINGS {
-        let seen = asking.get("", "ConfigMap", Some(SERVING), name).await;
+        let seen = fetcher.get("", "ConfigMap", Some(SERVING), name).await;
         settings.insert(name, seen);
     }
     let node_service = format!("{}-nodes", place.name);
     Facts {
         namespace: place.namespace.clone(),
         secret_name: place.name.clone(),
-        kubernetes: asking.version().await,
-        serving: asking.list("apps", "Deployment", Some(SERVING), &all).await,
-        kourier: asking
+        kubernetes: fetcher.version().await,
+        serving: fetcher
+            .list("apps", "Deployment", Some(SERVING), &all)
+            .await,
+        kourier: fetcher
             .list("apps", "Deployment", Some("kourier-system"), &all)
             .await,
         settings,
-        rights: asking.rights(&proxy).await,
-        secret: asking.get("", "Secret", ours, &place.name).await,
-        policies: asking
+        rights: fetcher.rights(&proxy).await,
+        secret: fetcher.get("", "Secret", ours, &place.name).await,
+        policies: fetcher
             .list("networking.k8s.io", "NetworkPolicy", ours, &all)
             .await,
-        node_service: asking.get("", "Service", ours, &node_service).await,
-        configuration: asking.get("", "ConfigMap", ours, &place.name).await,
-        pods: asking.list("", "Pod", ours, &labelled(PODS)).await,
-        events: asking.list("", "Event", ours, &warnings).await,
+        node_service: fetcher.get("", "Service", ours, &node_service).await,
+        configuration: fetcher.get("", "ConfigMap", ours, &place.name).await,
+        pods: fetcher.list("", "Pod", ours, &labelled(PODS)).await,
+        events: fetcher.list("", "Event", ours, &warnings).await,
         wakes: wakes(&nodes, place).await,
         proxy,
         nodes,
@@ -108,7 +112,8 @@ fn labelled(labels: &str) -> ListParams {
     ListParams::default().labels(labels)
 }
 
-/// Who asks, and of what.
+/// A Kubernetes client that fetches objects for one cache.
+// RENAME Asking Fetcher
 struct Asking<'a> {
     client: &'a Client,
     place: &'a Place,
@@ -149,7 +154,7 @@ impl Asking<'_> {
         Ok(in_time(self.client.apiserver_version()).await?.git_version)
     }
 
-    /// Whether the account of the proxy may do what it has to.
+    /// Checks each required permission for the proxy's service account.
     async fn rights(&self, proxy: &Seen<DynamicObject>) -> Vec<(String, Seen<bool>)> {
         let account = proxy.as_ref().ok();
         let account = account.and_then(|it| text_at(it, "/spec/template/spec/serviceAccountName"));
@@ -167,7 +172,7 @@ impl Asking<'_> {
 
     async fn right(&self, account: &str, group: &str, resource: &str, verb: &str) -> Seen<bool> {
         let namespace = &self.place.namespace;
-        // Of the namespace, whose administrator may ask that too.
+        // The namespaced review, which a namespace administrator is also allowed to create.
         let kind = "LocalSubjectAccessReview";
         let spec = json!({
             "user": format!("system:serviceaccount:{namespace}:{account}"),
@@ -200,7 +205,7 @@ impl Asking<'_> {
     }
 }
 
-/// Tries to wake each node that has a URL, all at once: there are not many.
+/// Tries to wake each node that has a URL. There are few, so all are tried concurrently.
 async fn wakes(nodes: &Seen<Vec<DynamicObject>>, place: &Place) -> BTreeMap<String, WakeSeen> {
     let nodes = nodes.iter().flatten().filter_map(|node| {
         let url = text_at(node, "/status/address/url").or_else(|| text_at(node, "/status/url"))?;
@@ -208,8 +213,8 @@ async fn wakes(nodes: &Seen<Vec<DynamicObject>>, place: &Place) -> BTreeMap<Stri
     });
     let wake = async |(node, url): (String, String)| {
         let seen = match (place.wakes, place.inside) {
-            (false, _) => WakeSeen::NotTried("that was asked for"),
-            (true, false) => WakeSeen::NotTried("its name means nothing outside the cluster"),
+            (false, _) => WakeSeen::NotTried("--no-wake was given"),
+            (true, false) => WakeSeen::NotTried("their names do not resolve outside the cluster"),
             (true, true) => try_wake(&node, &url).await,
         };
         (node, seen)
@@ -217,6 +222,7 @@ async fn wakes(nodes: &Seen<Vec<DynamicObject>>, place: &Place) -> BTreeMap<Stri
     join_all(nodes.map(wake)).await.into_iter().collect()
 }
 
+// RENAME in_time with_timeout
 pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Seen<T> {
     match time::timeout(DEADLINE, call).await {
         Ok(Ok(seen)) => Ok(seen),
@@ -226,6 +232,6 @@ pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> 
             code => Unseen::Failed(format!("{code} {}", status.message)),
         }),
         Ok(Err(error)) => Err(Unseen::Failed(error.to_string())),
-        Err(_) => Err(Unseen::Failed(format!("no answer in {DEADLINE:?}"))),
+        Err(_) => Err(Unseen::Failed(format!("no response within {DEADLINE:?}"))),
     }
 }

@@ -1,41 +1,45 @@
-//! What is seen of a cluster.
+//! The cluster state that the doctor collects.
 
 use std::collections::BTreeMap;
 
 use kube::api::DynamicObject;
 use serde_json::Value;
 
-/// Something that was asked for.
+/// The result of fetching an object.
+// RENAME Seen Fetched
 pub type Seen<T> = Result<T, Unseen>;
 
-/// Why something is not seen.
+/// The reason why an object could not be fetched.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME Unseen FetchError
 pub enum Unseen {
-    /// There is none.
+    /// The object does not exist.
     #[error("does not exist")]
     Missing,
-    /// The account that asks may not see it.
-    #[error("not visible from here")]
+    /// The caller is not allowed to read the object.
+    #[error("no permission to check")]
     Forbidden,
-    /// It could not be asked for.
-    #[error("cannot be asked for: {0}")]
+    /// The request failed.
+    #[error("API request failed: {0}")]
     Failed(String),
 }
 
-/// What a node does when it is woken without the secret.
+/// The result of waking a node without the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME WakeSeen WakeOutcome
 pub enum WakeSeen {
-    /// It asks for proof, as it should.
+    /// The node requires authentication, as it should.
+    // RENAME AsksForProof RequiresAuth
     AsksForProof,
-    /// Something else was answered: a status and the beginning of the text.
+    /// An unexpected response: its status and the start of its body.
     Answered(u16, String),
-    /// Nothing was answered.
+    /// There was no response, for this reason.
     Unreachable(String),
-    /// It was not tried.
+    /// The wake was skipped, for this reason.
     NotTried(&'static str),
 }
 
-/// All that is looked at.
+/// The input of the checks.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// The namespace of the pool.
@@ -50,7 +54,7 @@ pub struct Facts {
     pub kourier: Seen<Vec<DynamicObject>>,
     /// ConfigMaps of Knative Serving, by name.
     pub settings: BTreeMap<&'static str, Seen<DynamicObject>>,
-    /// Whether the proxy may do what it has to, by what that is.
+    /// Each permission that the proxy needs, and whether it is granted.
     pub rights: Vec<(String, Seen<bool>)>,
     /// The Secret of the pool.
     pub secret: Seen<DynamicObject>,
@@ -60,19 +64,19 @@ pub struct Facts {
     pub proxy: Seen<DynamicObject>,
     /// The proxy's ConfigMap.
     pub configuration: Seen<DynamicObject>,
-    /// The Service that nodes dial.
+    /// The Service that nodes connect to.
     pub node_service: Seen<DynamicObject>,
     /// The nodes' Knative Services.
     pub nodes: Seen<Vec<DynamicObject>>,
-    /// The pods of nodes and proxy.
+    /// The pods of the nodes and the proxy.
     pub pods: Seen<Vec<DynamicObject>>,
-    /// Warnings about pods of the namespace.
+    /// The warning events about pods in the namespace.
     pub events: Seen<Vec<DynamicObject>>,
-    /// Of each node that has a URL.
+    /// The result of waking each node that has a URL, by node name.
     pub wakes: BTreeMap<String, WakeSeen>,
 }
 
-/// The text at a path of an object; numbers and switches as text too.
+/// Returns the string, number or boolean at the JSON pointer `path`, as text.
 pub(super) fn text_at(object: &DynamicObject, path: &str) -> Option<String> {
     match object.data.pointer(path)? {
         Value::String(text) => Some(text.clone()),
@@ -82,25 +86,25 @@ pub(super) fn text_at(object: &DynamicObject, path: &str) -> Option<String> {
     }
 }
 
-/// What a condition of an object says.
+/// The status of a Kubernetes condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// It is so.
+    /// The condition holds.
     True,
-    /// It is not so, and why.
+    /// The condition does not hold, for this reason.
     False(String),
-    /// It is not known yet, and what is waited for; the empty string if nothing says so.
+    /// The status is not known yet. Contains the reason, which may be empty.
     Unknown(String),
 }
 
-/// What a condition says. One that is not there is not known.
+/// Returns the status of the condition `name`. A missing condition is `Unknown`.
 ///
-/// Where a condition gives no reason, the others of the object may: what is made of parts waits
-/// for one of them.
+/// If the condition has no reason, that of another unmet condition is used, because an aggregate
+/// condition such as `Ready` depends on the others.
 pub(super) fn condition(object: &DynamicObject, name: &str) -> Condition {
     let conditions = conditions(object);
     let Some(found) = conditions.iter().find(|it| it["type"] == name) else {
-        return Condition::Unknown("no controller has looked at it".into());
+        return Condition::Unknown("no controller has reconciled it yet".into());
     };
     if found["status"] == "True" {
         return Condition::True;
@@ -116,7 +120,7 @@ pub(super) fn condition(object: &DynamicObject, name: &str) -> Condition {
     }
 }
 
-/// The reason and the message of a condition that says that something failed; `None` if it did not.
+/// Returns the reason and message of the failure condition `name`, if it is true.
 pub(super) fn failure(object: &DynamicObject, name: &str) -> Option<String> {
     let failed = |it: &&Value| it["type"] == name && it["status"] == "True";
     conditions(object).iter().find(failed).map(why)
@@ -128,7 +132,7 @@ fn conditions(object: &DynamicObject) -> &[Value] {
     conditions.map(Vec::as_slice).unwrap_or_default()
 }
 
-/// The reason and the message of a condition.
+/// Returns the reason and message of a condition, truncated to 200 characters.
 fn why(condition: &Value) -> String {
     let part = |name: &str| condition[name].as_str().unwrap_or_default();
     let text = format!("{} {}", part("reason"), part("message"));

@@ -1,23 +1,23 @@
-//! What the doctor found.
+//! The results of the doctor's checks.
 
 use serde::Serialize;
 
-/// How it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// As it should be.
+    /// The check passed.
     Good,
-    /// It could not be looked at.
+    /// The check could not be run.
     Unknown,
-    /// It works, but not as well as it could, or it has not been tried.
+    /// The configuration works, but is suboptimal or untested.
     Doubtful,
-    /// It does not work like that.
+    /// The check failed.
     Bad,
 }
 
 impl Level {
-    /// In one word.
+    /// Returns the name of the level, as in the JSON output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Good => "good",
@@ -28,16 +28,16 @@ impl Level {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Whose it is: `kubernetes`, `secret infinicache`, `node infinicache-node-3`.
+    /// The checked object: `kubernetes`, `secret infinicache`, `node infinicache-node-3`.
     pub subject: String,
-    /// How it is.
+    /// The severity.
     pub level: Level,
-    /// What was found.
+    /// A description of the result.
     pub found: String,
-    /// What to do about it; the empty string if nothing.
+    /// The suggested fix, or an empty string.
     pub advice: String,
 }
 
@@ -51,22 +51,22 @@ impl Finding {
         }
     }
 
-    /// It is as it should be.
+    /// Creates a finding for a check that passed.
     pub fn good(subject: &str, found: impl Into<String>) -> Self {
         Self::new(Level::Good, subject, found.into(), "")
     }
 
-    /// It could not be looked at.
+    /// Creates a finding for a check that could not be run.
     pub fn unknown(subject: &str, found: impl Into<String>, advice: &str) -> Self {
         Self::new(Level::Unknown, subject, found.into(), advice)
     }
 
-    /// It could be better.
+    /// Creates a warning.
     pub fn doubtful(subject: &str, found: impl Into<String>, advice: &str) -> Self {
         Self::new(Level::Doubtful, subject, found.into(), advice)
     }
 
-    /// It does not work like that.
+    /// Creates a finding for a check that failed.
     pub fn bad(subject: &str, found: impl Into<String>, advice: &str) -> Self {
         Self::new(Level::Bad, subject, found.into(), advice)
     }

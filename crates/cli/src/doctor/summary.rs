@@ -1,4 +1,4 @@
-//! Findings that say the same of several subjects, said once.
+//! Merges identical findings about several subjects into one.
 //!
 //! ```text
 //! bad  node n-0: is not ready      bad  node n-[0-2]: is not ready
@@ -10,9 +10,10 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 
-/// Merges findings that differ in their subjects only, in the order of the first of each.
+/// Merges findings that differ only in their subject, keeping the order of first occurrence.
 ///
-/// What a finding says of a node may contain the node's name, which then is `*`.
+/// In a merged finding about nodes, the node's name in the text is replaced with `*`.
+// RENAME sum_up merge_findings
 pub fn sum_up(findings: Vec<Finding>) -> Vec<Finding> {
     let mut groups: Vec<(Finding, Vec<Finding>)> = Vec::new();
     for finding in findings {
@@ -25,7 +26,7 @@ pub fn sum_up(findings: Vec<Finding>) -> Vec<Finding> {
     groups.into_iter().map(merged).collect()
 }
 
-/// What a finding says of its subject.
+/// Returns `finding` without its subject, as the key for grouping.
 fn nameless(finding: &Finding) -> Finding {
     let found = match divided(&finding.subject) {
         ("node" | "wake of", name) => finding.found.replace(name, "*"),
@@ -59,12 +60,13 @@ fn merged((nameless, mut members): (Finding, Vec<Finding>)) -> Finding {
     }
 }
 
-/// What a subject is, and its name, which is its last word.
+/// Splits a subject into its kind and its name, which is the last word.
+// RENAME divided split_subject
 fn divided(subject: &str) -> (&str, &str) {
     subject.rsplit_once(' ').unwrap_or(("", subject))
 }
 
-/// `n-0`, `n-1`, `n-2`, `n-7` and `m`, as a host list: `n-[0-2,7], m`.
+/// Compresses names such as `n-0`, `n-1`, `n-2`, `n-7` and `m` to `n-[0-2,7], m`.
 fn host_list(names: &[&str]) -> String {
     let mut stems: Vec<(&str, BTreeSet<u32>)> = Vec::new();
     for name in names {
@@ -86,18 +88,18 @@ fn host_list(names: &[&str]) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
-/// A name without the number that it ends with, and the number.
+/// Splits a name into its stem and its trailing number, if it has one.
 fn numbered(name: &str) -> (&str, Option<u32>) {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     let digits = &name[stem.len()..];
     match digits.parse::<u32>() {
-        // Not with zeros before it: the number would not say how many.
+        // A range cannot represent leading zeros.
         Ok(number) if number.to_string() == digits => (stem, Some(number)),
         _ => (name, None),
     }
 }
 
-/// `0-2,7`.
+/// Formats numbers as ranges: `0-2,7`.
 fn ranges(numbers: &BTreeSet<u32>) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for &number in numbers {
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_so_of_fourteen_nodes_is_said_once() {
+    fn identical_node_findings_are_merged() {
         let nodes = (0..14).map(|index| {
             let name = format!("infinicache-node-{index}");
             let found = format!("is not ready: Revision \"{name}-00002\" failed");
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_that_differ_stay_apart_and_in_order() {
+    fn different_findings_stay_separate_and_ordered() {
         let findings = [
             Finding::good("node a-1", "is ready"),
             Finding::bad("node a-2", "is not", "look"),
@@ -157,27 +159,27 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_that_is_alone_says_its_name() {
+    fn single_finding_keeps_its_node_name() {
         let finding = Finding::bad("node a-1", "waits for a-1-00001", "look");
         assert_eq!(lines([finding]), ["bad node a-1: waits for a-1-00001"]);
     }
 
     #[test]
-    fn subjects_of_different_kinds_are_named_side_by_side() {
+    fn subjects_of_different_kinds_are_listed() {
         let subjects = [
             "knative serving",
             "config-defaults",
             "config-features",
             "secret x",
         ];
-        let hidden = subjects.map(|it| Finding::unknown(it, "not visible from here", "ask"));
+        let hidden = subjects.map(|it| Finding::unknown(it, "no permission to check", "ask"));
         let expected = "unknown knative serving, config-defaults, config-features, secret x: \
-                        not visible from here";
+                        no permission to check";
         assert_eq!(lines(hidden), [expected]);
     }
 
     #[test]
-    fn names_are_a_host_list() {
+    fn names_are_compressed_to_ranges() {
         for (names, expected) in [
             (&["n-0", "n-1", "n-2", "n-7"][..], "n-[0-2,7]"),
             (&["n-10", "n-9", "n-2"], "n-[2,9-10]"),

@@ -1,6 +1,6 @@
-//! The doctor against an API server that is a test, cluster by cluster.
+//! Tests of the doctor against a mock API server.
 //!
-//! Each test begins with a cluster in which all is well, and breaks one thing.
+//! Each test starts with a healthy cluster and breaks one thing.
 
 mod access;
 mod caches;
@@ -12,6 +12,6 @@ mod pool;
 use self::cluster::Cluster;
 
 #[tokio::test]
-async fn a_cluster_in_which_all_is_well_has_no_complaints() {
+async fn healthy_cluster_has_no_problems() {
     assert_eq!(Cluster::well().complaints().await, Vec::<String>::new());
 }

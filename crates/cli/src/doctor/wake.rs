@@ -1,7 +1,7 @@
-//! Wakes a node without the secret, to see whether a wake reaches it.
+//! Sends a node a wake without the secret, to test whether wakes reach it.
 //!
-//! The node has to refuse that with 401: then the whole way works - name, ingress,
-//! activator, a pod that starts - and no caller without the secret gets further.
+//! The node must respond with 401. That shows that the whole path works (DNS, ingress, activator
+//! and pod startup), and that callers without the secret are rejected.
 
 use std::time::Duration;
 
@@ -19,19 +19,21 @@ use tokio::time;
 use super::facts::WakeSeen;
 use crate::exit::causes;
 
-/// How long a node may take: it may have to be scheduled, and its image pulled.
+/// The timeout for a wake. The pod may have to be scheduled and its image pulled.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Most bytes of an answer.
+/// The maximum size of a response body, in bytes.
+// RENAME MOST MAX_BODY_BYTES
 const MOST: usize = 8 * 1024;
 
-/// How much of one is shown.
+/// The number of characters of an unexpected response to quote.
+// RENAME SHOWN QUOTED_CHARS
 const SHOWN: usize = 120;
 
-/// Posts a wake that proves nothing to the node of this name at `url`.
+/// Posts an unauthenticated wake for `node` to `url`.
 pub(super) async fn try_wake(node: &str, url: &str) -> WakeSeen {
     let seen = time::timeout(DEADLINE, post(node, url)).await;
-    seen.unwrap_or_else(|_| WakeSeen::Unreachable(format!("no answer in {DEADLINE:?}")))
+    seen.unwrap_or_else(|_| WakeSeen::Unreachable(format!("no response within {DEADLINE:?}")))
 }
 
 async fn post(node: &str, url: &str) -> WakeSeen {
@@ -43,7 +45,7 @@ async fn post(node: &str, url: &str) -> WakeSeen {
     let request = Request::post(target)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(forged(node))))
-        .expect("a URL and a body make a request");
+        .expect("the URI and the header are valid");
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let (head, body) = match client.request(request).await {
         Ok(response) => response.into_parts(),
@@ -54,7 +56,7 @@ async fn post(node: &str, url: &str) -> WakeSeen {
     read(head.status.as_u16(), &body)
 }
 
-/// What an answer means.
+/// Classifies the response to a wake.
 fn read(status: u16, body: &[u8]) -> WakeSeen {
     let refusal = WakeRefusal::parse(body);
     let is_forged = |refusal: &WakeRefusal| refusal.refused == WakeRefusalKind::Forged;
@@ -65,7 +67,7 @@ fn read(status: u16, body: &[u8]) -> WakeSeen {
     WakeSeen::Answered(status, text.trim().chars().take(SHOWN).collect())
 }
 
-/// A document that is right in all but its proof.
+/// Returns a wake that is valid except for its proof.
 fn forged(node: &str) -> Vec<u8> {
     let wake = Wake {
         protocols: Protocols::OURS,
@@ -79,7 +81,7 @@ fn forged(node: &str) -> Vec<u8> {
         later: LaterFields::new(),
         proof: String::new(),
     };
-    serde_json::to_vec(&wake).expect("plain data has a JSON form")
+    serde_json::to_vec(&wake).expect("a wake serializes to JSON")
 }
 
 #[cfg(test)]
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_that_asks_for_proof_is_one() {
+    fn only_401_with_forged_refusal_passes() {
         let refusal = WakeRefusal::new(WakeRefusalKind::Forged, "no proof").to_line();
         assert_eq!(read(401, &refusal), WakeSeen::AsksForProof);
         assert_eq!(
@@ -102,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lacks_nothing_but_proof() {
+    fn wake_is_valid_except_for_proof() {
         let secret = Secret::new(b"0123456789abcdef").unwrap();
         let refused = Wake::parse(&forged("n"), &secret);
         assert!(matches!(refused, Err(WakeError::Forged)));
     }
 
     #[tokio::test]
-    async fn a_wake_to_a_closed_port_fails_with_its_cause() {
+    async fn wake_to_closed_port_reports_cause() {
         let port = {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.local_addr().unwrap().port()

@@ -1,4 +1,4 @@
-//! Deprecated aliases behave like what they stand for. The lists check only that they exist.
+//! Checks that deprecated aliases behave like their replacements. The lists check only existence.
 #![expect(deprecated, reason = "these are the items under test")]
 
 use std::{
@@ -28,7 +28,7 @@ struct ProxyLine {
 }
 
 #[test]
-fn recode_after_sets_reencode_after_unless_that_is_given() {
+fn recode_after_is_fallback_for_reencode_after() {
     for (flags, seconds) in [
         ("", 60),
         ("--recode-after 5s", 5),
@@ -43,7 +43,7 @@ fn recode_after_sets_reencode_after_unless_that_is_given() {
 }
 
 #[tokio::test]
-async fn an_invalid_recode_after_variable_is_a_usage_error() {
+async fn invalid_recode_after_is_a_usage_error() {
     let mut proxy = harness::command(PROGRAM);
     proxy.arg("proxy").env("INFINICACHE_RECODE_AFTER", "soon");
     let output = harness::run(&mut proxy).await;
@@ -67,7 +67,7 @@ fn sum(samples: &BTreeMap<String, f64>, name: &str, label: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn old_metrics_have_the_values_of_the_new_and_add_nothing_to_them() {
+async fn old_metrics_mirror_new_ones() {
     let cache = Cache::start(PROGRAM, |up| up).await;
     let mut redis = cache.connect(0).await;
     let () = redis.set("key", vec![0_u8; 100_000]).await.unwrap();
@@ -137,7 +137,7 @@ async fn locate_has_expires_at_and_release_takes_a_write() {
 }
 
 #[tokio::test]
-async fn a_log_filter_selects_by_span_and_field() {
+async fn log_filter_selects_by_span_and_field() {
     let directory = TempDir::new().unwrap();
     let log = directory.path().join("log");
     let cache = Cache::start(PROGRAM, |up| {
@@ -168,7 +168,7 @@ async fn first_piece(mut download: Download) -> Option<Result<Bytes, Error>> {
 }
 
 #[tokio::test]
-async fn the_old_client_api_works() -> Result<(), Error> {
+async fn old_client_api_works() -> Result<(), Error> {
     let cache = Cache::start(PROGRAM, |up| up).await;
     let client: Client = Options::default()
         .connect([cache.redis.to_string()])

@@ -63,7 +63,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) async fn run(command: &mut Command) -> Output {
     let output = within_deadline("the program to exit", command.output());
     output.await.unwrap()

@@ -1,5 +1,5 @@
-//! The checked-in manifests keep a cache closed if its Secret has a password, and start one
-//! that has none.
+//! Checks that the checked-in manifests require a password if the Secret has one, and that the
+//! cache still starts if it has none.
 
 use std::{
     collections::BTreeMap,
@@ -27,13 +27,13 @@ const CONFIG_MAP: &str = include_str!("../../../../deploy/k8s/configuration.yaml
 /// Where the Deployment mounts the Secret.
 const MOUNT: &str = "/etc/infinicache/secret";
 
-/// What `docs/access.md` tells users to set, and what the ConfigMap of ef2c92a had.
+/// The setting that `docs/access.md` recommends, and that the ConfigMap of ef2c92a had.
 const REQUIRED: (&str, &str) = (
     "INFINICACHE_PASSWORD_FILE",
     "/etc/infinicache/secret/password",
 );
 
-/// A directory in the place of the mounted Secret.
+/// A directory that stands in for the mounted Secret.
 struct Secret(TempDir);
 
 impl Secret {
@@ -85,6 +85,7 @@ impl Proxy {
     }
 
     /// Sends a command over a new connection, and returns the first word of the reply.
+    // RENAME ask send
     async fn ask(&mut self, command: &str) -> String {
         let mut stream = poll("the proxy to listen", async || {
             assert_eq!(self.process.try_wait().unwrap(), None, "the proxy exited");
@@ -107,7 +108,7 @@ impl Proxy {
 }
 
 #[tokio::test]
-async fn a_password_in_the_secret_is_required() {
+async fn password_in_secret_is_required() {
     let secret = Secret::with(&[("password", "hunter2\n")]);
     for overrides in [&[][..], &[REQUIRED]] {
         let mut proxy = Proxy::spawn(&secret, overrides).await;
@@ -118,7 +119,7 @@ async fn a_password_in_the_secret_is_required() {
 }
 
 #[tokio::test]
-async fn a_cache_without_a_password_starts_and_closes_when_it_gets_one() {
+async fn adding_a_password_takes_effect_after_restart() {
     let secret = Secret::with(&[]);
     let mut proxy = Proxy::spawn(&secret, &[]).await;
     assert_eq!(proxy.ask("PING").await, "+PONG");
@@ -129,7 +130,7 @@ async fn a_cache_without_a_password_starts_and_closes_when_it_gets_one() {
 }
 
 #[tokio::test]
-async fn an_acl_file_replaces_the_password() {
+async fn acl_file_replaces_password() {
     let users = "user default off\nuser app on >secret ~* +@all\n";
     let secret = Secret::with(&[("password", "hunter2"), ("users", users)]);
     let acl_file = ("INFINICACHE_ACL_FILE", &*format!("{MOUNT}/users"));
@@ -139,7 +140,7 @@ async fn an_acl_file_replaces_the_password() {
 }
 
 #[tokio::test]
-async fn a_proxy_does_not_start_if_a_password_may_be_intended() {
+async fn unreadable_password_prevents_startup() {
     let unmounted = format!("{MOUNT}/unmounted/password");
     let unmounted = [
         ("INFINICACHE_PASSWORD_FILE", &*unmounted),
@@ -160,7 +161,7 @@ async fn a_proxy_does_not_start_if_a_password_may_be_intended() {
 
 /// An earlier release ignores the optional file, and may restart with the new ConfigMap.
 #[test]
-fn the_config_map_names_the_password_for_earlier_releases_too() {
+fn config_map_supports_earlier_releases() {
     let config_map: Value = serde_saphyr::from_str(CONFIG_MAP).unwrap();
     let named = config_map["data"][REQUIRED.0].as_str().map(PathBuf::from);
     assert_eq!(named, Some(REQUIRED.1.into()));

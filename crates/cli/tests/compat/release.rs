@@ -1,4 +1,4 @@
-//! The frozen lists of each release, and how the current programs are compared with them.
+//! Reads the frozen lists of each release, and compares the current programs with them.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ const WITHOUT: &[(&str, &str)] = &[
 /// Set to a version to write its generated lists and its store before they are checked.
 const RECORD: &str = "INFINICACHE_COMPAT_RECORD";
 
-/// Ends an item that says that users must supply its subject.
+/// The suffix of an item whose subject is mandatory.
 const REQUIRED: &str = " required";
 
 /// The lines of a list. The words of a line are separated by single spaces.

@@ -166,7 +166,7 @@ async fn released_metrics_are_served() {
 #[tokio::test]
 async fn released_routes_respond() {
     let servers = Servers::start().await;
-    // The check below means nothing for a server that accepts every path.
+    // The check below would pass trivially for a server that accepts every path.
     for (server, address) in &servers.addresses {
         let (status, _) = request(*address, "GET", "/no-such-route").await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{server}");

@@ -1,6 +1,6 @@
 //! Backing stores that released programs wrote.
 //!
-//! A line of `store.txt` describes a key of the `store` directory beside it:
+//! Each line of a release's `store.txt` describes one key in its `store` directory:
 //!
 //! ```text
 //! DATABASE "KEY" size=BYTES seed=NUMBER expires=MILLISECONDS version=VERSION

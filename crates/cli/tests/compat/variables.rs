@@ -19,7 +19,7 @@ const LIST: &str = "other-variables.txt";
 /// The full name of the test below, which [`in_child`] runs again.
 const TEST: &str = "variables::released_variables_without_a_flag_take_effect";
 
-/// Tells the child process what to evaluate.
+/// The variable that selects what the child process evaluates.
 const CHILD_TASK: &str = "INFINICACHE_COMPAT_CHILD_TASK";
 
 #[tokio::test]

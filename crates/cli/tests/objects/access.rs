@@ -1,4 +1,4 @@
-//! `up --password-file` and `up --acl-file`.
+//! Tests of `up --password-file` and `up --acl-file`.
 
 use std::{
     fs,
@@ -27,8 +27,8 @@ async fn every_proxy_requires_the_password() {
     let port: u16 = port.parse().unwrap();
     for port in [port, port + 10] {
         let server = format!("--server {host}:{port}");
-        let said = cache.fails(&format!("ls {server}"), 5).await;
-        assert!(said.contains("NOAUTH"), "{said}");
+        let stderr = cache.fails(&format!("ls {server}"), 5).await;
+        assert!(stderr.contains("NOAUTH"), "{stderr}");
         assert_eq!(cache.keys(&format!("ls {server} {login}")).await, ["key"]);
         assert_eq!(
             cache.done(&format!("get key {server} {login}")).await,
@@ -55,18 +55,18 @@ async fn is_hibernating(server: &str) -> bool {
 }
 
 #[tokio::test]
-async fn the_password_is_required_after_hibernation() {
+async fn password_is_required_after_hibernation() {
     let directory = scratch("password-hibernation");
     fs::write(directory.join("password"), "s3cret").unwrap();
     let flags = "--password-file password --hibernate-after 1s --idle-window 1s";
     let cache = Cache::start(directory, &flags.split(' ').collect::<Vec<_>>()).await;
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while !is_hibernating(&cache.server).await {
-        assert!(Instant::now() < give_up, "still awake");
+        assert!(Instant::now() < deadline, "still awake");
         time::sleep(Duration::from_millis(100)).await;
     }
-    let said = cache.fails("ls", 5).await;
-    assert!(said.contains("NOAUTH"), "{said}");
+    let stderr = cache.fails("ls", 5).await;
+    assert!(stderr.contains("NOAUTH"), "{stderr}");
     cache.done("ls --password-file password --db 12").await;
 }
 
@@ -99,13 +99,16 @@ async fn users_and_tenants_see_only_their_keys() {
     for number in 0..20 {
         cache.write(&format!("tree/{number}"), b"x");
     }
-    let said = cache.fails(&format!("put t tree {acme}"), 5).await;
-    assert!(said.contains("no tenant prefix"), "{said}");
-    assert!(said.contains("gave up on the remaining 12"), "{said}");
+    let stderr = cache.fails(&format!("put t tree {acme}"), 5).await;
+    assert!(stderr.contains("no tenant prefix"), "{stderr}");
+    assert!(
+        stderr.contains("did not transfer the remaining 12"),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]
-async fn up_does_not_start_with_an_unusable_file() {
+async fn up_rejects_invalid_access_files() {
     let [port, admin] = ports();
     let shell = Shell {
         server: format!("127.0.0.1:{port}"),
@@ -124,7 +127,7 @@ async fn up_does_not_start_with_an_unusable_file() {
         ("--acl-file invalid", "line 1"),
         ("--acl-file invalid --password-file password", "both"),
     ] {
-        let said = shell.fails(&format!("{up} {flags}"), 1).await;
-        assert!(said.contains(reason), "{flags}: {said}");
+        let stderr = shell.fails(&format!("{up} {flags}"), 1).await;
+        assert!(stderr.contains(reason), "{flags}: {stderr}");
     }
 }

@@ -1,4 +1,4 @@
-//! `--db`, and the ways to name the server of `bench` and `replay`.
+//! Tests of `--db`, and of the ways to select the server for `bench` and `replay`.
 
 use redis::AsyncCommands;
 
@@ -28,14 +28,14 @@ async fn db_selects_the_same_database_as_redis_clients() {
     assert_eq!(cache.text("del --all --db 3").await, "deleted 2 keys\n");
     assert_eq!(cache.keys("ls").await, ["key"]);
 
-    let said = cache.fails("ls --db 16", 5).await;
-    assert!(said.contains("DB index is out of range"), "{said}");
-    let said = cache.fails("front --listen 127.0.0.1:0 --db 3", 2).await;
-    assert!(said.contains("SELECT"), "{said}");
+    let stderr = cache.fails("ls --db 16", 5).await;
+    assert!(stderr.contains("DB index is out of range"), "{stderr}");
+    let stderr = cache.fails("front --listen 127.0.0.1:0 --db 3", 2).await;
+    assert!(stderr.contains("SELECT"), "{stderr}");
 }
 
 #[tokio::test]
-async fn bench_and_replay_take_the_server_like_other_commands() {
+async fn bench_and_replay_accept_server_flags() {
     let cache = Cache::new("bench-server").await;
     cache.write("trace.csv", b"timestamp_ms,op,key,bytes\n0,GET,a,100\n");
     let server = &cache.server;
@@ -59,6 +59,6 @@ async fn bench_and_replay_take_the_server_like_other_commands() {
     cache
         .fails(&format!("{BENCH} {server} --server {server}"), 2)
         .await;
-    let said = cache.fails(&format!("{BENCH} --db 16"), 5).await;
-    assert!(said.contains("DB index is out of range"), "{said}");
+    let stderr = cache.fails(&format!("{BENCH} --db 16"), 5).await;
+    assert!(stderr.contains("DB index is out of range"), "{stderr}");
 }

@@ -1,4 +1,4 @@
-//! `put` and `get` of directories.
+//! Tests of `put` and `get` with directories.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,7 @@ fn names(root: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_directory_survives_the_round_trip() {
+async fn directory_round_trips() {
     let cache = Cache::new("directory").await;
     let tree = cache.directory.join("tree");
     cache.write("tree/empty", b"");
@@ -61,8 +61,8 @@ async fn a_directory_survives_the_round_trip() {
     cache.done("get model/added single").await;
     assert_eq!(cache.read("single"), b"added");
 
-    let said = cache.fails("get model -o new", 3).await;
-    assert!(said.contains("--recursive"), "{said}");
+    let stderr = cache.fails("get model -o new", 3).await;
+    assert!(stderr.contains("--recursive"), "{stderr}");
     cache.fails("get -r nothing -o unused", 3).await;
     assert!(!cache.directory.join("unused").exists());
     cache.fails("get -r model", 2).await;
@@ -70,7 +70,7 @@ async fn a_directory_survives_the_round_trip() {
 }
 
 #[tokio::test]
-async fn put_follows_links_and_reports_what_it_cannot_store() {
+async fn put_follows_links_and_reports_skipped_files() {
     let cache = Cache::new("directory-links").await;
     cache.write("blobs/1234", b"weights");
     cache.write("snapshot/plain", b"plain");
@@ -81,8 +81,8 @@ async fn put_follows_links_and_reports_what_it_cannot_store() {
     symlink("..", snapshot.join("parent")).unwrap();
     mknodat(CWD, snapshot.join("fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
 
-    let said = cache.fails("put a snapshot", 0).await;
-    assert_eq!(said.matches("skipping").count(), 3, "{said}");
+    let stderr = cache.fails("put a snapshot", 0).await;
+    assert_eq!(stderr.matches("skipping").count(), 3, "{stderr}");
     assert_eq!(
         cache.keys("ls").await,
         ["a/linked/1234", "a/model.bin", "a/plain"]
@@ -90,9 +90,9 @@ async fn put_follows_links_and_reports_what_it_cannot_store() {
     assert_eq!(cache.done("get a/model.bin").await, b"weights");
 
     symlink("nowhere", snapshot.join("dangling")).unwrap();
-    let said = cache.fails("put b snapshot", 1).await;
-    assert!(said.contains("cannot read snapshot/dangling"), "{said}");
-    assert!(said.contains("1 of 4 files failed"), "{said}");
+    let stderr = cache.fails("put b snapshot", 1).await;
+    assert!(stderr.contains("cannot read snapshot/dangling"), "{stderr}");
+    assert!(stderr.contains("1 of 4 files failed"), "{stderr}");
     assert_eq!(cache.keys("ls b/").await.len(), 3);
 
     cache.fails("put c snapshot --no-follow-symlinks", 0).await;
@@ -128,14 +128,14 @@ async fn get_never_writes_outside_the_target() {
         .collect();
     cache.set(&pairs).await;
 
-    let said = cache.fails("get -r p target", 1).await;
+    let stderr = cache.fails("get -r p target", 1).await;
     for key in refused {
         assert!(
-            said.contains(&format!("cannot get {key:?}:")),
-            "{key}: {said}"
+            stderr.contains(&format!("cannot get {key:?}:")),
+            "{key}: {stderr}"
         );
     }
-    assert!(said.contains("6 of 9 files failed"), "{said}");
+    assert!(stderr.contains("6 of 9 files failed"), "{stderr}");
     assert_eq!(names(&outside), ["victim"]);
     let expected = ["both/below", "directory/kept", "file", "good", "replaced"];
     assert_eq!(names(&target), expected);
@@ -155,9 +155,9 @@ async fn ctrl_c_leaves_no_partial_files() {
 
     let copy = cache.directory.join("copy");
     let get = cache.command("get -r t copy --jobs 2").spawn().unwrap();
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while !fs::read_dir(&copy).is_ok_and(|mut entries| entries.next().is_some()) {
-        assert!(Instant::now() < give_up, "the download did not start");
+        assert!(Instant::now() < deadline, "the download did not start");
         time::sleep(Duration::from_millis(1)).await;
     }
     kill(get.id().unwrap().into(), Signal::INT);
@@ -182,29 +182,29 @@ async fn put_continues_after_the_proxy_is_killed() {
     let info: InfoDict = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
 
     let put = cache.command("put t tree").spawn().unwrap();
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while !redis.exists("t/0").await.unwrap() {
-        assert!(Instant::now() < give_up, "the upload did not start");
+        assert!(Instant::now() < deadline, "the upload did not start");
         time::sleep(Duration::from_millis(1)).await;
     }
     kill(info.get("process_id").unwrap(), Signal::KILL);
     assert_eq!(status_of(put).await, Some(0));
     // The upload may have ended before the kill, and then the proxy is still starting.
     while !cache.run("ls").await.status.success() {
-        assert!(Instant::now() < give_up, "the proxy did not restart");
+        assert!(Instant::now() < deadline, "the proxy did not restart");
         time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(cache.keys("ls").await.len(), 400);
 }
 
 #[tokio::test]
-async fn put_fails_if_the_directory_evicts_its_own_files() {
+async fn put_fails_if_directory_evicts_itself() {
     let directory = crate::scratch("directory-evicted");
     fs::write(directory.join("policies"), "t/* quota=10KiB\n").unwrap();
     let cache = Cache::start(directory, &["--policy-file", "policies"]).await;
     for number in 0..6 {
         cache.write(&format!("tree/{number}"), &[0; 4096]);
     }
-    let said = cache.fails("put t tree --jobs 1", 5).await;
-    assert!(said.contains("of 6 files were evicted"), "{said}");
+    let stderr = cache.fails("put t tree --jobs 1", 5).await;
+    assert!(stderr.contains("of 6 files were evicted"), "{stderr}");
 }

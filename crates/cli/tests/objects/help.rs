@@ -1,4 +1,4 @@
-//! The examples in `--help`, and shell completions.
+//! Tests of the examples in `--help`, and of shell completions.
 
 use std::process::Command;
 
@@ -31,7 +31,7 @@ fn invocation(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_example_is_printed_on_one_line_and_parses() {
+fn examples_are_unwrapped_and_parse() {
     let mut checked = 0;
     for command in Cli::command().get_subcommands() {
         let name = command.get_name();
@@ -56,7 +56,7 @@ fn every_example_is_printed_on_one_line_and_parses() {
 }
 
 #[test]
-fn completions_offer_the_visible_commands_and_their_flags() {
+fn completions_omit_hidden_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = output(&["completions", shell]);
         for word in ["infinicache", "replay", "acl-file", "recursive"] {

@@ -1,4 +1,4 @@
-//! `ls` and `del --prefix`.
+//! Tests of `ls` and `del --prefix`.
 
 use std::time::{Duration, Instant};
 
@@ -85,8 +85,8 @@ async fn ls_and_del_cover_several_servers() {
 async fn del_removes_everything_only_with_all() {
     let cache = Cache::new("del-prefix").await;
     cache.set(&[("a*1", "x"), ("ab", "x"), ("b", "x")]).await;
-    let said = cache.fails("del --prefix=", 2).await;
-    assert!(said.contains("--all"), "{said}");
+    let stderr = cache.fails("del --prefix=", 2).await;
+    assert!(stderr.contains("--all"), "{stderr}");
     for line in ["del", "del b --prefix a", "del b --dry-run", "del b --all"] {
         cache.fails(line, 2).await;
     }
@@ -107,9 +107,9 @@ async fn ls_leaves_parked_values_parked() {
     let cache = Cache::start(directory, &flags).await;
     cache.set(&[("cold", "value")]).await;
     // If listing counted as an access, the value would never be parked.
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while cache.json("stat cold --json").await["health"] != "parked" {
-        assert!(Instant::now() < give_up, "not parked");
+        assert!(Instant::now() < deadline, "not parked");
         cache.done("ls").await;
         time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,4 +1,4 @@
-//! Objects in and out, as a user of the shell has it: the program against a cache of its own.
+//! Tests of the object commands, each run as a real process against its own cache.
 #![cfg(target_os = "linux")]
 
 mod access;
@@ -29,7 +29,7 @@ use tokio::{
     time,
 };
 
-/// A value of several stripes whose bytes tell where they belong.
+/// Returns a value whose bytes depend on their offset, so that misplaced data is detected.
 fn value(length: u32) -> Vec<u8> {
     (0..length)
         .map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8)
@@ -121,7 +121,7 @@ impl Shell {
         pipeline.exec_async(&mut self.redis(0).await).await.unwrap();
     }
 
-    /// Like [`Self::done`], for output that is text.
+    /// Like [`Self::succeeds`], for output that is text.
     async fn text(&self, line: &str) -> String {
         String::from_utf8(self.done(line).await).unwrap()
     }
@@ -152,12 +152,13 @@ impl Shell {
             .unwrap()
     }
 
-    /// Runs what succeeds, and gives what it prints.
+    /// Runs a command line that must succeed without a message. Returns its standard output.
+    // RENAME done succeeds
     async fn done(&self, line: &str) -> Vec<u8> {
         let output = self.run(line).await;
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(0), "{line}: {said}");
-        assert_eq!(said, "", "{line}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(0), "{line}: {stderr}");
+        assert_eq!(stderr, "", "{line}");
         output.stdout
     }
 
@@ -165,13 +166,13 @@ impl Shell {
         serde_json::from_slice(&self.done(line).await).unwrap()
     }
 
-    /// Runs what fails with a status, and gives what it says of it.
+    /// Runs a command line that must exit with `status`. Returns its standard error.
     async fn fails(&self, line: &str, status: i32) -> String {
         let output = self.run(line).await;
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(status), "{line}: {said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
         assert!(output.stdout.is_empty(), "{line}");
-        said
+        stderr
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
@@ -192,7 +193,7 @@ impl Shell {
         names
     }
 
-    /// Begins to put standard input, which stays open.
+    /// Starts `put key -` and writes `bytes` to its standard input, which stays open.
     async fn begin_put(&self, key: &str, bytes: &[u8]) -> (Child, ChildStdin) {
         let mut put = self
             .command(&format!("put {key} -"))
@@ -214,7 +215,7 @@ async fn status_of(mut child: Child) -> Option<i32> {
 }
 
 #[tokio::test]
-async fn files_and_streams_come_back_as_they_went() {
+async fn files_and_streams_round_trip() {
     let cache = Cache::new("round-trip").await;
     for length in [0, 1, 1000, 3_000_001] {
         let value = value(length);
@@ -235,7 +236,7 @@ async fn files_and_streams_come_back_as_they_went() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_value_is_what_was_asked_for() {
+async fn get_range_returns_requested_bytes() {
     let cache = Cache::new("range").await;
     let value = value(1_000_000);
     cache.write("file", &value);
@@ -257,7 +258,7 @@ async fn a_part_of_a_value_is_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_miss_shows_in_the_status_and_leaves_no_file() {
+async fn miss_exits_with_3_and_writes_no_file() {
     let cache = Cache::new("miss").await;
     cache.write("file", b"before");
     for line in [
@@ -267,11 +268,11 @@ async fn a_miss_shows_in_the_status_and_leaves_no_file() {
         "stat nothing",
         "del nothing",
     ] {
-        let said = cache.fails(line, 3).await;
-        assert_eq!(said.lines().count(), 1, "{said}");
-        assert!(said.starts_with("infinicache: "), "{said}");
+        let stderr = cache.fails(line, 3).await;
+        assert_eq!(stderr.lines().count(), 1, "{stderr}");
+        assert!(stderr.starts_with("infinicache: "), "{stderr}");
         for part in ["\"nothing\"", &cache.server, "no such key"] {
-            assert!(said.contains(part), "{said}");
+            assert!(stderr.contains(part), "{stderr}");
         }
     }
     assert_eq!(cache.names(), ["file"]);
@@ -279,7 +280,7 @@ async fn a_miss_shows_in_the_status_and_leaves_no_file() {
 }
 
 #[tokio::test]
-async fn conditions_and_deletion_show_in_the_status() {
+async fn unmet_conditions_exit_with_3() {
     let cache = Cache::new("conditions").await;
     cache.write("one", b"one");
     cache.write("two", b"two");
@@ -292,15 +293,15 @@ async fn conditions_and_deletion_show_in_the_status() {
     cache.fails("put key two --nx --xx", 2).await;
 
     cache.done("put other one").await;
-    let said = cache.fails("del a key b other", 3).await;
-    assert_eq!(said.lines().count(), 2, "{said}");
+    let stderr = cache.fails("del a key b other", 3).await;
+    assert_eq!(stderr.lines().count(), 2, "{stderr}");
     for key in ["key", "other"] {
         cache.fails(&format!("get {key}"), 3).await;
     }
 }
 
 #[tokio::test]
-async fn stat_and_pool_tell_where_a_value_is() {
+async fn stat_and_pool_agree_on_chunk_locations() {
     let cache = Cache::new("stat").await;
     cache.write("file", &value(3_000_000));
     cache.done("put key file --ttl 10m").await;
@@ -331,19 +332,19 @@ async fn stat_and_pool_tell_where_a_value_is() {
 }
 
 #[tokio::test]
-async fn a_value_lives_no_longer_than_its_ttl() {
+async fn value_expires_after_ttl() {
     let cache = Cache::new("ttl").await;
     cache.write("file", b"value");
     cache.fails("put key file --ttl 0s", 2).await;
     cache.done("put key file --ttl 1ms").await;
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while cache.run("get key").await.status.code() != Some(3) {
-        assert!(Instant::now() < give_up);
+        assert!(Instant::now() < deadline);
     }
 }
 
 #[tokio::test]
-async fn ctrl_c_leaves_the_value_before() {
+async fn ctrl_c_keeps_previous_value() {
     let cache = Cache::new("ctrl-c").await;
     let value = value(8_000_000);
     cache.write("file", &value);
@@ -365,7 +366,7 @@ async fn ctrl_c_leaves_the_value_before() {
 }
 
 #[tokio::test]
-async fn a_reader_that_leaves_ends_a_get_quietly() {
+async fn get_exits_quietly_on_closed_pipe() {
     let cache = Cache::new("pipe").await;
     cache.write("file", &value(8_000_000));
     cache.done("put key file").await;
@@ -380,11 +381,11 @@ async fn a_reader_that_leaves_ends_a_get_quietly() {
 }
 
 #[tokio::test]
-async fn a_file_that_changes_as_it_is_read_leaves_the_value_before() {
+async fn changing_file_keeps_previous_value() {
     let cache = Cache::new("changing").await;
     cache.write("file", b"before");
     cache.done("put key file").await;
-    // Much more than fits into pipes and buffers, so that it is read after it was opened.
+    // Much larger than the buffers, so that the file is still being read when it changes.
     cache.write("file", &value(64_000_000));
     let growing = async {
         let path = cache.directory.join("file");
@@ -394,22 +395,25 @@ async fn a_file_that_changes_as_it_is_read_leaves_the_value_before() {
             time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let said = tokio::select! {
-        said = cache.fails("put key file", 1) => said,
+    let stderr = tokio::select! {
+        stderr = cache.fails("put key file", 1) => stderr,
         () = growing => unreachable!(),
     };
-    assert!(said.contains("the file changed as it was read"), "{said}");
-    assert!(said.contains("\"key\""), "{said}");
+    assert!(
+        stderr.contains("the file changed while it was being read"),
+        "{stderr}"
+    );
+    assert!(stderr.contains("\"key\""), "{stderr}");
     assert_eq!(cache.done("get key").await, b"before");
 }
 
 #[tokio::test]
-async fn output_that_cannot_be_written_is_an_error_and_a_reader_that_leaves_is_none() {
+async fn full_output_fails_and_closed_output_is_quiet() {
     let cache = Cache::new("full").await;
     cache.write("file", &value(1_000_000));
     cache.done("put key file").await;
-    let said = cache.fails("get key -o /dev/full", 1).await;
-    assert!(said.contains("cannot write to /dev/full"), "{said}");
+    let stderr = cache.fails("get key -o /dev/full", 1).await;
+    assert!(stderr.contains("cannot write to /dev/full"), "{stderr}");
     fs::write(
         cache.directory.join("trace.csv"),
         "timestamp_ms,op,key,bytes\n0,GET,a,100\n",
@@ -435,25 +439,25 @@ async fn output_that_cannot_be_written_is_an_error_and_a_reader_that_leaves_is_n
     ] {
         let full = fs::File::create("/dev/full").unwrap();
         let (_, closed) = std::io::pipe().unwrap();
-        for (output, status, says) in [
+        for (output, status, expected) in [
             (Stdio::from(full), 1, "cannot write to standard output"),
             (Stdio::from(closed), 141, ""),
         ] {
             let run = cache.command(line).stdout(output).spawn().unwrap();
             let output = time::timeout(DEADLINE, run.wait_with_output()).await;
             let output = output.unwrap().unwrap();
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert_eq!(output.status.code(), Some(status), "{line}: {said}");
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
             assert!(
-                said.contains(says) && !said.contains("panicked"),
-                "{line}: {said}"
+                stderr.contains(expected) && !stderr.contains("panicked"),
+                "{line}: {stderr}"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn a_cache_is_found_by_the_url_that_redis_clients_are_given() {
+async fn server_flag_accepts_redis_urls() {
     let cache = Cache::new("url").await;
     cache.write("file", b"value");
     cache.done("put key file").await;
@@ -464,22 +468,25 @@ async fn a_cache_is_found_by_the_url_that_redis_clients_are_given() {
             b"value"
         );
     }
-    for (url, says) in [
+    for (url, expected) in [
         ("redis://SERVER/one", "invalid database"),
         ("redis://SERVER?protocol=3", "parameters"),
     ] {
         let url = url.replace("SERVER", &cache.server);
-        let said = cache.fails(&format!("get key --server {url}"), 2).await;
-        assert!(said.contains(says), "{said}");
+        let stderr = cache.fails(&format!("get key --server {url}"), 2).await;
+        assert!(stderr.contains(expected), "{stderr}");
     }
-    // As in Redis, a password that is not needed is refused, and is not told in any case.
+    // As in Redis, an unnecessary password is rejected. It must not appear in the error.
     let url = format!("redis://:s3cret@{}", cache.server);
-    let said = cache.fails(&format!("get key --server {url}"), 5).await;
-    assert!(said.contains("AUTH") && !said.contains("s3cret"), "{said}");
+    let stderr = cache.fails(&format!("get key --server {url}"), 5).await;
+    assert!(
+        stderr.contains("AUTH") && !stderr.contains("s3cret"),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]
-async fn the_status_distinguishes_what_is_not_accepted_from_what_is_not_there() {
+async fn exit_status_distinguishes_failure_kinds() {
     let cache = Cache::new("refused").await;
     // Four nodes of 32 MiB.
     let (put, mut input) = cache.begin_put("large", &[7; 1 << 20]).await;
@@ -487,13 +494,16 @@ async fn the_status_distinguishes_what_is_not_accepted_from_what_is_not_there() 
     let ((), status) = tokio::join!(feeding, status_of(put));
     assert_eq!(status, Some(5));
 
-    let [nobody] = ports();
-    let nobody = format!("127.0.0.1:{nobody}");
-    let said = cache.fails(&format!("get key --server {nobody}"), 6).await;
-    assert!(said.contains("\"key\"") && said.contains(&nobody), "{said}");
+    let [unused] = ports();
+    let unused = format!("127.0.0.1:{unused}");
+    let stderr = cache.fails(&format!("get key --server {unused}"), 6).await;
+    assert!(
+        stderr.contains("\"key\"") && stderr.contains(&unused),
+        "{stderr}"
+    );
     cache.fails("get key --server nobody", 2).await;
-    let said = cache.fails("put key nowhere", 1).await;
-    assert!(said.contains("nowhere"), "{said}");
+    let stderr = cache.fails("put key nowhere", 1).await;
+    assert!(stderr.contains("nowhere"), "{stderr}");
     cache.write("file", b"value");
     cache.done("put key file").await;
     cache.fails("get key -o no/where", 1).await;

@@ -1,4 +1,4 @@
-//! Commands that are pointed at a Redis server instead of infinicache.
+//! Tests of commands that are pointed at a Redis server instead of infinicache.
 
 use std::{
     process::Stdio,
@@ -16,6 +16,7 @@ use crate::{Cache, DEADLINE, Shell, ports, scratch};
 
 const BENCH: &str = "bench --size 1KiB --keys 2 -n 4 --warm-up 0s --quiet";
 
+// RENAME every_command_says_it_is_redis assert_commands_detect_redis
 async fn every_command_says_it_is_redis(shell: &Shell) {
     shell.write("tree/file", b"value");
     let native = format!("{BENCH} infinicache://{}", shell.server);
@@ -33,9 +34,9 @@ async fn every_command_says_it_is_redis(shell: &Shell) {
         ("front --listen 127.0.0.1:0", 5),
         (&native, 5),
     ] {
-        let said = shell.fails(line, status).await;
+        let stderr = shell.fails(line, status).await;
         for part in ["plain Redis", "not infinicache", &shell.server] {
-            assert!(said.contains(part), "{line}: {said}");
+            assert!(stderr.contains(part), "{line}: {stderr}");
         }
     }
 }
@@ -58,7 +59,7 @@ async fn imitate_redis(stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn a_server_that_answers_like_redis_is_reported() {
+async fn mock_redis_is_detected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let shell = Shell {
         server: listener.local_addr().unwrap().to_string(),
@@ -73,16 +74,16 @@ async fn a_server_that_answers_like_redis_is_reported() {
 
     let cache = Cache::new("beside-redis").await;
     let both = format!("del --all --server {},{}", cache.server, shell.server);
-    let said = cache.fails(&both, 5).await;
+    let stderr = cache.fails(&both, 5).await;
     assert!(
-        said.contains(&format!("{} is a plain Redis", shell.server)),
-        "{said}"
+        stderr.contains(&format!("{} is a plain Redis", shell.server)),
+        "{stderr}"
     );
 }
 
 #[tokio::test]
 #[ignore = "needs redis-server"]
-async fn a_real_redis_is_reported_and_can_be_measured() {
+async fn real_redis_is_detected_and_benchmarked() {
     let [port] = ports();
     let shell = Shell {
         server: format!("127.0.0.1:{port}"),
@@ -102,9 +103,9 @@ async fn a_real_redis_is_reported_and_can_be_measured() {
         .kill_on_drop(true)
         .spawn()
         .expect("redis-server must be installed");
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while TcpStream::connect(&shell.server).await.is_err() {
-        assert!(Instant::now() < give_up, "redis-server did not start");
+        assert!(Instant::now() < deadline, "redis-server did not start");
         time::sleep(Duration::from_millis(10)).await;
     }
     every_command_says_it_is_redis(&shell).await;
@@ -117,12 +118,12 @@ async fn a_real_redis_is_reported_and_can_be_measured() {
 }
 
 #[tokio::test]
-async fn bench_reports_a_closed_port_once_and_as_unreachable() {
+async fn bench_reports_closed_port_once() {
     let [port] = ports();
     let shell = Shell {
         server: format!("127.0.0.1:{port}"),
         directory: scratch("bench-closed-port"),
     };
-    let said = shell.fails("bench --quiet --size 1KiB", 6).await;
-    assert_eq!(said.matches("connection refused").count(), 1, "{said}");
+    let stderr = shell.fails("bench --quiet --size 1KiB", 6).await;
+    assert_eq!(stderr.matches("connection refused").count(), 1, "{stderr}");
 }

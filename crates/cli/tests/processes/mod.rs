@@ -1,4 +1,4 @@
-//! Processes of the system, as a test sees them.
+//! Test helpers for signaling and observing processes, and for reserving ports.
 
 use std::{
     collections::VecDeque,
@@ -16,14 +16,13 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time;
 
-/// How long anything may take that is expected to happen.
+/// The timeout for anything that is expected to happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Ports that the system never picks for a socket that asks for any port: a proxy
-/// that is restarted finds its own still free.
+/// A range below the ephemeral ports, so that a restarted proxy finds its own ports still free.
 const PORTS: (u32, u32) = (10_240, 32_000);
 
-/// Sends a signal, unless the process is gone. For `STOP`, waits until every thread has stopped.
+/// Sends a signal, unless the process has exited. For `STOP`, waits until all threads have stopped.
 ///
 /// The kernel wakes one thread, which then stops the others. On a busy machine they can answer several
 /// more requests before that.
@@ -32,26 +31,26 @@ pub(crate) fn kill(pid: u64, signal: Signal) {
     if signal != Signal::STOP {
         return;
     }
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while thread_states(pid).any(|state| !"TZX".contains(state)) {
-        assert!(Instant::now() < give_up, "process {pid} is still running");
+        assert!(Instant::now() < deadline, "process {pid} is still running");
         thread::sleep(Duration::from_millis(1));
     }
 }
 
-/// Waits until a process runs no more.
+/// Waits until a process has exited.
 pub(crate) async fn until_gone(pid: u64) {
-    let give_up = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     while is_running(pid) {
-        assert!(Instant::now() < give_up, "process {pid} is still there");
+        assert!(Instant::now() < deadline, "process {pid} did not exit");
         time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Whether a process runs; one that is dead and not reaped does not.
+/// Returns whether a process is running. A zombie is not.
 ///
-/// A killed process shows as dead when its first thread is; the others may
-/// still hold its sockets then.
+/// All threads are checked: a killed process appears dead once its first thread is, while the
+/// others may still hold its sockets.
 pub(crate) fn is_running(pid: u64) -> bool {
     thread_states(pid).any(|state| !"ZX".contains(state))
 }
@@ -66,11 +65,12 @@ fn thread_states(pid: u64) -> impl Iterator<Item = char> {
     })
 }
 
-/// How many ports a cache may have: those of its other proxies are 10 and 20 above. They are free while
-/// these proxies sleep, or are started anew.
+/// The number of ports reserved per cache. Its other proxies use ports 10 and 20 higher, which are
+/// unbound while those proxies hibernate or restart.
+// RENAME OF_ONE BLOCK_SIZE
 const OF_ONE: u16 = 32;
 
-/// How many blocks one process keeps reserved: more than its concurrent tests use.
+/// The number of blocks that one process keeps reserved: more than its concurrent tests use.
 const RESERVED_BLOCKS: usize = 256;
 
 /// Returns consecutive free ports from a block that no other test is given.

@@ -1,7 +1,7 @@
-//! A program that behaves like a node towards the activator, and a place to run it.
+//! A fake node for testing the activator, and a harness that runs an activator with such nodes.
 //!
-//! The program is the test binary itself, started again with the name of an
-//! ignored test: a real process, without another binary to build.
+//! The fake node is the test binary itself, restarted with the name of an ignored test. That gives
+//! a real process without building another binary.
 
 use std::{
     env,
@@ -38,17 +38,24 @@ use tokio::{
 
 use crate::processes::DEADLINE;
 
-/// So long that it does not happen in a test.
+/// A timeout that never expires during a test.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
-const MANNERS: &str = "STAND_IN_MANNERS";
+// RENAME MANNERS BEHAVIOR
+const MANNERS: &str = "STAND_IN_BEHAVIOR";
 
-/// Starts the stand-in with manners: `polite`, `slow`, `stubborn`, `mute` or `broken`.
-pub(crate) fn launcher(manners: &str) -> Launcher {
-    test_function("stand_in").env(MANNERS, manners)
+/// Returns a launcher for a fake node with this `behavior`:
+///
+/// - `polite` exits on SIGTERM;
+/// - `slow` fails its readiness probe after SIGTERM, but keeps running;
+/// - `stubborn` ignores SIGTERM;
+/// - `mute` never listens;
+/// - `broken` exits with status 3 at startup.
+pub(crate) fn launcher(behavior: &str) -> Launcher {
+    test_function("stand_in").env(MANNERS, behavior)
 }
 
-/// Starts an ignored function of this test binary.
+/// Returns a launcher for the ignored test `name` of this binary.
 pub(crate) fn test_function(name: &str) -> Launcher {
     Launcher {
         program: env::current_exe().unwrap(),
@@ -58,13 +65,13 @@ pub(crate) fn test_function(name: &str) -> Launcher {
     }
 }
 
-/// The stand-in's `main`.
+/// Runs the fake node.
 pub(crate) async fn main() {
-    let Ok(manners) = env::var(MANNERS) else {
-        return; // A developer runs the ignored tests.
+    let Ok(behavior) = env::var(MANNERS) else {
+        return; // Started by `--ignored`, not by a test.
     };
     leash::put_on().unwrap();
-    match manners.as_str() {
+    match behavior.as_str() {
         "broken" => std::process::exit(3),
         "mute" => std::future::pending().await,
         _ => {}
@@ -96,14 +103,14 @@ pub(crate) async fn main() {
         .fallback(describe);
     tokio::spawn(async move { axum::serve(listener, router).await });
     terminate.recv().await;
-    is_terminating.store(manners == "slow", Relaxed);
-    if matches!(manners.as_str(), "slow" | "stubborn") {
+    is_terminating.store(behavior == "slow", Relaxed);
+    if matches!(behavior.as_str(), "slow" | "stubborn") {
         std::future::pending::<()>().await;
     }
     std::process::exit(0);
 }
 
-/// Tells what it was asked, and who it is.
+/// Responds with the details of the request and the identity of this process.
 async fn describe(request: Request) -> axum::Json<Value> {
     let (head, body) = request.into_parts();
     let header = |name: &str| {
@@ -123,6 +130,7 @@ async fn describe(request: Request) -> axum::Json<Value> {
 }
 
 /// An activator with the nodes `a` and `b`.
+// RENAME Stage TestActivator
 pub(crate) struct Stage {
     pub(crate) address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
@@ -130,7 +138,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// With timers that never fire, but for what `change` changes.
+    /// Starts an activator whose timers never fire, except those that `change` sets.
     pub(crate) async fn new(launcher: Launcher, change: impl FnOnce(&mut ProcessTimings)) -> Self {
         let mut timing = ProcessTimings {
             start: DEADLINE,
@@ -159,7 +167,7 @@ impl Stage {
         }
     }
 
-    /// Posts, and gives the answer as text.
+    /// Sends a POST, and returns the status and the body.
     pub(crate) async fn post(&self, path: &str) -> (StatusCode, String) {
         let request = Request::post(path)
             .header("x-test", "kept")
@@ -171,19 +179,21 @@ impl Stage {
         (head.status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    /// Posts, and gives what the stand-in says.
+    /// Sends a POST, and returns the fake node's description of it.
+    // RENAME ask post_json
     pub(crate) async fn ask(&self, path: &str) -> Value {
         let (status, text) = self.post(path).await;
         assert_eq!(status, StatusCode::OK, "{text}");
         serde_json::from_str(&text).unwrap()
     }
 
-    /// Posts, and gives the process that answered.
+    /// Sends a POST, and returns the PID of the process that responded.
     pub(crate) async fn pid(&self, path: &str) -> u64 {
         self.ask(path).await["pid"].as_u64().unwrap()
     }
 
-    /// Tells the activator what node `name` suffers from now on.
+    /// Sets the faults that are injected into node `name`.
+    // RENAME harm set_faults
     pub(crate) async fn harm(&self, name: &str, faults: &str) {
         let request = Request::post(format!("/faults/{name}"))
             .header("content-type", "application/json")
@@ -196,27 +206,27 @@ impl Stage {
         send(self.address, request).await
     }
 
-    /// What the activator says of the nodes.
+    /// Returns the activator's status of all nodes.
     pub(crate) async fn status(&self) -> Value {
         let (status, body) = http::get(self.address, "/", DEADLINE).await.unwrap();
         assert_eq!(status, StatusCode::OK);
         serde_json::from_slice::<Value>(&body).unwrap()["nodes"].take()
     }
 
-    /// Waits until the activator says of node `a` what is wanted.
+    /// Waits until the status of node `a` satisfies `wanted`, and returns it.
     pub(crate) async fn until(&self, wanted: impl Fn(&Value) -> bool) -> Value {
-        let give_up = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + DEADLINE;
         loop {
             let a = self.status().await[0].take();
             if wanted(&a) {
                 return a;
             }
-            assert!(Instant::now() < give_up, "still {a}");
+            assert!(Instant::now() < deadline, "still {a}");
             time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Stops the activator and waits for its end.
+    /// Stops the activator and waits for it to finish.
     pub(crate) async fn stop(mut self) {
         drop(self.stop.take());
         time::timeout(DEADLINE, self.served)
@@ -237,7 +247,7 @@ pub(crate) async fn send(address: SocketAddr, mut request: Request<Body>) -> Res
         .map(Body::new)
 }
 
-/// The next bytes of a body.
+/// Returns the next data frame of `body`.
 pub(crate) async fn next(body: &mut Body) -> Bytes {
     let frame = time::timeout(DEADLINE, body.frame()).await.unwrap();
     frame.unwrap().unwrap().into_data().unwrap()

@@ -1,4 +1,4 @@
-//! A life on a clock that only the tests move.
+//! Tests of the lifecycle state machine with a manual clock.
 
 use super::*;
 
@@ -9,7 +9,8 @@ const GRACE: Duration = Duration::from_secs(20);
 const STOP_GRACE: Duration = Duration::from_secs(1);
 const MOMENT: Duration = Duration::from_millis(1);
 
-/// A life, and the time.
+/// A state machine and the current time.
+// RENAME Scene Fixture
 struct Scene {
     processes: NodeProcesses,
     now: Instant,
@@ -36,24 +37,27 @@ impl Scene {
         }
     }
 
-    /// With a first process that has one request in flight.
+    /// Returns a fixture whose first process has one request in flight.
     fn serving() -> Self {
-        let mut scene = Self::new();
-        assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(1)]);
+        let mut fixture = Self::new();
         assert_eq!(
-            scene.on(ProcessEvent::Healthy(1)),
+            fixture.on(ProcessEvent::Request),
+            [ProcessAction::Launch(1)]
+        );
+        assert_eq!(
+            fixture.on(ProcessEvent::Healthy(1)),
             [ProcessAction::Admit(1)]
         );
-        scene
+        fixture
     }
 
-    /// With a first process that has been told to go.
+    /// Returns a fixture whose first process has been sent SIGTERM.
     fn leaving() -> Self {
-        let mut scene = Self::serving();
-        scene.on(ProcessEvent::Ended(1));
-        assert_eq!(scene.after(IDLE), []);
-        assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
-        scene
+        let mut fixture = Self::serving();
+        fixture.on(ProcessEvent::Ended(1));
+        assert_eq!(fixture.after(IDLE), []);
+        assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
+        fixture
     }
 
     fn on(&mut self, event: ProcessEvent) -> Vec<ProcessAction> {
@@ -79,337 +83,364 @@ impl Scene {
 }
 
 #[test]
-fn a_name_without_requests_has_no_process_and_no_timer() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.after(IDLE * 100), []);
-    assert_eq!(scene.processes.deadline(), None);
-    assert_eq!(scene.processes.started(), 0);
+fn unused_node_has_no_process_or_timer() {
+    let mut fixture = Scene::new();
+    assert_eq!(fixture.after(IDLE * 100), []);
+    assert_eq!(fixture.processes.deadline(), None);
+    assert_eq!(fixture.processes.started(), 0);
 }
 
 #[test]
-fn requests_at_once_start_one_process_and_are_admitted_together() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(1)]);
-    assert_eq!(scene.on(ProcessEvent::Request), []);
+fn concurrent_requests_start_one_process() {
+    let mut fixture = Scene::new();
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(1)),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(1)]
+    );
+    assert_eq!(fixture.on(ProcessEvent::Request), []);
+    assert_eq!(
+        fixture.on(ProcessEvent::Healthy(1)),
         [ProcessAction::Admit(1)]
     );
-    let ProcessPhase::Serving { in_flight, .. } = scene.processes.processes()[0].phase else {
-        panic!("{:?}", scene.processes);
+    let ProcessPhase::Serving { in_flight, .. } = fixture.processes.processes()[0].phase else {
+        panic!("{:?}", fixture.processes);
     };
     assert_eq!(in_flight, 2);
 }
 
 #[test]
-fn a_request_for_a_serving_process_is_admitted_at_once() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
-    assert_eq!(scene.processes.started(), 1);
+fn serving_process_admits_immediately() {
+    let mut fixture = Scene::serving();
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
+    assert_eq!(fixture.processes.started(), 1);
 }
 
 #[test]
-fn a_process_with_a_request_in_flight_is_never_idle() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.processes.deadline(), None);
-    assert_eq!(scene.after(IDLE * 10), []);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
-    scene.on(ProcessEvent::Ended(1));
+fn request_in_flight_prevents_idling() {
+    let mut fixture = Scene::serving();
+    assert_eq!(fixture.processes.deadline(), None);
+    assert_eq!(fixture.after(IDLE * 10), []);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
+    fixture.on(ProcessEvent::Ended(1));
     assert_eq!(
-        scene.processes.deadline(),
+        fixture.processes.deadline(),
         None,
         "the other one is in flight"
     );
 }
 
 #[test]
-fn the_idle_window_begins_when_the_last_request_ends() {
-    let mut scene = Scene::serving();
-    scene.after(IDLE);
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.processes.deadline(), Some(scene.now + IDLE));
+fn idle_window_starts_after_last_request() {
+    let mut fixture = Scene::serving();
+    fixture.after(IDLE);
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.processes.deadline(), Some(fixture.now + IDLE));
 }
 
 #[test]
-fn a_request_within_the_idle_window_begins_it_anew() {
-    let mut scene = Scene::serving();
-    scene.on(ProcessEvent::Ended(1));
-    scene.after(IDLE - MOMENT);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.after(IDLE - MOMENT), []);
-    assert_eq!(scene.after(MOMENT), []);
-    assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
+fn request_restarts_idle_window() {
+    let mut fixture = Scene::serving();
+    fixture.on(ProcessEvent::Ended(1));
+    fixture.after(IDLE - MOMENT);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.after(IDLE - MOMENT), []);
+    assert_eq!(fixture.after(MOMENT), []);
+    assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
 }
 
 #[test]
-fn a_process_whose_requests_left_before_it_was_healthy_becomes_idle() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Request);
-    scene.on(ProcessEvent::Healthy(1));
-    scene.on(ProcessEvent::Ended(1));
-    scene.after(IDLE);
-    assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
+fn process_idles_after_abandoned_requests() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Request);
+    fixture.on(ProcessEvent::Healthy(1));
+    fixture.on(ProcessEvent::Ended(1));
+    fixture.after(IDLE);
+    assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
 }
 
 #[test]
-fn an_idle_process_gets_sigterm_after_the_delay_and_sigkill_after_its_grace() {
-    let mut scene = Scene::serving();
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.after(IDLE - MOMENT), []);
-    assert_eq!(scene.after(MOMENT), []);
-    assert_eq!(scene.after(TERM_DELAY - MOMENT), []);
-    assert_eq!(scene.after(MOMENT), [ProcessAction::Terminate(1)]);
-    assert_eq!(scene.after(GRACE - MOMENT), []);
-    assert_eq!(scene.after(MOMENT), [ProcessAction::Kill(1)]);
-    assert_eq!(scene.processes.deadline(), None);
-    assert_eq!(scene.serials(), [1], "it is there until it has exited");
-    assert_eq!(scene.exit(1), []);
-    assert!(scene.serials().is_empty());
+fn idle_process_gets_sigterm_then_sigkill() {
+    let mut fixture = Scene::serving();
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.after(IDLE - MOMENT), []);
+    assert_eq!(fixture.after(MOMENT), []);
+    assert_eq!(fixture.after(TERM_DELAY - MOMENT), []);
+    assert_eq!(fixture.after(MOMENT), [ProcessAction::Terminate(1)]);
+    assert_eq!(fixture.after(GRACE - MOMENT), []);
+    assert_eq!(fixture.after(MOMENT), [ProcessAction::Kill(1)]);
+    assert_eq!(fixture.processes.deadline(), None);
+    assert_eq!(fixture.serials(), [1], "it is listed until it exits");
+    assert_eq!(fixture.exit(1), []);
+    assert!(fixture.serials().is_empty());
 }
 
 #[test]
-fn without_a_delay_an_idle_process_gets_sigterm_at_once() {
-    let mut scene = Scene::with(|timing| timing.term_delay = Duration::ZERO);
-    scene.on(ProcessEvent::Request);
-    scene.on(ProcessEvent::Healthy(1));
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.after(IDLE), [ProcessAction::Terminate(1)]);
+fn zero_term_delay_sends_sigterm_immediately() {
+    let mut fixture = Scene::with(|timing| timing.term_delay = Duration::ZERO);
+    fixture.on(ProcessEvent::Request);
+    fixture.on(ProcessEvent::Healthy(1));
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.after(IDLE), [ProcessAction::Terminate(1)]);
 }
 
 #[test]
-fn a_process_that_goes_in_time_is_not_killed() {
-    let mut scene = Scene::leaving();
-    assert_eq!(scene.exit(1), []);
-    assert_eq!(scene.processes.deadline(), None);
-    assert_eq!(scene.after(GRACE), []);
+fn process_that_exits_in_time_is_not_killed() {
+    let mut fixture = Scene::leaving();
+    assert_eq!(fixture.exit(1), []);
+    assert_eq!(fixture.processes.deadline(), None);
+    assert_eq!(fixture.after(GRACE), []);
 }
 
 #[test]
-fn a_request_during_the_delay_starts_a_new_process_beside_the_old_one() {
-    let mut scene = Scene::serving();
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.after(IDLE), []);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
-    assert_eq!(scene.serials(), [1, 2]);
+fn request_during_term_delay_starts_new_process() {
+    let mut fixture = Scene::serving();
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.after(IDLE), []);
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(2)),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
+    assert_eq!(fixture.serials(), [1, 2]);
+    assert_eq!(
+        fixture.on(ProcessEvent::Healthy(2)),
         [ProcessAction::Admit(2)]
     );
-    assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
+    assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
 }
 
 #[test]
-fn a_request_during_the_grace_starts_a_new_process_and_the_old_one_keeps_its_grace() {
-    let mut scene = Scene::leaving();
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
+fn request_during_grace_starts_new_process() {
+    let mut fixture = Scene::leaving();
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(2)),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
+    assert_eq!(
+        fixture.on(ProcessEvent::Healthy(2)),
         [ProcessAction::Admit(2)]
     );
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
-    assert_eq!(scene.after(GRACE), [ProcessAction::Kill(1)]);
-    assert_eq!(scene.exit(1), []);
-    assert_eq!(scene.serials(), [2]);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
+    assert_eq!(fixture.after(GRACE), [ProcessAction::Kill(1)]);
+    assert_eq!(fixture.exit(1), []);
+    assert_eq!(fixture.serials(), [2]);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
 }
 
 #[test]
-fn the_new_process_can_grow_idle_while_the_old_one_is_still_leaving() {
-    let mut scene = Scene::with(|timing| timing.grace = IDLE * 10);
+fn new_process_can_idle_while_old_one_leaves() {
+    let mut fixture = Scene::with(|timing| timing.grace = IDLE * 10);
     for serial in 1..=3 {
         assert_eq!(
-            scene.on(ProcessEvent::Request),
+            fixture.on(ProcessEvent::Request),
             [ProcessAction::Launch(serial)]
         );
-        scene.on(ProcessEvent::Healthy(serial));
-        scene.on(ProcessEvent::Ended(serial));
-        scene.after(IDLE);
-        assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(serial)]);
+        fixture.on(ProcessEvent::Healthy(serial));
+        fixture.on(ProcessEvent::Ended(serial));
+        fixture.after(IDLE);
+        assert_eq!(
+            fixture.after(TERM_DELAY),
+            [ProcessAction::Terminate(serial)]
+        );
     }
-    assert_eq!(scene.serials(), [1, 2, 3]);
+    assert_eq!(fixture.serials(), [1, 2, 3]);
 }
 
 #[test]
-fn a_crashed_process_is_replaced_at_the_next_request() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.exit(1), []);
-    assert!(scene.serials().is_empty());
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
-}
-
-#[test]
-fn a_process_that_fails_to_start_refuses_who_waits_and_the_next_request_starts_another() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Request);
-    scene.on(ProcessEvent::Request);
+fn crashed_process_is_replaced_on_next_request() {
+    let mut fixture = Scene::serving();
+    assert_eq!(fixture.exit(1), []);
+    assert!(fixture.serials().is_empty());
+    fixture.on(ProcessEvent::Ended(1));
     assert_eq!(
-        scene.exit(1),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
+}
+
+#[test]
+fn failed_start_refuses_waiters_and_allows_retry() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Request);
+    fixture.on(ProcessEvent::Request);
+    assert_eq!(
+        fixture.exit(1),
         [ProcessAction::Refuse(Refusal::Failed(
             "exit status: 3".into()
         ))]
     );
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
+    assert_eq!(
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
 }
 
 #[test]
-fn a_process_that_is_never_healthy_is_killed_and_who_waits_refused() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Request);
-    assert_eq!(scene.after(START - MOMENT), []);
+fn start_timeout_kills_and_refuses_waiters() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Request);
+    assert_eq!(fixture.after(START - MOMENT), []);
     assert_eq!(
-        scene.after(MOMENT),
+        fixture.after(MOMENT),
         [
             ProcessAction::Kill(1),
             ProcessAction::Refuse(Refusal::Late(START))
         ]
     );
-    assert_eq!(scene.on(ProcessEvent::Healthy(1)), [], "too late");
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
-    assert_eq!(scene.exit(1), [], "who waits for the other is not refused");
+    assert_eq!(fixture.on(ProcessEvent::Healthy(1)), [], "too late");
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(2)),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
+    assert_eq!(fixture.exit(1), [], "the new waiter is not refused");
+    assert_eq!(
+        fixture.on(ProcessEvent::Healthy(2)),
         [ProcessAction::Admit(2)]
     );
 }
 
 #[test]
-fn stopping_tells_every_process_to_go_and_makes_it_soon() {
-    let mut scene = Scene::leaving();
-    scene.on(ProcessEvent::Request);
+fn stop_terminates_then_kills_all_processes() {
+    let mut fixture = Scene::leaving();
+    fixture.on(ProcessEvent::Request);
     assert_eq!(
-        scene.on(ProcessEvent::Stop),
+        fixture.on(ProcessEvent::Stop),
         [
             ProcessAction::Refuse(Refusal::Stopping),
             ProcessAction::Terminate(2)
         ]
     );
-    assert!(!scene.processes.is_over());
+    assert!(!fixture.processes.is_over());
     assert_eq!(
-        scene.after(STOP_GRACE),
+        fixture.after(STOP_GRACE),
         [ProcessAction::Kill(1), ProcessAction::Kill(2)]
     );
-    scene.exit(1);
-    scene.exit(2);
-    assert!(scene.processes.is_over());
+    fixture.exit(1);
+    fixture.exit(2);
+    assert!(fixture.processes.is_over());
 }
 
 #[test]
-fn stopping_never_prolongs_a_grace() {
-    let mut scene = Scene::leaving();
-    scene.after(GRACE - MOMENT);
-    scene.on(ProcessEvent::Stop);
-    assert_eq!(scene.after(MOMENT), [ProcessAction::Kill(1)]);
+fn stop_never_extends_grace_period() {
+    let mut fixture = Scene::leaving();
+    fixture.after(GRACE - MOMENT);
+    fixture.on(ProcessEvent::Stop);
+    assert_eq!(fixture.after(MOMENT), [ProcessAction::Kill(1)]);
 }
 
 #[test]
-fn a_request_after_the_stop_is_refused() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.on(ProcessEvent::Stop), []);
-    assert!(scene.processes.is_over());
+fn request_after_stop_is_refused() {
+    let mut fixture = Scene::new();
+    assert_eq!(fixture.on(ProcessEvent::Stop), []);
+    assert!(fixture.processes.is_over());
     assert_eq!(
-        scene.on(ProcessEvent::Request),
+        fixture.on(ProcessEvent::Request),
         [ProcessAction::Refuse(Refusal::Stopping)]
     );
 }
 
 #[test]
-fn news_of_a_process_that_is_gone_changes_nothing() {
-    let mut scene = Scene::serving();
-    scene.exit(1);
-    assert_eq!(scene.exit(1), []);
-    assert_eq!(scene.on(ProcessEvent::Healthy(1)), []);
-    assert_eq!(scene.on(ProcessEvent::Ended(1)), []);
-    assert!(scene.serials().is_empty());
+fn events_for_exited_process_are_ignored() {
+    let mut fixture = Scene::serving();
+    fixture.exit(1);
+    assert_eq!(fixture.exit(1), []);
+    assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
+    assert_eq!(fixture.on(ProcessEvent::Ended(1)), []);
+    assert!(fixture.serials().is_empty());
 }
 
 #[test]
-fn a_replaced_process_has_a_successor_at_once_and_hears_of_it_after_the_delay() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.on(ProcessEvent::Replace), [ProcessAction::Launch(2)]);
+fn replace_starts_successor_before_sigterm() {
+    let mut fixture = Scene::serving();
     assert_eq!(
-        scene.on(ProcessEvent::Request),
+        fixture.on(ProcessEvent::Replace),
+        [ProcessAction::Launch(2)]
+    );
+    assert_eq!(
+        fixture.on(ProcessEvent::Request),
         [],
         "it waits for the new one"
     );
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(2)),
+        fixture.on(ProcessEvent::Healthy(2)),
         [ProcessAction::Admit(2)]
     );
-    assert_eq!(scene.after(TERM_DELAY - MOMENT), []);
+    assert_eq!(fixture.after(TERM_DELAY - MOMENT), []);
     assert_eq!(
-        scene.after(MOMENT),
+        fixture.after(MOMENT),
         [ProcessAction::Terminate(1)],
         "although its request is in flight"
     );
-    assert_eq!(scene.serials(), [1, 2]);
-    assert_eq!(scene.after(GRACE), [ProcessAction::Kill(1)]);
+    assert_eq!(fixture.serials(), [1, 2]);
+    assert_eq!(fixture.after(GRACE), [ProcessAction::Kill(1)]);
 }
 
 #[test]
-fn a_successor_without_requests_grows_idle_like_any_other() {
-    let mut scene = Scene::serving();
-    scene.on(ProcessEvent::Replace);
-    scene.on(ProcessEvent::Healthy(2));
-    assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
-    scene.exit(1);
-    assert_eq!(scene.after(IDLE - TERM_DELAY), []);
-    assert_eq!(scene.after(TERM_DELAY), [ProcessAction::Terminate(2)]);
+fn unused_successor_becomes_idle() {
+    let mut fixture = Scene::serving();
+    fixture.on(ProcessEvent::Replace);
+    fixture.on(ProcessEvent::Healthy(2));
+    assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
+    fixture.exit(1);
+    assert_eq!(fixture.after(IDLE - TERM_DELAY), []);
+    assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(2)]);
 }
 
 #[test]
-fn a_process_that_terminates_unasked_is_succeeded_at_the_next_request() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.on(ProcessEvent::Terminating(1)), []);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
+fn external_sigterm_leads_to_replacement() {
+    let mut fixture = Scene::serving();
+    assert_eq!(fixture.on(ProcessEvent::Terminating(1)), []);
     assert_eq!(
-        scene.on(ProcessEvent::Healthy(2)),
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
+    assert_eq!(
+        fixture.on(ProcessEvent::Healthy(2)),
         [ProcessAction::Admit(2)]
     );
-    assert_eq!(scene.serials(), [1, 2]);
-    scene.on(ProcessEvent::Ended(1));
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
+    assert_eq!(fixture.serials(), [1, 2]);
+    fixture.on(ProcessEvent::Ended(1));
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(2)]);
 }
 
 #[test]
-fn a_process_that_terminates_unasked_has_the_grace_of_any_other() {
-    let mut scene = Scene::serving();
-    scene.on(ProcessEvent::Terminating(1));
-    scene.after(MOMENT);
-    scene.on(ProcessEvent::Terminating(1));
-    assert_eq!(scene.after(GRACE - 2 * MOMENT), []);
-    assert_eq!(scene.after(MOMENT), [ProcessAction::Kill(1)]);
+fn external_sigterm_gets_normal_grace_period() {
+    let mut fixture = Scene::serving();
+    fixture.on(ProcessEvent::Terminating(1));
+    fixture.after(MOMENT);
+    fixture.on(ProcessEvent::Terminating(1));
+    assert_eq!(fixture.after(GRACE - 2 * MOMENT), []);
+    assert_eq!(fixture.after(MOMENT), [ProcessAction::Kill(1)]);
 }
 
 #[test]
-fn replacing_what_is_asleep_or_new_changes_nothing() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.on(ProcessEvent::Replace), []);
-    scene.on(ProcessEvent::Request);
-    assert_eq!(scene.on(ProcessEvent::Replace), []);
-    assert_eq!(scene.serials(), [1]);
+fn replace_ignores_sleeping_or_starting_node() {
+    let mut fixture = Scene::new();
+    assert_eq!(fixture.on(ProcessEvent::Replace), []);
+    fixture.on(ProcessEvent::Request);
+    assert_eq!(fixture.on(ProcessEvent::Replace), []);
+    assert_eq!(fixture.serials(), [1]);
 }
 
 #[test]
-fn a_process_that_starts_slowly_is_healthy_when_its_time_has_come() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Starts(Start::SlowMs(700)));
-    scene.on(ProcessEvent::Request);
-    scene.after(MOMENT);
-    assert_eq!(scene.on(ProcessEvent::Healthy(1)), []);
-    assert_eq!(scene.after(Duration::from_millis(698)), []);
-    assert_eq!(scene.after(MOMENT), [ProcessAction::Admit(1)]);
+fn slow_start_delays_admission() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Starts(Start::SlowMs(700)));
+    fixture.on(ProcessEvent::Request);
+    fixture.after(MOMENT);
+    assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
+    assert_eq!(fixture.after(Duration::from_millis(698)), []);
+    assert_eq!(fixture.after(MOMENT), [ProcessAction::Admit(1)]);
 }
 
 #[test]
-fn a_process_that_is_slower_than_it_may_be_is_killed() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Starts(Start::SlowMs(3_600_000)));
-    scene.on(ProcessEvent::Request);
-    scene.on(ProcessEvent::Healthy(1));
+fn slow_start_past_timeout_is_killed() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Starts(Start::SlowMs(3_600_000)));
+    fixture.on(ProcessEvent::Request);
+    fixture.on(ProcessEvent::Healthy(1));
     assert_eq!(
-        scene.after(START),
+        fixture.after(START),
         [
             ProcessAction::Kill(1),
             ProcessAction::Refuse(Refusal::Late(START))
@@ -418,30 +449,33 @@ fn a_process_that_is_slower_than_it_may_be_is_killed() {
 }
 
 #[test]
-fn a_start_that_shall_fail_ends_the_process_before_it_is_healthy() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Starts(Start::Fails));
+fn failing_start_fault_kills_process() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Starts(Start::Fails));
     assert_eq!(
-        scene.on(ProcessEvent::Request),
+        fixture.on(ProcessEvent::Request),
         [ProcessAction::Launch(1), ProcessAction::Kill(1)]
     );
-    assert_eq!(scene.on(ProcessEvent::Healthy(1)), []);
+    assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
     assert!(matches!(
-        scene.exit(1)[..],
+        fixture.exit(1)[..],
         [ProcessAction::Refuse(Refusal::Failed(_))]
     ));
-    scene.on(ProcessEvent::Starts(Start::Well));
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Launch(2)]);
+    fixture.on(ProcessEvent::Starts(Start::Well));
+    assert_eq!(
+        fixture.on(ProcessEvent::Request),
+        [ProcessAction::Launch(2)]
+    );
 }
 
 #[test]
-fn a_start_that_shall_hang_is_given_up_in_time_though_the_process_is_healthy() {
-    let mut scene = Scene::new();
-    scene.on(ProcessEvent::Starts(Start::Hangs));
-    scene.on(ProcessEvent::Request);
-    assert_eq!(scene.on(ProcessEvent::Healthy(1)), []);
+fn hanging_start_fault_times_out() {
+    let mut fixture = Scene::new();
+    fixture.on(ProcessEvent::Starts(Start::Hangs));
+    fixture.on(ProcessEvent::Request);
+    assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
     assert_eq!(
-        scene.after(START),
+        fixture.after(START),
         [
             ProcessAction::Kill(1),
             ProcessAction::Refuse(Refusal::Late(START))
@@ -450,8 +484,8 @@ fn a_start_that_shall_hang_is_given_up_in_time_though_the_process_is_healthy() {
 }
 
 #[test]
-fn what_starts_suffer_does_not_change_processes_that_have_started() {
-    let mut scene = Scene::serving();
-    assert_eq!(scene.on(ProcessEvent::Starts(Start::Fails)), []);
-    assert_eq!(scene.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
+fn start_fault_does_not_affect_running_process() {
+    let mut fixture = Scene::serving();
+    assert_eq!(fixture.on(ProcessEvent::Starts(Start::Fails)), []);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
 }

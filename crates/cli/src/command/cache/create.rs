@@ -1,4 +1,4 @@
-//! `infinicache cache create`.
+//! `infinicache cache create`: creates a `Cache` resource and, if necessary, its namespace.
 
 use anyhow::Result;
 use clap::Args;
@@ -15,33 +15,33 @@ use kube::Client;
 use super::{quotas, refusal::explained};
 use crate::exit;
 
-/// What the cache is to be like. All else is written with `kubectl edit`.
+/// The basic settings of a new cache. Use `kubectl edit` for the others.
 #[derive(Args)]
 pub(super) struct Create {
-    /// Which one: NAMESPACE/NAME
+    /// The cache, as NAMESPACE/NAME
     cache: CacheName,
 
-    /// Most nodes that it may grow to
+    /// Maximum number of nodes
     #[arg(long, default_value_t = 14, value_name = "N")]
     nodes: i32,
 
-    /// Memory of a node
+    /// Memory per node
     #[arg(long, default_value = "1Gi", value_name = "QUANTITY")]
     memory: String,
 
-    /// Data chunks of a large value
+    /// Number of data chunks that a large value is split into
     #[arg(long, default_value_t = 10, value_name = "N")]
     data: i32,
 
-    /// Parity chunks of a value: how many nodes may be lost at once
+    /// Number of parity chunks, which is the number of simultaneous node failures tolerated
     #[arg(long, default_value_t = 2, value_name = "N")]
     parity: i32,
 
-    /// Memory that all pods of a new namespace may request; what this cache takes, if not given
+    /// Memory quota for a newly created namespace; by default what this cache needs
     #[arg(long, value_name = "SIZE")]
     quota: Option<ByteSize>,
 
-    /// Make the namespace without a quota
+    /// Create the namespace without a quota
     #[arg(long, conflicts_with = "quota")]
     no_quota: bool,
 }
@@ -63,7 +63,7 @@ impl Create {
         anyhow::ensure!(
             self.nodes >= width,
             "--nodes {}: the maximum must be at least --data + --parity, which is {width}. A new cache \
-             starts with fewer nodes by itself; for a smaller maximum, lower --data",
+             starts with fewer nodes automatically; for a smaller maximum, lower --data",
             self.nodes
         );
         let quota = match self.quota {
@@ -75,7 +75,7 @@ impl Create {
         };
         let is_new = organisation::found(client, &cache.namespace, quota).await;
         if is_new.map_err(explained)? {
-            exit::say(format_args!("namespace {} made", cache.namespace));
+            exit::say(format_args!("created namespace {}", cache.namespace));
         }
         let shortfalls = quota::shortfalls(client, cache, &spec).await;
         caches::create(client, cache, spec)
@@ -83,7 +83,7 @@ impl Create {
             .map_err(explained)?;
         let raised = quotas::fit(client, &cache.namespace, shortfalls, false).await;
         exit::print(&format!(
-            "{raised}{cache} is being made: `kubectl -n {} wait cache/{} --for=condition=Ready` tells when it serves\n",
+            "{raised}created {cache}. To wait until it is ready: kubectl -n {} wait cache/{} --for=condition=Ready\n",
             cache.namespace, cache.name
         ))
     }

@@ -1,4 +1,4 @@
-//! What `cache create` and `cache scale` do about quotas that are too small.
+//! Raises namespace quotas that are too small for `cache create` or `cache scale`.
 
 use infinicache_operator::caches::quota::{self, Shortfall};
 use kube::{Client, Error};
@@ -8,7 +8,8 @@ use crate::{exit, human};
 
 /// Raises the quotas that may be raised, and returns a line for each. Warns about the others.
 ///
-/// Never fails: a user may be allowed to change caches but not quotas, and `nodes.max` is only a bound.
+/// Never fails: a user may be allowed to change caches but not quotas, and `nodes.max` is only an
+/// upper bound.
 pub(super) async fn fit(
     client: &Client,
     namespace: &str,
@@ -26,7 +27,7 @@ pub(super) async fn fit(
         let (name, allowed, needed) =
             (&it.quota, human::bytes(it.allowed), human::bytes(it.needed));
         let obstacle = if !it.may_be_raised {
-            Some("its limit was set by hand".to_owned())
+            Some("its limit was set manually".to_owned())
         } else if dry_run {
             None
         } else {
@@ -35,7 +36,7 @@ pub(super) async fn fit(
         };
         match obstacle {
             None => {
-                let verb = if dry_run { "would be" } else { "is" };
+                let verb = if dry_run { "would be" } else { "was" };
                 text +=
                     &format!("quota {name} {verb} raised from {allowed} to {needed} of memory\n");
             }

@@ -1,17 +1,20 @@
-//! What an API server refuses, in words of its user.
+//! Converts Kubernetes API errors to messages for the user.
 
 use anyhow::anyhow;
 use kube::Error;
 
-/// An error as the user is shown it.
+/// Converts `error` to a message for the user, with a hint if the operator is not installed.
+// RENAME explained explain_api_error
 pub(super) fn explained(error: Error) -> anyhow::Error {
     match error {
         Error::Api(status)
             if status.code == 404 && status.message.contains("requested resource") =>
         {
-            anyhow!("the cluster knows no caches: install the operator (docs/operator.md)")
+            anyhow!(
+                "the cluster has no Cache resource type; install the operator (docs/operator.md)"
+            )
         }
         Error::Api(status) => anyhow!("{}", status.message),
-        error => anyhow::Error::new(error).context("the Kubernetes API cannot be asked"),
+        error => anyhow::Error::new(error).context("the request to the Kubernetes API failed"),
     }
 }

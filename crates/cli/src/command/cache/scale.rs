@@ -1,4 +1,4 @@
-//! `infinicache cache scale`.
+//! `infinicache cache scale`: changes the maximum number of nodes of a cache.
 
 use anyhow::Result;
 use infinicache_operator::caches::{self, CacheName, Scaling, quota};
@@ -7,7 +7,7 @@ use kube::Client;
 use super::{quotas, refusal::explained};
 use crate::{exit, human};
 
-/// Sets `nodes.max` of a cache, raises the quota that `cache create` made, and prints the effects.
+/// Sets `nodes.max`, raises the quota that `cache create` created, and prints the effects.
 pub(super) async fn run(
     client: &Client,
     cache: &CacheName,
@@ -15,21 +15,25 @@ pub(super) async fn run(
     dry_run: bool,
 ) -> Result<()> {
     let found = caches::get(client, cache).await.map_err(explained)?;
-    // The quota must not change for a number that the API refuses.
+    // Validate first, so that the quota is not raised for a number that the API rejects.
     caches::check_scale(client, cache, nodes)
         .await
         .map_err(explained)?;
     let scaling = Scaling::of(&found, nodes);
     let mut text = format!(
-        "{cache}: at most {} nodes, {} until now\n",
+        "{cache}: maximum of {} nodes (previously {})\n",
         scaling.to, scaling.from
     );
     if scaling.emptied > 0 {
-        text += &format!("{} nodes are emptied, then deleted\n", scaling.emptied);
+        text += &format!(
+            "{} nodes will be evacuated and then deleted\n",
+            scaling.emptied
+        );
     }
     if let (true, Some((used, capacity))) = (scaling.evicts(), scaling.fill) {
         let (used, capacity) = (human::bytes(used), human::bytes(capacity));
-        text += &format!("{used} are stored, {capacity} fit: values that are not used go\n");
+        text +=
+            &format!("{used} stored but only {capacity} will fit: cold values will be evicted\n");
     }
     let mut spec = found.spec;
     spec.nodes.max = nodes;

@@ -1,4 +1,4 @@
-//! Caches as text.
+//! Formats caches for `cache list` and `cache status`.
 
 use std::{fmt::Write, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// A line for each cache.
+/// Returns a table with one row per cache.
 pub(super) fn list(caches: &[Cache]) -> String {
     let row = |cache: &Cache| {
         let status = cache.status.clone().unwrap_or_default();
@@ -50,13 +50,16 @@ pub(super) fn list(caches: &[Cache]) -> String {
     table(columns, &rows)
 }
 
-/// Returns the reason of `Ready` with that of a recent loss, or else that the status is stale.
+/// Returns the reason of the `Ready` condition and of any recent data loss, or `Stale (AGE)`.
 fn summary(status: &CacheStatus) -> String {
     if let Some(age) = stale_for(status) {
         return format!("Stale ({})", human::time(age));
     }
-    let reason = |aspect: &str| {
-        let condition = status.conditions.iter().find(|it| it.type_ == aspect);
+    let reason = |condition_type: &str| {
+        let condition = status
+            .conditions
+            .iter()
+            .find(|it| it.type_ == condition_type);
         condition.map(|it| it.reason.as_str())
     };
     let ready = reason("Ready").unwrap_or("Unseen");
@@ -67,11 +70,11 @@ fn stale_for(status: &CacheStatus) -> Option<Duration> {
     staleness(status.observed_at.as_ref()?)
 }
 
-/// All that is known of a cache.
+/// Returns the conditions and statistics of a cache, one per line.
 pub(super) fn status(cache: &Cache) -> String {
     let status = cache.status.clone().unwrap_or_default();
     if status.conditions.is_empty() {
-        return "no operator has seen it yet\n".into();
+        return "no status yet; check that the operator is running\n".into();
     }
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -89,8 +92,8 @@ pub(super) fn status(cache: &Cache) -> String {
             it.type_, it.status, it.reason, it.message
         );
     }
-    for (what, told) in details(cache, status) {
-        let _ = writeln!(text, "{what:15}  {told}");
+    for (heading, value) in details(cache, status) {
+        let _ = writeln!(text, "{heading:15}  {value}");
     }
     text
 }
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_a_line_and_one_that_the_operator_has_not_seen_too() {
+    fn list_includes_caches_without_status() {
         let unseen = Cache::new("new", infinicache_operator::resource::CacheSpec::default());
         let expected = "\
 namespace  name   status   awake  max   used  objects  survives
@@ -199,7 +202,7 @@ acme       media  Serving     12   14  8.2Gi    41000         2
     }
 
     #[test]
-    fn how_a_cache_is_begins_with_what_is_said_of_it() {
+    fn status_starts_with_conditions() {
         let expected = "\
 Ready            True     Serving: clients connect to media.acme.svc:6379
 endpoint         media.acme.svc:6379
@@ -212,7 +215,7 @@ hit ratio        0.93
     }
 
     #[test]
-    fn losses_classes_parked_values_and_staleness_are_shown() {
+    fn status_shows_losses_classes_and_staleness() {
         let mut document = json!(cache());
         let more = json!({ "status": {
             "nodes": { "pending": 2 },

@@ -1,4 +1,4 @@
-//! Replaces a policy file, and waits until the proxy that follows it has applied the change.
+//! Replaces a policy file, and waits until the proxy that watches it has applied the change.
 //!
 //! A leading proxy holds a shared lock on the file until it has applied the next one. So an exclusive
 //! lock on the replaced file is granted when the change is in effect, or immediately if no proxy runs.
@@ -16,6 +16,7 @@ use anyhow::{Context, Result};
 use tempfile::NamedTempFile;
 
 /// How long a proxy may take to lock a file that another program has just put in place.
+// RENAME NOTICE LOCK_DELAY
 const NOTICE: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(10);
@@ -26,15 +27,15 @@ pub(super) struct Replaced {
     _turn: File,
 }
 
-/// Replaces `path` by what `edit` makes of its text. No proxy reads half of the file, and concurrent
-/// changes are all kept.
+/// Replaces the contents of `path` with the result of `edit`. The replacement is atomic, and
+/// concurrent edits are serialized so that none is lost.
 pub(super) fn replace<T>(
     path: &Path,
     edit: impl FnOnce(&str) -> Result<(String, T)>,
 ) -> Result<(Replaced, T)> {
     let path = path.canonicalize()?;
     let directory = path.parent().context("it is not a file")?;
-    // The file itself is replaced.
+    // Lock the directory: a lock on the file would not survive its replacement.
     let turn = File::open(directory)?;
     turn.lock()?;
     let file = File::open(&path)?;
@@ -64,7 +65,7 @@ impl Replaced {
     }
 }
 
-/// Returns `false` also where the file system does not support locks.
+/// Returns whether `file` is locked, or `false` if the file system does not support locks.
 fn is_locked(file: &File) -> bool {
     let locked = file
         .try_lock()

@@ -1,4 +1,4 @@
-//! Who may do what: the secret, the proxy's rights, the network.
+//! Checks access control: the Secret, the proxy's RBAC permissions and the network policies.
 
 use infinicache_wire::Secret;
 use kube::{ResourceExt, api::DynamicObject};
@@ -11,7 +11,7 @@ const POOL_SECRET: &str = "pool-secret";
 const PREVIOUS: &str = "pool-secret-previous";
 const PASSWORD: &str = "password";
 
-/// The Secret: whether it is there and long enough. Its value is never shown.
+/// Checks that the Secret exists and that its keys are valid. Their values are never printed.
 pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) -> Vec<Finding> {
     let subject = &format!("secret {name}");
     let create = &format!(
@@ -31,7 +31,7 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) 
         Some(decoded(text.as_str().unwrap_or_default()))
     };
     let weakness = |bytes: Option<Vec<u8>>| match bytes {
-        None => Some("is no base64".to_owned()),
+        None => Some("is not valid base64".to_owned()),
         Some(bytes) => Secret::new(&bytes).err().map(|weak| weak.to_string()),
     };
     let mut findings = Vec::new();
@@ -41,20 +41,17 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) 
             let found = format!("{POOL_SECRET}: {weak}");
             findings.push(Finding::bad(subject, found, replace));
         }
-        Some(None) => findings.push(Finding::good(
-            subject,
-            "pool-secret is there and long enough",
-        )),
+        Some(None) => findings.push(Finding::good(subject, "pool-secret is set and long enough")),
     }
     match of(PREVIOUS).map(weakness) {
         None => {}
         Some(Some(weak)) => {
-            let advice = "remove the key: while it is like that, no change of the Secret is seen";
+            let advice = "remove the key: changes to the Secret are ignored while it is invalid";
             findings.push(Finding::bad(subject, format!("{PREVIOUS}: {weak}"), advice));
         }
         Some(None) => {
-            let advice = "remove the key pool-secret-previous once all pods have run with both \
-                          for some minutes";
+            let advice = "remove the key pool-secret-previous once all pods have had both secrets \
+                          for a few minutes";
             findings.push(Finding::doubtful(
                 subject,
                 "the secret is being rotated",
@@ -65,78 +62,82 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) 
     let is_empty = |bytes: Option<Vec<u8>>| bytes.is_none_or(|it| it.trim_ascii().is_empty());
     match of(PASSWORD).map(is_empty) {
         None => {
-            let advice = "keep clients out by the network policies, or add the key password and name it to \
+            let advice = "restrict clients with network policies, or add the key password and pass it to \
                           the proxy (INFINICACHE_PASSWORD_FILE)";
             findings.push(Finding::doubtful(
                 subject,
-                "clients need no password",
+                "no client password is set",
                 advice,
             ));
         }
         Some(true) => {
-            let advice = "give the key password a value, or remove it";
+            let advice = "set the key password to a non-empty value, or remove it";
             findings.push(Finding::bad(subject, "the password is empty", advice));
         }
-        Some(false) => findings.push(Finding::good(subject, "there is a password for clients")),
+        Some(false) => findings.push(Finding::good(subject, "a client password is set")),
     }
     findings
 }
 
-/// Whether the proxy may see what it has to.
+/// Checks that the proxy's service account has the permissions that it needs.
 pub(super) fn rights(rights: &[(String, Seen<bool>)]) -> Vec<Finding> {
     let subject = "rights of the proxy";
     let refused = |(what, seen): &(String, Seen<bool>)| match seen {
         Ok(true) => None,
         Ok(false) => {
             let advice = "apply the Role and RoleBinding infinicache-proxy";
-            Some(Finding::bad(subject, format!("it may not {what}"), advice))
+            Some(Finding::bad(
+                subject,
+                format!("not allowed to {what}"),
+                advice,
+            ))
         }
         Err(error) => unseen(subject, error, || {
-            Finding::unknown(subject, "cannot be reviewed", "")
+            Finding::unknown(subject, "cannot be checked", "")
         })
         .pop(),
     };
     let mut findings: Vec<Finding> = rights.iter().filter_map(refused).collect();
     findings.dedup();
     if findings.is_empty() {
-        vec![Finding::good(subject, "it may watch Services and pods")]
+        vec![Finding::good(subject, "allowed to watch Services and pods")]
     } else {
         findings
     }
 }
 
-/// Whether anything keeps strangers from proxy and nodes.
+/// Checks that network policies restrict ingress to the proxy and the nodes.
 pub(super) fn policies(policies: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "network policies";
     let policies = match policies {
         Ok(policies) => policies,
         Err(error) => {
-            let missing = || Finding::unknown(subject, "are unknown to this cluster", "");
+            let missing = || Finding::unknown(subject, "are not supported by this cluster", "");
             return unseen(subject, error, missing);
         }
     };
-    let is_kept = |component: &str| {
-        let keeps = |policy: &DynamicObject| selects(policy, component) && keeps_out(policy);
-        policies.iter().any(keeps)
+    let is_protected = |component: &str| {
+        let protects = |policy: &DynamicObject| selects(policy, component) && keeps_out(policy);
+        policies.iter().any(protects)
     };
     let open: Vec<&str> = ["proxy", "node"]
         .into_iter()
-        .filter(|it| !is_kept(it))
+        .filter(|it| !is_protected(it))
         .collect();
     if open.is_empty() {
         let names: Vec<_> = policies.iter().map(ResourceExt::name_any).collect();
         let found = format!(
-            "{} (whether they are enforced is up to the network)",
+            "{} (enforcement depends on the network plugin)",
             names.join(", ")
         );
         return vec![Finding::good(subject, found)];
     }
-    let found = format!("anybody may connect to: {}", open.join(", "));
-    let advice = "apply the policies that come with the manifests";
+    let found = format!("no ingress policy protects: {}", open.join(", "));
+    let advice = "apply the network policies included in the manifests";
     vec![Finding::doubtful(subject, found, advice)]
 }
 
-/// Whether a policy is for the pods of a component.
+/// Returns whether `policy` selects the pods of `component`.
 fn selects(policy: &DynamicObject, component: &str) -> bool {
     let labels = policy.data.pointer("/spec/podSelector/matchLabels");
     let labels = labels.and_then(Value::as_object);
@@ -144,12 +145,13 @@ fn selects(policy: &DynamicObject, component: &str) -> bool {
         labels.iter().all(|(label, value)| match label.as_str() {
             "app.kubernetes.io/component" => value == component,
             "app.kubernetes.io/part-of" => value == "infinicache",
-            // Which other labels pods have is not known here.
+            // The pods' other labels are unknown, so assume that they do not match.
             _ => false,
         })
     })
 }
 
+// RENAME keeps_out restricts_ingress
 fn keeps_out(policy: &DynamicObject) -> bool {
     let types = policy
         .data
@@ -158,7 +160,8 @@ fn keeps_out(policy: &DynamicObject) -> bool {
     types.is_none_or(|types| types.iter().any(|kind| kind == "Ingress"))
 }
 
-/// What a text in base64 stands for.
+/// Decodes base64. Returns `None` if `text` is invalid.
+// RENAME decoded decode_base64
 fn decoded(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=').bytes();
     let mut bytes = Vec::new();
@@ -188,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_read() {
+    fn base64_is_decoded() {
         for (text, bytes) in [
             ("", Some("")),
             ("Zg==", Some("f")),

@@ -1,4 +1,4 @@
-//! The nodes: their Services, and whether they can be woken.
+//! Checks the Knative Services of the nodes, and that the nodes can be woken.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,49 +11,52 @@ use crate::doctor::{
     finding::Finding,
 };
 
-/// Nodes that the default code needs: 10 data chunks and 2 of parity.
+/// The number of nodes that the default code needs: 10 data and 2 parity chunks.
 const WIDTH: usize = 12;
 
-/// Nodes without which no loss can be borne.
+/// The minimum number of nodes for tolerating a failure.
 const LEAST: usize = 3;
 
-/// Of a node's grace, what passes before SIGTERM, in seconds.
+/// The part of a node's grace period that Knative uses before it sends SIGTERM, in seconds.
 const DRAIN: u64 = 30;
 
-/// Least time to empty a node in after that, in seconds.
+/// The minimum time for evacuating a node after SIGTERM, in seconds.
+// RENAME EMPTYING MIN_EVACUATION
 const EMPTYING: u64 = 30;
 
-/// How long a pod is kept that gets no request, if neither its Service nor Knative's settings say.
-/// The proxy takes nodes to be kept for as long, unless it is configured otherwise.
+/// How long Knative keeps a pod without requests by default. The proxy assumes the same unless
+/// it is configured otherwise.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Whether there are enough.
+/// Checks that there are enough nodes.
 pub(super) fn pool(nodes: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "nodes";
     let count = match nodes {
         Ok(nodes) => nodes.len(),
         Err(error) => {
             let missing = || {
-                let found = "this cluster knows no Knative Services";
+                let found = "the Knative Service resource type is not installed";
                 Finding::bad(subject, found, "install Knative Serving")
             };
             return unseen(subject, error, missing);
         }
     };
-    let advice = "apply the output of `infinicache manifests`, and see that the labels fit";
-    let found = format!("{count} found, {LEAST} needed at the least");
+    let advice =
+        "apply the output of `infinicache manifests`, and check that its labels match --selector";
+    let found = format!("{count} found, but at least {LEAST} are required");
     vec![match count {
         0..LEAST => Finding::bad(subject, found, advice),
         LEAST..WIDTH => {
-            let found =
-                format!("{count} found: the code 10+2 needs {WIDTH}, narrower ones are used");
+            let found = format!(
+                "{count} found: the 10+2 code requires {WIDTH}, so narrower codes are used"
+            );
             Finding::doubtful(subject, found, advice)
         }
         _ => Finding::good(subject, format!("{count} found")),
     }]
 }
 
-/// Each node's Service, and its pods.
+/// Checks the Service and the pods of each node.
 pub(super) fn each(
     nodes: &Seen<Vec<DynamicObject>>,
     pods: &Seen<Vec<DynamicObject>>,
@@ -77,7 +80,7 @@ fn subject(node: &DynamicObject) -> String {
     format!("node {}", node.name_any())
 }
 
-/// Why a node is not ready: what its pods say, or else what its Service does.
+/// Returns why a node is not ready, if so. A pod's problem takes precedence over the Service's.
 fn unready(node: &DynamicObject, trouble: Option<pods::Trouble>) -> Option<Finding> {
     let subject = &subject(node);
     if let Some(pods::Trouble {
@@ -88,7 +91,7 @@ fn unready(node: &DynamicObject, trouble: Option<pods::Trouble>) -> Option<Findi
     {
         return Some(Finding::new(level, subject, found, advice));
     }
-    let advice = "kubectl describe ksvc: its revision says what it waits for";
+    let advice = "run kubectl describe ksvc to see what its revision is waiting for";
     match condition(node, "Ready") {
         Condition::True => None,
         Condition::False(why) => {
@@ -96,22 +99,24 @@ fn unready(node: &DynamicObject, trouble: Option<pods::Trouble>) -> Option<Findi
             Some(Finding::bad(subject, found, advice))
         }
         Condition::Unknown(why) => {
-            let found = ["is still coming up", &why].join(": ");
+            let found = ["is still starting", &why].join(": ");
             let found = found.trim_end_matches(": ");
-            let advice = "look again in a minute; kubectl describe ksvc says what it waits for";
+            let advice =
+                "retry in a minute, or run kubectl describe ksvc to see what it is waiting for";
             Some(Finding::doubtful(subject, found, advice))
         }
     }
 }
 
-/// What an annotation of a node's template says of its scaling.
+/// Returns the annotation `autoscaling.knative.dev/{name}` of a node's template.
 fn annotation<'a>(node: &'a DynamicObject, name: &str) -> Option<&'a str> {
     let annotations = node.data.pointer("/spec/template/metadata/annotations")?;
     let name = format!("autoscaling.knative.dev/{name}");
     annotations.get(name)?.as_str()
 }
 
-/// Whether nodes that the proxy wants to keep are still there when it wakes them again.
+/// Checks that Knative keeps idle nodes at least as long as the proxy assumes.
+// RENAME kept idle_window
 pub(super) fn kept(
     nodes: &Seen<Vec<DynamicObject>>,
     configuration: &Seen<DynamicObject>,
@@ -128,8 +133,8 @@ pub(super) fn kept(
         }
     };
     let time = |text: Option<&str>| text.and_then(|text| parse_duration(text).ok());
-    let known = text_at(configuration, "/data/INFINICACHE_NODE_IDLE_WINDOW");
-    let known = time(known.as_deref()).unwrap_or(WINDOW);
+    let assumed = text_at(configuration, "/data/INFINICACHE_NODE_IDLE_WINDOW");
+    let assumed = time(assumed.as_deref()).unwrap_or(WINDOW);
     let kept = |node: &DynamicObject| {
         let window = time(annotation(node, "window")).unwrap_or(WINDOW);
         let retention = annotation(node, "scale-to-zero-pod-retention-period");
@@ -138,16 +143,17 @@ pub(super) fn kept(
     let Some(shortest) = nodes.iter().flatten().map(kept).min() else {
         return Vec::new();
     };
-    if shortest >= known {
+    if shortest >= assumed {
         return vec![Finding::good(subject, format!("{shortest:?}"))];
     }
-    let found = format!("{shortest:?}, and the proxy takes them to be kept for {known:?}");
-    let advice = "set INFINICACHE_NODE_IDLE_WINDOW to the window of the nodes: what they hold is \
-                  lost otherwise";
+    let found = format!("{shortest:?}, but the proxy assumes {assumed:?}");
+    let advice = "set INFINICACHE_NODE_IDLE_WINDOW to the nodes' autoscaling window, or their data will \
+                  be lost";
     vec![Finding::bad(subject, found, advice)]
 }
 
-/// What of a node's Service does not fit a node.
+/// Returns a finding for each setting of a node's Service that is unsuitable for a node.
+// RENAME unfit misconfigurations
 fn unfit(node: &DynamicObject) -> Vec<Finding> {
     let subject = &subject(node);
     let annotation = |name| annotation(node, name);
@@ -156,60 +162,61 @@ fn unfit(node: &DynamicObject) -> Vec<Finding> {
         let advice = "set autoscaling.knative.dev/max-scale to \"1\" on the template";
         findings.push(Finding::bad(
             subject,
-            "may have several pods at once",
+            "can scale to more than one pod",
             advice,
         ));
     }
     if let Some(least) = annotation("min-scale")
         && least != "0"
     {
-        let advice = "set autoscaling.knative.dev/min-scale to \"0\", or pay for it always";
-        findings.push(Finding::doubtful(subject, "never sleeps", advice));
+        let advice =
+            "set autoscaling.knative.dev/min-scale to \"0\", or accept the cost of an idle pod";
+        findings.push(Finding::doubtful(subject, "never scales to zero", advice));
     }
     let visibility = node.labels().get("networking.knative.dev/visibility");
     if visibility.is_none_or(|visibility| visibility != "cluster-local") {
         let advice = "label it networking.knative.dev/visibility: cluster-local";
         findings.push(Finding::doubtful(
             subject,
-            "can be reached from outside",
+            "is reachable from outside the cluster",
             advice,
         ));
     }
     let concurrency = text_at(node, "/spec/template/spec/containerConcurrency");
     if concurrency.is_some_and(|concurrency| concurrency != "0") {
         let advice = "set containerConcurrency to 0: a wake must never wait for another";
-        findings.push(Finding::bad(subject, "limits its requests", advice));
+        findings.push(Finding::bad(subject, "limits concurrent requests", advice));
     }
     let grace = settings::timeout(node).unwrap_or(300);
     if grace < DRAIN + EMPTYING {
-        let found = format!("has {grace} s to be emptied, of which the platform takes {DRAIN} s");
-        let advice = "raise timeoutSeconds: 600 is usual";
+        let found = format!("has only {grace} s to evacuate, of which Knative uses {DRAIN} s");
+        let advice = "raise timeoutSeconds; 600 is recommended";
         findings.push(Finding::bad(subject, found, advice));
     }
     findings
 }
 
-/// Whether each node can be woken, by those who may.
+/// Checks that each node is reachable and rejects an unauthenticated wake.
 pub(super) fn wakes(wakes: &BTreeMap<String, WakeSeen>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut not_tried: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, seen) in wakes {
         let subject = &format!("wake of {node}");
         findings.push(match seen {
-            WakeSeen::AsksForProof => Finding::good(subject, "reaches it, and needs the secret"),
+            WakeSeen::AsksForProof => Finding::good(subject, "reaches the node, which requires the secret"),
             WakeSeen::Answered(status @ 200..300, _) => {
-                let found = format!("was answered with {status}, though it proved nothing");
-                let advice = "see what is behind the Service: it is no node of this version";
+                let found = format!("returned HTTP {status} without authentication");
+                let advice = "check the image of the Service: it is not a node of this version";
                 Finding::bad(subject, found, advice)
             }
             WakeSeen::Answered(status, text) => {
-                let found = format!("was answered with {status}: {text}");
-                let advice = "see the logs of the node, and of the ingress if it has none";
+                let found = format!("returned HTTP {status}: {text}");
+                let advice = "check the logs of the node, or of the ingress if the node logged nothing";
                 Finding::bad(subject, found, advice)
             }
             WakeSeen::Unreachable(why) => {
-                let found = format!("does not reach it: {why}");
-                let advice = "see that the ingress runs and that policies let this pod reach it";
+                let found = format!("cannot reach the node: {why}");
+                let advice = "check that the ingress is running and that network policies let this pod reach it";
                 Finding::bad(subject, found, advice)
             }
             WakeSeen::NotTried(why) => {
@@ -219,8 +226,8 @@ pub(super) fn wakes(wakes: &BTreeMap<String, WakeSeen>) -> Vec<Finding> {
         });
     }
     for (why, count) in not_tried {
-        let found = format!("not tried for {count} nodes: {why}");
-        let advice = "run the doctor in a pod of the namespace to try";
+        let found = format!("skipped for {count} nodes: {why}");
+        let advice = "to test wakes, run the doctor in a pod in this namespace, without --no-wake";
         findings.push(Finding::unknown("wakes", found, advice));
     }
     findings

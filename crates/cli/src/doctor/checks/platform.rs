@@ -1,4 +1,4 @@
-//! Kubernetes, Knative Serving and its ingress.
+//! Checks Kubernetes, Knative Serving and its ingress.
 
 use kube::{ResourceExt, api::DynamicObject};
 
@@ -8,27 +8,33 @@ use crate::doctor::{
     finding::Finding,
 };
 
-/// The oldest versions that are supported: major and minor.
+/// The oldest supported versions, as major and minor.
 const KUBERNETES: (u32, u32) = (1, 32);
 const SERVING: (u32, u32) = (1, 20);
 
-/// What chooses Kourier.
+/// The ingress class of Kourier.
 const KOURIER: &str = "kourier.ingress.networking.knative.dev";
 
-/// The version of the API server.
+/// Checks the version of the API server.
 pub(super) fn kubernetes(version: &Seen<String>) -> Vec<Finding> {
     let subject = "kubernetes";
     let version = match version {
         Ok(version) => version,
         Err(error) => {
-            let missing = || Finding::bad(subject, "answers, but is none", "check the kubeconfig");
+            let missing = || {
+                Finding::bad(
+                    subject,
+                    "the server is not a Kubernetes API server",
+                    "check the kubeconfig",
+                )
+            };
             return unseen(subject, error, missing);
         }
     };
     vec![versioned(subject, version, KUBERNETES)]
 }
 
-/// Knative Serving: its version, and whether it runs.
+/// Checks the version of Knative Serving, and that its Deployments are available.
 pub(super) fn serving(deployments: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "knative serving";
     let missing = || {
@@ -53,7 +59,7 @@ pub(super) fn serving(deployments: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
     findings
 }
 
-/// Which ingress takes requests to the nodes, and whether it runs.
+/// Checks which ingress routes requests to the nodes, and that it is available.
 pub(super) fn ingress(
     network: &Seen<DynamicObject>,
     kourier: &Seen<Vec<DynamicObject>>,
@@ -70,7 +76,7 @@ pub(super) fn ingress(
             return unseen(subject, error, missing);
         }
     };
-    // The second is how older versions spelt it.
+    // Older versions of Knative use the second spelling.
     let class = text_at(network, "/data/ingress-class");
     let class = class.or_else(|| text_at(network, "/data/ingress.class"));
     let advice = "kubectl patch configmap config-network -n knative-serving --type merge -p \
@@ -78,21 +84,21 @@ pub(super) fn ingress(
     match class.as_deref() {
         Some(KOURIER) => {}
         Some(other) => {
-            let found = format!("is {other}, which has not been tried");
-            let advice = "Kourier is what is tested; the network policies are written for it";
+            let found = format!("is {other}, which is untested");
+            let advice = "use Kourier: it is tested, and the network policies are written for it";
             return vec![Finding::doubtful(subject, found, advice)];
         }
         None => {
             return vec![Finding::bad(
                 subject,
-                "none is chosen in config-network",
+                "no ingress class is set in config-network",
                 advice,
             )];
         }
     }
-    let advice = "install kourier.yaml of the release of net-kourier that fits Knative Serving";
-    let missing = || Finding::bad(subject, "Kourier is chosen and not installed", advice);
-    // kourier.yaml installs it in kourier-system, and the Knative Operator beside Serving.
+    let advice = "apply kourier.yaml from the net-kourier release that matches Knative Serving";
+    let missing = || Finding::bad(subject, "Kourier is configured but not installed", advice);
+    // kourier.yaml installs it in kourier-system, the Knative Operator in knative-serving.
     let places = [kourier, serving];
     let mut deployments = places.into_iter().flatten().flatten();
     let Some(gateway) = deployments.find(|it| it.name_any() == "3scale-kourier-gateway") else {
@@ -108,9 +114,9 @@ pub(super) fn ingress(
     }
 }
 
-/// What is wrong with a Deployment, if anything is.
+/// Returns a finding if the Deployment is missing or unavailable.
 fn available(subject: &str, name: &str, deployment: Option<&DynamicObject>) -> Option<Finding> {
-    let advice = "kubectl get pods -A, and see why its pods do not run";
+    let advice = "run kubectl get pods -A to see why its pods are not running";
     let Some(deployment) = deployment else {
         return Some(Finding::bad(
             subject,
@@ -134,21 +140,22 @@ fn versioned(subject: &str, version: &str, oldest: (u32, u32)) -> Finding {
     match parse(version) {
         Some(parsed) if parsed >= oldest => Finding::good(subject, version),
         Some(_) => {
-            let found = format!("{version} is older than {major}.{minor}, the oldest supported");
+            let found =
+                format!("{version} is older than {major}.{minor}, the oldest supported version");
             Finding::doubtful(subject, found, "upgrade it")
         }
         None => {
-            let found = format!("version {version:?} cannot be read");
+            let found = format!("cannot parse version {version:?}");
             Finding::unknown(
                 subject,
                 found,
-                &format!("{major}.{minor} or later is needed"),
+                &format!("{major}.{minor} or later is required"),
             )
         }
     }
 }
 
-/// `v1.32.1+k3s1`, `1.20.3`: major and minor.
+/// Parses the major and minor number from a version such as `v1.32.1+k3s1` or `1.20.3`.
 fn parse(version: &str) -> Option<(u32, u32)> {
     let version = version
         .trim_start_matches("knative-")
@@ -167,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_as_platforms_write_them() {
+    fn vendor_version_formats_parse() {
         for (text, version) in [
             ("v1.32.1", Some((1, 32))),
             ("v1.31.4+k3s1", Some((1, 31))),

@@ -1,4 +1,4 @@
-//! The pods of the cache: why one does not run.
+//! Finds out why a pod of the cache is not running.
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -9,24 +9,27 @@ use crate::doctor::{
     finding::{Finding, Level},
 };
 
-/// Longest message of the platform that is repeated, in characters.
+/// The maximum length of a quoted Kubernetes message, in characters.
+// RENAME MESSAGE MAX_MESSAGE_CHARS
 const MESSAGE: usize = 300;
 
-/// Events that say why the containers of a pod are not created.
+/// The reasons of events that explain why a pod's containers are not created.
+// RENAME HINDRANCES CREATION_FAILURES
 const HINDRANCES: [&str; 3] = [
     "FailedMount",
     "FailedAttachVolume",
     "FailedCreatePodSandBox",
 ];
 
-/// Why a pod does not run as it should.
+/// A problem with a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME Trouble PodProblem
 pub(super) struct Trouble {
-    /// Bad, or doubtful if it is over.
+    /// `Bad`, or `Doubtful` if the pod has recovered.
     pub(super) level: Level,
-    /// What is wrong.
+    /// A description of the problem.
     pub(super) found: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub(super) advice: &'static str,
 }
 
@@ -40,7 +43,7 @@ impl Trouble {
     }
 }
 
-/// Whether pods and their events can be looked at.
+/// Checks that pods and their events can be listed.
 pub(super) fn visible(
     pods: &Seen<Vec<DynamicObject>>,
     events: &Seen<Vec<DynamicObject>>,
@@ -48,13 +51,17 @@ pub(super) fn visible(
     let of = |subject: &str, seen: &Seen<Vec<DynamicObject>>| match seen {
         Ok(_) => Vec::new(),
         Err(error) => unseen(subject, error, || {
-            Finding::unknown(subject, "this cluster has none", "check the kubeconfig")
+            Finding::unknown(
+                subject,
+                "the API server does not serve this resource",
+                "check the kubeconfig",
+            )
         }),
     };
     [of("pods", pods), of("events", events)].concat()
 }
 
-/// The pods that have a label of this value, without those that are about to go.
+/// Returns the pods whose `label` is `value`, except those that are terminating.
 pub(super) fn labelled<'a>(
     pods: &'a Seen<Vec<DynamicObject>>,
     label: &str,
@@ -67,16 +74,16 @@ pub(super) fn labelled<'a>(
     pods.iter().flatten().filter(is_it).collect()
 }
 
-/// The worst trouble that any of these pods has.
+/// Returns the most severe problem of any of `pods`.
 pub(super) fn worst(pods: &[&DynamicObject], events: &Seen<Vec<DynamicObject>>) -> Option<Trouble> {
     let events = events.as_deref().unwrap_or_default();
     let troubles = pods.iter().filter_map(|pod| trouble(pod, events));
     troubles.max_by_key(|trouble| trouble.level)
 }
 
-/// What is wrong with a pod, if anything is. One that is being started is not in trouble.
+/// Returns the problem of `pod`, if any. A pod that is merely starting has none.
 fn trouble(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
-    // The pods that take its place are looked at.
+    // Ignore a finished pod: its replacement is checked instead.
     if let Some("Failed" | "Succeeded") = text_at(pod, "/status/phase").as_deref() {
         return None;
     }
@@ -89,15 +96,18 @@ fn trouble(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
     unschedulable(pod).or(of_containers)
 }
 
-/// Why no host takes a pod.
+/// Returns a problem if the pod cannot be scheduled.
 fn unschedulable(pod: &DynamicObject) -> Option<Trouble> {
     let conditions = pod.data.pointer("/status/conditions")?.as_array()?;
     let scheduled = conditions.iter().find(|it| it["type"] == "PodScheduled")?;
     if scheduled["status"] != "False" {
         return None;
     }
-    let found = format!("no host takes its pod: {}", message(&scheduled["message"]));
-    let advice = "make room, or add a host: a node requests the memory that it may use";
+    let found = format!(
+        "its pod cannot be scheduled: {}",
+        message(&scheduled["message"])
+    );
+    let advice = "free up capacity or add a host: each node requests its full memory limit";
     Some(Trouble::bad(found, advice))
 }
 
@@ -110,25 +120,25 @@ fn of_container(status: &Value, pod: &DynamicObject, events: &[DynamicObject]) -
     let reason = waiting["reason"].as_str().unwrap_or_default();
     let killed = || {
         let restarts = status["restartCount"].as_u64().unwrap_or_default();
-        format!("{container} was killed for want of memory (OOMKilled), {restarts} restarts")
+        format!("{container} ran out of memory (OOMKilled), {restarts} restarts")
     };
-    let memory = "raise its memory limit; a node with INFINICACHE_NODE_MEMORY has to have more";
+    let memory = "raise its memory limit; for a node, it must exceed INFINICACHE_NODE_MEMORY";
     match reason {
-        // A back-off says what it is about behind that name.
+        // The message of a backoff has the original error after `ErrImagePull: `.
         "ErrImagePull" | "ImagePullBackOff" => {
             let image = status["image"].as_str().unwrap_or_default();
             let why = message(&waiting["message"]);
             let why = why.rsplit_once("ErrImagePull: ").map_or(&*why, |it| it.1);
             let found = format!("{image} cannot be pulled (ErrImagePull): {why}");
-            let advice = "push the image, or load it into every host, and see that the pull \
-                          secret and the name are right";
+            let advice = "push the image or load it on every host, and check the pull \
+                          secret and the image name";
             Some(Trouble::bad(found, advice))
         }
         "CrashLoopBackOff" if is_killed => Some(Trouble::bad(killed(), memory)),
         "CrashLoopBackOff" => {
             let code = &last["exitCode"];
-            let found = format!("{container} ends with status {code} at once (CrashLoopBackOff)");
-            let advice = "kubectl logs --previous of its pod: it says why";
+            let found = format!("{container} keeps exiting with status {code} (CrashLoopBackOff)");
+            let advice = "run kubectl logs --previous on its pod to see why";
             Some(Trouble::bad(found, advice))
         }
         "ContainerCreating" | "PodInitializing" => hindrance(pod, events),
@@ -140,13 +150,14 @@ fn of_container(status: &Value, pod: &DynamicObject, events: &[DynamicObject]) -
         "" => None,
         other => {
             let found = format!("{container}: {other}: {}", message(&waiting["message"]));
-            let advice = "kubectl describe pod: it says what its container lacks";
+            let advice = "run kubectl describe pod to see what the container is waiting for";
             Some(Trouble::bad(found, advice))
         }
     }
 }
 
-/// What the last event says of why the containers of a pod are not created.
+/// Returns the problem in the latest event that explains why a pod's containers are not created.
+// RENAME hindrance creation_failure
 fn hindrance(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
     let name = pod.name_any();
     let is_it = |event: &&DynamicObject| {
@@ -154,7 +165,7 @@ fn hindrance(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
         text_at(event, "/involvedObject/name").as_ref() == Some(&name)
             && HINDRANCES.contains(&&*reason)
     };
-    // Times are texts that sort as they do.
+    // RFC 3339 timestamps in UTC sort chronologically as strings.
     let time = |event: &&DynamicObject| {
         let last = text_at(event, "/lastTimestamp");
         last.or_else(|| text_at(event, "/eventTime"))
@@ -162,11 +173,12 @@ fn hindrance(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
     let event = events.iter().filter(is_it).max_by_key(time)?;
     let reason = text_at(event, "/reason").unwrap_or_default();
     let found = format!("{reason}: {}", message(&event.data["message"]));
-    let advice = "create what it is to mount; kubectl describe pod has the events";
+    let advice =
+        "create the volume source that it mounts; run kubectl describe pod to see the events";
     Some(Trouble::bad(found, advice))
 }
 
-/// A message of the platform, on one line.
+/// Returns a Kubernetes message as one line of limited length.
 fn message(text: &Value) -> String {
     let text = text.as_str().unwrap_or_default();
     let words: Vec<&str> = text.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! The proxy, and the Service that nodes dial.
+//! Checks the proxy's Deployment, and the Service that nodes connect to.
 
 use kube::api::DynamicObject;
 
@@ -8,7 +8,7 @@ use crate::doctor::{
     finding::Finding,
 };
 
-/// Whether the proxy runs.
+/// Checks the replicas, update strategy and availability of the proxy.
 pub(super) fn deployment(
     proxy: &Seen<DynamicObject>,
     pods: &Seen<Vec<DynamicObject>>,
@@ -32,21 +32,21 @@ pub(super) fn deployment(
         "0" => findings.push(Finding::bad(subject, "is scaled to 0", "scale it to 1")),
         _ if has_peers => {}
         more => {
-            let found = format!("{more} replicas that do not hear each other: one alone can lead");
-            let advice = "tell them of each other with --peers and --witness, or scale it to 1";
+            let found = format!("{more} replicas without --peers: only one of them can serve");
+            let advice = "set --peers and --witness, or scale it to 1";
             findings.push(Finding::bad(subject, found, advice));
         }
     }
     let strategy = text_at(proxy, "/spec/strategy/type");
     let ends_first = strategy.as_deref() == Some("Recreate");
     if has_peers && ends_first {
-        let found = "the old ones are ended before a new one is started";
-        let advice = "set the strategy to RollingUpdate: one would take over from the other";
+        let found = "an update stops all replicas before it starts a new one";
+        let advice = "set the strategy to RollingUpdate, so that a replica can take over";
         findings.push(Finding::doubtful(subject, found, advice));
     }
     if !has_peers && !ends_first {
-        let found = "a new one is started before the old one has gone";
-        let advice = "set the strategy to Recreate: the old one would hand over twice";
+        let found = "an update starts a new proxy before the old one has stopped";
+        let advice = "set the strategy to Recreate; otherwise the old proxy hands over twice";
         findings.push(Finding::doubtful(subject, found, advice));
     }
     let pods = pods::labelled(pods, "app.kubernetes.io/component", "proxy");
@@ -58,17 +58,17 @@ pub(super) fn deployment(
         } = trouble;
         findings.push(Finding::new(level, subject, found, advice));
     } else if let Some(why) = failure(proxy, "ReplicaFailure") {
-        let advice = "let its pod be created: the message says which quota or policy refuses it";
+        let advice = "adjust the quota or admission policy that the message names";
         findings.push(Finding::bad(
             subject,
-            format!("its pod is not created: {why}"),
+            format!("its pod cannot be created: {why}"),
             advice,
         ));
     } else if replicas != "0"
         && let Condition::False(why) | Condition::Unknown(why) = condition(proxy, "Available")
     {
-        let advice = "kubectl port-forward deployment/infinicache 6380, and curl \
-                      localhost:6380/report: it says what it waits for, and so do its logs";
+        let advice = "check its logs, or run kubectl port-forward deployment/infinicache 6380 and curl \
+                      localhost:6380/report to see what it is waiting for";
         findings.push(Finding::bad(
             subject,
             format!("is not available: {why}"),
@@ -81,14 +81,14 @@ pub(super) fn deployment(
     findings
 }
 
-/// Whether nodes can dial a proxy that is not ready yet.
+/// Checks that nodes can connect to a proxy that is not ready yet.
 pub(super) fn node_service(node_service: &Seen<DynamicObject>) -> Vec<Finding> {
     let subject = "service that nodes dial";
     let node_service = match node_service {
         Ok(node_service) => node_service,
         Err(error) => {
             let missing = || {
-                let advice = "apply the manifests: nodes are told to dial it";
+                let advice = "apply the manifests: nodes connect to the proxy through this Service";
                 Finding::bad(subject, "does not exist", advice)
             };
             return unseen(subject, error, missing);
@@ -99,10 +99,10 @@ pub(super) fn node_service(node_service: &Seen<DynamicObject>) -> Vec<Finding> {
     if is_early {
         return vec![Finding::good(
             subject,
-            "leads to the proxy before it is ready",
+            "routes to the proxy before it is ready",
         )];
     }
-    let found = "leads to the proxy only once it is ready, which it is not before nodes dial";
+    let found = "routes only to a ready proxy, but the proxy is not ready until nodes connect";
     vec![Finding::bad(
         subject,
         found,

@@ -1,4 +1,4 @@
-//! The settings of Knative Serving that matter to nodes.
+//! Checks the Knative Serving settings that affect nodes.
 
 use kube::api::DynamicObject;
 
@@ -8,10 +8,11 @@ use crate::doctor::{
     finding::Finding,
 };
 
-/// `target-burst-capacity` of nodes: a pod of which less is expected has the activator before it.
+/// The `target-burst-capacity` of nodes. The activator stays in the request path only for pods
+/// whose concurrency target is lower.
 const BURST: f64 = 200.0;
 
-/// Whether nodes are started and stopped as they should be.
+/// Checks that the autoscaler can scale nodes to zero and keeps the activator in the path.
 pub(super) fn autoscaler(map: &Seen<DynamicObject>) -> Vec<Finding> {
     let subject = "config-autoscaler";
     let map = match seen(subject, map) {
@@ -21,8 +22,12 @@ pub(super) fn autoscaler(map: &Seen<DynamicObject>) -> Vec<Finding> {
     let of = |name: &str| text_at(map, &format!("/data/{name}"));
     let mut findings = Vec::new();
     if of("enable-scale-to-zero").as_deref() == Some("false") {
-        let advice = "set enable-scale-to-zero to \"true\", or pay for nodes that hold nothing";
-        findings.push(Finding::doubtful(subject, "nodes never sleep", advice));
+        let advice = "set enable-scale-to-zero to \"true\", or accept the cost of empty nodes";
+        findings.push(Finding::doubtful(
+            subject,
+            "nodes never scale to zero",
+            advice,
+        ));
     }
     if let Some(class) = of("pod-autoscaler-class")
         && class != "kpa.autoscaling.knative.dev"
@@ -34,15 +39,15 @@ pub(super) fn autoscaler(map: &Seen<DynamicObject>) -> Vec<Finding> {
     let capacity = of("container-concurrency-target-default");
     let capacity: Option<f64> = capacity.and_then(|capacity| capacity.parse().ok());
     if let Some(capacity) = capacity.filter(|capacity| *capacity >= BURST) {
-        let found = format!("the activator does not stand before a pod that may take {capacity}");
-        let advice = "lower container-concurrency-target-default, or let the ingress reach nodes \
-                      in the network policies: it goes around the activator";
+        let found = format!("requests bypass the activator at a concurrency target of {capacity}");
+        let advice = "lower container-concurrency-target-default, or allow the ingress to reach \
+                      nodes directly in the network policies";
         findings.push(Finding::bad(subject, found, advice));
     }
     good_if_none(subject, findings)
 }
 
-/// Whether nodes have the time that they need to be emptied.
+/// Checks that Knative allows the timeout that nodes need for evacuation.
 pub(super) fn defaults(
     map: &Seen<DynamicObject>,
     nodes: &Seen<Vec<DynamicObject>>,
@@ -52,14 +57,17 @@ pub(super) fn defaults(
         Ok(map) => map,
         Err(findings) => return findings,
     };
-    let most = text_at(map, "/data/max-revision-timeout-seconds");
-    let most: u64 = most.and_then(|most| most.parse().ok()).unwrap_or(600);
-    let asked = nodes.iter().flatten().filter_map(timeout).max();
-    let findings = match asked {
-        Some(asked) if asked > most => {
-            let found = format!("a request may take {most} s, and nodes ask for {asked} s");
-            let advice = "raise max-revision-timeout-seconds, or write the nodes' manifests with \
-                          a shorter timeout: they cannot be applied again like that";
+    let max_timeout = text_at(map, "/data/max-revision-timeout-seconds");
+    let max_timeout: u64 = max_timeout
+        .and_then(|max_timeout| max_timeout.parse().ok())
+        .unwrap_or(600);
+    let requested = nodes.iter().flatten().filter_map(timeout).max();
+    let findings = match requested {
+        Some(requested) if requested > max_timeout => {
+            let found =
+                format!("the maximum timeout is {max_timeout} s, but nodes request {requested} s");
+            let advice = "raise max-revision-timeout-seconds, or give the nodes' manifests \
+                          a shorter timeout: they cannot be reapplied as they are";
             vec![Finding::bad(subject, found, advice)]
         }
         _ => Vec::new(),
@@ -67,7 +75,7 @@ pub(super) fn defaults(
     good_if_none(subject, findings)
 }
 
-/// Whether nodes can be spread over hosts.
+/// Reports whether Knative allows spreading nodes across hosts.
 pub(super) fn features(map: &Seen<DynamicObject>) -> Vec<Finding> {
     let subject = "config-features";
     let map = match seen(subject, map) {
@@ -81,15 +89,16 @@ pub(super) fn features(map: &Seen<DynamicObject>) -> Vec<Finding> {
     if is_on("affinity") || is_on("topologyspreadconstraints") {
         return vec![Finding::good(
             subject,
-            "nodes can be told to spread over hosts",
+            "nodes can be explicitly spread across hosts",
         )];
     }
-    // Nothing is wrong with that: the scheduler spreads them as it sees fit.
-    let found = "nodes cannot be told to spread over hosts, and are spread by the scheduler alone";
+    // This is not a problem: the scheduler still spreads pods on a best-effort basis.
+    let found =
+        "affinity and topology spread are disabled; the scheduler's default spreading applies";
     vec![Finding::good(subject, found)]
 }
 
-/// The time that a node gives its requests, and has to be emptied in.
+/// Returns a node's request timeout in seconds, which is also its time for evacuation.
 pub(super) fn timeout(node: &DynamicObject) -> Option<u64> {
     let timeout = text_at(node, "/spec/template/spec/timeoutSeconds")?;
     timeout.parse().ok()
@@ -107,7 +116,7 @@ fn seen<'a>(
 
 fn good_if_none(subject: &str, findings: Vec<Finding>) -> Vec<Finding> {
     if findings.is_empty() {
-        vec![Finding::good(subject, "nothing in the way")]
+        vec![Finding::good(subject, "no problems found")]
     } else {
         findings
     }

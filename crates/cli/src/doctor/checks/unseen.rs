@@ -1,8 +1,8 @@
-//! What is not seen, or not there.
+//! Findings for objects that are missing or cannot be read.
 
 use crate::doctor::{facts::Unseen, finding::Finding};
 
-/// What is to be said of something that is not seen; `missing` if it does not exist.
+/// Returns the finding for an object that could not be fetched: `missing` if it does not exist.
 pub(in crate::doctor) fn unseen(
     subject: &str,
     unseen: &Unseen,
@@ -12,11 +12,12 @@ pub(in crate::doctor) fn unseen(
     vec![match unseen {
         Unseen::Missing => missing(),
         Unseen::Forbidden => {
-            let advice = "`infinicache doctor` with an administrator's kubeconfig sees it";
+            let advice =
+                "run `infinicache doctor` with an administrator's kubeconfig to check this";
             Finding::unknown(subject, found, advice)
         }
         Unseen::Failed(_) => {
-            let advice = "see that the API of the cluster can be reached, and try again";
+            let advice = "check that the Kubernetes API is reachable, and retry";
             Finding::unknown(subject, found, advice)
         }
     }]

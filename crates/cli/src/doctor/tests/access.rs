@@ -1,4 +1,4 @@
-//! Access: rights, the Secret, network policies, and the identity of the caller.
+//! Tests of the checks for permissions, the Secret and network policies.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn the_rights_of_the_proxy_are_asked_about_from_outside_and_from_inside() {
+async fn proxy_permissions_are_reviewed_in_and_outside() {
     let (facts, reviews) = Cluster::well().examined(false).await;
     assert_eq!(reviews.len(), 6);
     assert_eq!(facts.rights.len(), 6);
@@ -29,7 +29,7 @@ async fn the_rights_of_the_proxy_are_asked_about_from_outside_and_from_inside() 
 }
 
 #[tokio::test]
-async fn the_doctor_reports_a_secret_that_is_missing_short_or_half_rotated_and_never_shows_it() {
+async fn invalid_secret_is_reported_but_not_printed() {
     let mut cluster = Cluster::well();
     cluster.refuses(SECRET, 404);
     cluster
@@ -63,19 +63,19 @@ async fn the_doctor_reports_a_secret_that_is_missing_short_or_half_rotated_and_n
 }
 
 #[tokio::test]
-async fn a_proxy_that_may_not_watch_is_bad() {
+async fn missing_proxy_permissions_are_bad() {
     let mut cluster = Cluster::well();
     cluster.change(REVIEWS, "/status/allowed", json!(false));
     let complaints = cluster.complaints().await;
     assert_eq!(complaints.len(), 6, "{complaints:#?}");
     assert_eq!(
         complaints[2],
-        "bad rights of the proxy: it may not watch services.serving.knative.dev"
+        "bad rights of the proxy: not allowed to watch services.serving.knative.dev"
     );
 }
 
 #[tokio::test]
-async fn what_the_asker_may_not_see_is_unknown_and_not_bad() {
+async fn unreadable_objects_are_unknown() {
     let mut cluster = Cluster::well();
     for path in [SECRET, REVIEWS, POLICIES] {
         cluster.refuses(path, 403);
@@ -86,17 +86,17 @@ async fn what_the_asker_may_not_see_is_unknown_and_not_bad() {
         "rights of the proxy",
         "network policies",
     ];
-    let expected = expected.map(|subject| format!("unknown {subject}: not visible from here"));
+    let expected = expected.map(|subject| format!("unknown {subject}: no permission to check"));
     assert_eq!(complaints, expected);
     let mut cluster = Cluster::well();
     cluster.refuses(NODE_SERVICE, 500);
     cluster
-        .complains("unknown service that nodes dial: cannot be asked for: 500 no")
+        .complains("unknown service that nodes dial: API request failed: 500 no")
         .await;
 }
 
 #[tokio::test]
-async fn what_a_pod_of_the_namespace_may_not_see_is_one_line_and_no_doubt() {
+async fn forbidden_objects_merge_into_one_finding() {
     let mut cluster = Cluster::well();
     let hidden = ["autoscaler", "defaults", "features", "network"];
     let hidden = hidden.map(|name| format!("{SETTINGS}/config-{name}"));
@@ -109,32 +109,32 @@ async fn what_a_pod_of_the_namespace_may_not_see_is_one_line_and_no_doubt() {
     }
     let (facts, _) = cluster.examined(true).await;
     let findings = sum_up(check(&facts));
-    let told = findings.iter().filter(|it| it.level != Level::Good);
-    let told: Vec<_> = told
+    let problems = findings.iter().filter(|it| it.level != Level::Good);
+    let problems: Vec<_> = problems
         .map(|it| (it.level, &*it.subject, &*it.found))
         .collect();
     let subjects = "knative serving, ingress, config-autoscaler, config-defaults, \
                     config-features, secret infinicache";
     let expected = [
-        (Level::Unknown, subjects, "not visible from here"),
+        (Level::Unknown, subjects, "no permission to check"),
         (
             Level::Unknown,
             "wakes",
-            "not tried for 14 nodes: that was asked for",
+            "skipped for 14 nodes: --no-wake was given",
         ),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(problems, expected);
 }
 
 #[tokio::test]
-async fn pods_that_no_policy_protects_are_doubtful() {
+async fn unprotected_pods_are_doubtful() {
     let mut cluster = Cluster::well();
     cluster.change(POLICIES, "/items/1/spec/policyTypes", json!(["Egress"]));
     cluster
-        .complains("doubtful network policies: anybody may connect to: node")
+        .complains("doubtful network policies: no ingress policy protects: node")
         .await;
     cluster.has(POLICIES, list([]));
     cluster
-        .complains("doubtful network policies: anybody may connect to: proxy, node")
+        .complains("doubtful network policies: no ingress policy protects: proxy, node")
         .await;
 }

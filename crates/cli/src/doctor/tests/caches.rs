@@ -1,4 +1,4 @@
-//! The operator, and what it tells of its caches.
+//! Tests of the checks for the operator and its caches.
 
 use std::collections::BTreeMap;
 
@@ -25,15 +25,15 @@ fn program(name: &str, is_available: bool) -> Value {
     })
 }
 
-/// A cache whose status has these conditions: aspect, status, reason.
-fn cache(told: &[[&str; 3]]) -> Value {
+/// Returns a cache with these conditions, each given as type, status and reason.
+fn cache(conditions: &[[&str; 3]]) -> Value {
     let condition = |[aspect, status, reason]: &[&str; 3]| json!({ "type": aspect, "status": status, "reason": reason, "message": "why" });
     json!({
         "metadata": { "name": "media", "namespace": "acme", "generation": 2 },
         "spec": { "idle": { "hibernateAfter": "1h" } },
         "status": {
             "observedGeneration": 2,
-            "conditions": told.iter().map(condition).collect::<Value>(),
+            "conditions": conditions.iter().map(condition).collect::<Value>(),
         },
     })
 }
@@ -45,16 +45,18 @@ async fn complaints(programs: &[Value], caches: &[Value]) -> Vec<String> {
     said(&cluster).await
 }
 
+// RENAME said problems_in
 async fn said(cluster: &Cluster) -> Vec<String> {
     let (client, _) = cluster.served();
     let findings = check_caches(&examine_caches(&client).await);
-    let told = findings.into_iter().filter(|it| it.level != Level::Good);
-    told.map(|it| format!("{} {}: {}", it.level.as_str(), it.subject, it.found))
+    let problems = findings.into_iter().filter(|it| it.level != Level::Good);
+    problems
+        .map(|it| format!("{} {}: {}", it.level.as_str(), it.subject, it.found))
         .collect()
 }
 
 #[tokio::test]
-async fn each_cache_is_as_its_operator_says() {
+async fn cache_findings_follow_its_conditions() {
     let programs = ["operator", "doorman"].map(|name| program(name, true));
     let serving = ["Ready", "True", "Serving"];
     let well = cache(&[serving, ["Degraded", "False", "AllWhole"]]);
@@ -62,7 +64,7 @@ async fn each_cache_is_as_its_operator_says() {
     let stalled = cache(&[serving, ["Stalled", "True", "ImagePull"]]);
     assert_eq!(
         complaints(&programs, &[stalled]).await,
-        ["bad cache acme/media: does not get better by waiting: ImagePull: why"]
+        ["bad cache acme/media: is stalled: ImagePull: why"]
     );
     let down = cache(&[
         ["Ready", "False", "ProxiesDown"],
@@ -79,12 +81,12 @@ async fn each_cache_is_as_its_operator_says() {
     unseen["metadata"]["generation"] = json!(3);
     assert_eq!(
         complaints(&programs, &[unseen]).await,
-        ["bad cache acme/media: the operator has not seen its spec"]
+        ["bad cache acme/media: the operator has not observed the latest spec"]
     );
 }
 
 #[tokio::test]
-async fn a_serving_cache_is_bad_if_it_lost_values_its_store_fails_or_its_status_is_stale() {
+async fn data_loss_store_failure_and_staleness_are_bad() {
     let programs = ["operator", "doorman"].map(|name| program(name, true));
     let serving = ["Ready", "True", "Serving"];
     for condition in [
@@ -107,17 +109,17 @@ async fn a_serving_cache_is_bad_if_it_lost_values_its_store_fails_or_its_status_
 }
 
 #[tokio::test]
-async fn operator_and_doorman_are_missed_where_they_are_needed() {
+async fn missing_operator_or_doorman_is_bad() {
     let well = [cache(&[["Ready", "True", "Serving"]])];
     assert_eq!(
         complaints(&[program("operator", true)], &well).await,
-        ["bad doorman: is not installed: caches do not hibernate, though some are to"]
+        ["bad doorman: is not installed: caches with spec.idle.hibernateAfter cannot hibernate"]
     );
     let programs = [program("operator", false), program("doorman", true)];
-    let said_of_both = complaints(&programs, &well).await;
+    let found = complaints(&programs, &well).await;
     assert!(
-        said_of_both[0].starts_with("bad operator: is not available"),
-        "{said_of_both:?}"
+        found[0].starts_with("bad operator: is not available"),
+        "{found:?}"
     );
 
     let mut cluster = Cluster(BTreeMap::new());
@@ -125,12 +127,12 @@ async fn operator_and_doorman_are_missed_where_they_are_needed() {
     cluster.refuses(CACHES, StatusCode::NOT_FOUND.as_u16());
     assert_eq!(
         said(&cluster).await,
-        ["bad caches: the cluster does not know the resource Cache"]
+        ["bad caches: the Cache resource type is not installed"]
     );
 }
 
 #[tokio::test]
-async fn an_operator_without_replicas_is_bad_although_kubernetes_calls_it_available() {
+async fn operator_scaled_to_zero_is_bad() {
     let mut programs = ["operator", "doorman"].map(|name| program(name, true));
     programs[0]["spec"] = json!({ "replicas": 0 });
     let serving = cache(&[["Ready", "True", "Serving"]]);

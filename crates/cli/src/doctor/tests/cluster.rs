@@ -1,4 +1,4 @@
-//! A cluster for the doctor to look at: an API server that is a test.
+//! A mock API server for the doctor's tests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,14 +29,16 @@ pub(super) const EVENTS: &str = "/api/v1/namespaces/cache/events";
 pub(super) const REVIEWS: &str =
     "/apis/authorization.k8s.io/v1/namespaces/cache/localsubjectaccessreviews";
 
-/// What an API server answers, by path.
+/// The responses of the mock API server, by path.
 pub(super) struct Cluster(pub(super) BTreeMap<String, (StatusCode, Value)>);
 
-/// What was asked for, and what was posted.
+/// The paths that were requested, and the bodies that were posted.
+// RENAME Questions Requests
 type Questions = (BTreeSet<String>, Vec<Value>);
 
 impl Cluster {
-    /// One in which all is well.
+    /// Returns a healthy cluster.
+    // RENAME well healthy
     pub(super) fn well() -> Self {
         let deployment = |name: &str, version: &str| {
             json!({
@@ -120,13 +122,13 @@ impl Cluster {
     }
 
     pub(super) fn change(&mut self, path: &str, pointer: &str, value: Value) -> &mut Self {
-        let (_, document) = self.0.get_mut(path).expect("a path that is there");
+        let (_, document) = self.0.get_mut(path).expect("the path exists");
         let (parent, key) = pointer.rsplit_once('/').unwrap();
         document.pointer_mut(parent).expect("a parent")[key] = value;
         self
     }
 
-    /// A client of it; and, once that is dropped, what was asked for and posted.
+    /// Returns a client, and a task that returns the requests once the client is dropped.
     pub(super) fn served(&self) -> (Client, JoinHandle<Questions>) {
         let (service, mut handle) = mock::pair::<Request<Body>, Response<Full<Bytes>>>();
         let client = Client::new(service, "default");
@@ -140,7 +142,11 @@ impl Cluster {
                     let body = request.into_body().collect().await.unwrap().to_bytes();
                     reviews.push(serde_json::from_slice::<Value>(&body).unwrap());
                 } else {
-                    assert_eq!(request.method(), Method::GET, "it only looks");
+                    assert_eq!(
+                        request.method(),
+                        Method::GET,
+                        "the doctor must be read-only"
+                    );
                 }
                 asked.insert(path);
                 let response = Response::builder().status(*status);
@@ -152,7 +158,7 @@ impl Cluster {
         (client, serving)
     }
 
-    /// Has the doctor look at it, who must ask for all that is there, and for nothing else.
+    /// Collects the facts, and asserts that the doctor requested exactly the known paths.
     pub(super) async fn examined(&self, inside: bool) -> (Facts, Vec<Value>) {
         let (client, serving) = self.served();
         let place = Place {
@@ -165,13 +171,15 @@ impl Cluster {
         let facts = examine(&client, &place).await;
         drop(client);
         let served = time::timeout(Duration::from_secs(30), serving).await;
-        let (asked, reviews) = served.expect("nobody asks any more").unwrap();
+        let (asked, reviews) = served
+            .expect("the mock server stops when the client is dropped")
+            .unwrap();
         let expected: BTreeSet<String> = self.0.keys().cloned().collect();
         assert_eq!(asked, expected);
         (facts, reviews)
     }
 
-    /// What is not good, as `level subject: finding`.
+    /// Returns the findings that are not good, as `level subject: finding`.
     pub(super) async fn complaints(&self) -> Vec<String> {
         let (facts, _) = self.examined(false).await;
         let findings = check(&facts);
@@ -183,18 +191,19 @@ impl Cluster {
         for secret in ["0123456789abcdef", "MDEyMzQ1", "hunter2", "aHVudGVyMg"] {
             assert!(!text.contains(secret), "{text}");
         }
-        let told = findings.into_iter().filter(|it| it.level != Level::Good);
-        told.map(|it| format!("{} {}: {}", it.level.as_str(), it.subject, it.found))
-            // It is said in each of these tests.
-            .filter(|line| !line.starts_with("unknown wakes: not tried for"))
+        let problems = findings.into_iter().filter(|it| it.level != Level::Good);
+        problems
+            .map(|it| format!("{} {}: {}", it.level.as_str(), it.subject, it.found))
+            // These tests never try wakes.
+            .filter(|line| !line.starts_with("unknown wakes: skipped for"))
             .collect()
     }
 
-    /// Its one complaint begins like that.
+    /// Asserts that there is exactly one problem, and that it starts with `expected`.
     pub(super) async fn complains(&self, expected: &str) {
         let complaints = self.complaints().await;
-        let is_so = complaints.len() == 1 && complaints[0].starts_with(expected);
-        assert!(is_so, "{complaints:#?}, expected {expected:?}");
+        let is_match = complaints.len() == 1 && complaints[0].starts_with(expected);
+        assert!(is_match, "{complaints:#?}, expected {expected:?}");
     }
 }
 
@@ -231,7 +240,7 @@ pub(super) fn node(index: usize) -> Value {
     })
 }
 
-/// The pod of a node, of whose status this is so.
+/// Returns the pod of node `index`, with `status`.
 pub(super) fn pod(index: usize, status: Value) -> Value {
     json!({
         "metadata": {
@@ -245,7 +254,7 @@ pub(super) fn pod(index: usize, status: Value) -> Value {
     })
 }
 
-/// The status of a pod whose one container has this one.
+/// Returns a pod status with one container that has `status`.
 pub(super) fn container(status: Value) -> Value {
     let mut status = status;
     status["name"] = json!("node");
@@ -253,7 +262,7 @@ pub(super) fn container(status: Value) -> Value {
     json!({ "phase": "Pending", "containerStatuses": [status] })
 }
 
-/// The status of a pod whose one container waits.
+/// Returns a pod status with one waiting container.
 pub(super) fn waiting(reason: &str, message: &str) -> Value {
     container(json!({ "state": { "waiting": { "reason": reason, "message": message } } }))
 }

@@ -1,11 +1,11 @@
-//! Kubernetes, Knative Serving, its ingress and its settings.
+//! Tests of the checks for Kubernetes, Knative Serving, its ingress and its settings.
 
 use serde_json::json;
 
 use super::cluster::{Cluster, KOURIER, NODES, SERVING, SETTINGS, list, version};
 
 #[tokio::test]
-async fn versions_that_are_too_old_are_doubtful() {
+async fn old_versions_are_doubtful() {
     let mut cluster = Cluster::well();
     cluster.has("/version", version("v1.31.9"));
     cluster
@@ -21,7 +21,7 @@ async fn versions_that_are_too_old_are_doubtful() {
 }
 
 #[tokio::test]
-async fn a_cluster_without_knative_is_bad() {
+async fn missing_knative_is_bad() {
     let mut cluster = Cluster::well();
     cluster.has(SERVING, list([])).refuses(NODES, 404);
     for name in ["autoscaler", "defaults", "features", "network"] {
@@ -34,7 +34,7 @@ async fn a_cluster_without_knative_is_bad() {
         "bad config-autoscaler: does not exist",
         "bad config-defaults: does not exist",
         "bad config-features: does not exist",
-        "bad nodes: this cluster knows no Knative Services",
+        "bad nodes: the Knative Service resource type is not installed",
     ];
     assert_eq!(complaints.len(), expected.len(), "{complaints:#?}");
     for (complaint, expected) in complaints.iter().zip(expected) {
@@ -43,7 +43,7 @@ async fn a_cluster_without_knative_is_bad() {
 }
 
 #[tokio::test]
-async fn parts_of_knative_that_do_not_run_are_bad() {
+async fn unavailable_knative_components_are_bad() {
     let mut cluster = Cluster::well();
     let condition =
         json!([{ "type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable" }]);
@@ -59,22 +59,24 @@ async fn parts_of_knative_that_do_not_run_are_bad() {
 }
 
 #[tokio::test]
-async fn the_ingress_has_to_be_chosen_and_there() {
+async fn ingress_must_be_configured_and_installed() {
     let network = &format!("{SETTINGS}/config-network");
     let mut cluster = Cluster::well();
     cluster.change(network, "/data", json!({}));
-    cluster.complains("bad ingress: none is chosen").await;
+    cluster
+        .complains("bad ingress: no ingress class is set")
+        .await;
     cluster.change(network, "/data", json!({ "ingress-class": "istio" }));
     cluster.complains("doubtful ingress: is istio").await;
     let mut cluster = Cluster::well();
     cluster.has(KOURIER, list([]));
     cluster
-        .complains("bad ingress: Kourier is chosen and not installed")
+        .complains("bad ingress: Kourier is configured but not installed")
         .await;
 }
 
 #[tokio::test]
-async fn the_doctor_reports_settings_in_the_way_of_nodes() {
+async fn incompatible_knative_settings_are_reported() {
     let autoscaler = &format!("{SETTINGS}/config-autoscaler");
     let mut cluster = Cluster::well();
     cluster.change(
@@ -83,7 +85,7 @@ async fn the_doctor_reports_settings_in_the_way_of_nodes() {
         json!({ "enable-scale-to-zero": "false" }),
     );
     cluster
-        .complains("doubtful config-autoscaler: nodes never sleep")
+        .complains("doubtful config-autoscaler: nodes never scale to zero")
         .await;
     let hpa = json!({ "pod-autoscaler-class": "hpa.autoscaling.knative.dev" });
     cluster.change(autoscaler, "/data", hpa);
@@ -93,19 +95,19 @@ async fn the_doctor_reports_settings_in_the_way_of_nodes() {
     let many = json!({ "container-concurrency-target-default": "1000" });
     cluster.change(autoscaler, "/data", many);
     cluster
-        .complains("bad config-autoscaler: the activator does not stand before a pod")
+        .complains("bad config-autoscaler: requests bypass the activator")
         .await;
 
     let mut cluster = Cluster::well();
     let short = json!({ "max-revision-timeout-seconds": "300" });
     cluster.change(&format!("{SETTINGS}/config-defaults"), "/data", short);
     cluster
-        .complains("bad config-defaults: a request may take 300 s, and nodes ask for 600 s")
+        .complains("bad config-defaults: the maximum timeout is 300 s, but nodes request 600 s")
         .await;
 }
 
 #[tokio::test]
-async fn kourier_is_found_where_the_knative_operator_installs_it() {
+async fn kourier_is_found_in_knative_serving() {
     let mut cluster = Cluster::well();
     let gateway = cluster.0[KOURIER].1["items"][0].clone();
     let (_, serving) = cluster.0.get_mut(SERVING).unwrap();

@@ -1,4 +1,4 @@
-//! What keeps the pods of nodes and proxy from running.
+//! Tests of the checks for the pods of the nodes and the proxy.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use super::{
 
 const NODE_3: &str = "/items/3/status/conditions";
 
-/// An event of the pod of node 3.
+/// Returns an event for the pod of node 3.
 fn event(time: &str, reason: &str, message: &str) -> Value {
     json!({
         "metadata": { "name": format!("event-{time}") },
@@ -22,14 +22,14 @@ fn event(time: &str, reason: &str, message: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_ready_for_no_reason_is_still_coming_up() {
+async fn node_with_unknown_readiness_is_starting() {
     let mut cluster = Cluster::well();
     let unknown = json!([{ "type": "Ready", "status": "Unknown" }]);
     cluster.change(NODES, NODE_3, unknown);
     let (facts, _) = cluster.examined(false).await;
     let found: Vec<_> = check(&facts).into_iter().map(|it| it.found).collect();
-    assert!(found.contains(&"is still coming up".into()), "{found:?}");
-    // The conditions of which that is made may know why.
+    assert!(found.contains(&"is still starting".into()), "{found:?}");
+    // The reason may come from one of the conditions that `Ready` depends on.
     let unknown = json!([
         { "type": "ConfigurationsReady", "status": "Unknown", "reason": "Deploying" },
         { "type": "Ready", "status": "Unknown" },
@@ -37,16 +37,16 @@ async fn a_node_that_is_not_ready_for_no_reason_is_still_coming_up() {
     ]);
     cluster.change(NODES, NODE_3, unknown);
     cluster
-        .complains("doubtful node infinicache-node-3: is still coming up: Deploying")
+        .complains("doubtful node infinicache-node-3: is still starting: Deploying")
         .await;
     cluster.change(NODES, NODE_3, json!([]));
     cluster
-        .complains("doubtful node infinicache-node-3: is still coming up: no controller has")
+        .complains("doubtful node infinicache-node-3: is still starting: no controller has")
         .await;
 }
 
 #[tokio::test]
-async fn the_doctor_reports_what_keeps_the_pod_of_a_node_from_running() {
+async fn node_pod_problems_are_reported() {
     let killed = json!({ "terminated": { "reason": "OOMKilled", "exitCode": 137 } });
     let failed = json!({ "terminated": { "reason": "Error", "exitCode": 2 } });
     let crashing = json!({ "waiting": { "reason": "CrashLoopBackOff" } });
@@ -82,25 +82,25 @@ async fn the_doctor_reports_what_keeps_the_pod_of_a_node_from_running() {
                 "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
                 "message": "0/2 nodes are available: 2 Insufficient memory.",
             }] }),
-            "bad: no host takes its pod: 0/2 nodes are available: 2 Insufficient memory.",
+            "bad: its pod cannot be scheduled: 0/2 nodes are available: 2 Insufficient memory.",
         ),
         (
             crashed(&failed),
-            "bad: node ends with status 2 at once (CrashLoopBackOff)",
+            "bad: node keeps exiting with status 2 (CrashLoopBackOff)",
         ),
         (
             crashed(&killed),
-            "bad: node was killed for want of memory (OOMKilled), 7 restarts",
+            "bad: node ran out of memory (OOMKilled), 7 restarts",
         ),
         (
             container(
                 json!({ "state": { "running": {} }, "lastState": killed, "restartCount": 1 }),
             ),
-            "doubtful: node was killed for want of memory (OOMKilled), 1 restarts",
+            "doubtful: node ran out of memory (OOMKilled), 1 restarts",
         ),
     ] {
         let mut cluster = Cluster::well();
-        // Whether the Service knows it already or not.
+        // The pod's problem is reported even before the Service reflects it.
         cluster.change(
             NODES,
             NODE_3,
@@ -128,7 +128,7 @@ async fn the_doctor_reports_what_keeps_the_pod_of_a_node_from_running() {
 }
 
 #[tokio::test]
-async fn a_pod_that_is_being_started_or_is_about_to_go_is_no_trouble() {
+async fn starting_or_terminating_pods_are_ignored() {
     let mut cluster = Cluster::well();
     let mut going = pod(4, waiting("ImagePullBackOff", "no"));
     going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
@@ -143,7 +143,7 @@ async fn a_pod_that_is_being_started_or_is_about_to_go_is_no_trouble() {
 }
 
 #[tokio::test]
-async fn what_fourteen_nodes_lack_is_said_once() {
+async fn same_problem_on_all_nodes_is_merged() {
     let mut cluster = Cluster::well();
     cluster.has(
         PODS,
@@ -167,7 +167,7 @@ async fn what_fourteen_nodes_lack_is_said_once() {
 }
 
 #[tokio::test]
-async fn the_doctor_reports_why_the_proxy_is_not_available() {
+async fn unavailable_proxy_is_explained() {
     let mut cluster = Cluster::well();
     let unavailable = json!({
         "type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable",
@@ -182,7 +182,7 @@ async fn the_doctor_reports_why_the_proxy_is_not_available() {
     });
     cluster.change(PROXY, "/status/conditions", json!([unavailable, refused]));
     cluster
-        .complains("bad proxy: its pod is not created: FailedCreate pods")
+        .complains("bad proxy: its pod cannot be created: FailedCreate pods")
         .await;
     let mut proxy = pod(0, waiting("CreateContainerConfigError", "no ConfigMap"));
     proxy["metadata"]["labels"] = json!({ "app.kubernetes.io/component": "proxy" });
@@ -193,9 +193,9 @@ async fn the_doctor_reports_why_the_proxy_is_not_available() {
 }
 
 #[tokio::test]
-async fn pods_that_are_not_visible_are_unknown_and_leave_what_services_say() {
+async fn forbidden_pods_and_events_are_unknown() {
     let mut cluster = Cluster::well();
     cluster.refuses(PODS, 403).refuses(EVENTS, 403);
-    let expected = ["pods", "events"].map(|it| format!("unknown {it}: not visible from here"));
+    let expected = ["pods", "events"].map(|it| format!("unknown {it}: no permission to check"));
     assert_eq!(cluster.complaints().await, expected);
 }

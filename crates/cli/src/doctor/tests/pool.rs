@@ -1,4 +1,4 @@
-//! The proxy, and its nodes.
+//! Tests of the checks for the proxy and its nodes.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn several_proxies_hear_each_other_and_one_that_does_not_is_alone() {
+async fn proxy_misconfigurations_are_reported() {
     const ARGUMENTS: &str = "/spec/template/spec/containers";
     let peers = json!([{ "args": ["--peers=infinicache-nodes:6383"] }]);
     let mut cluster = Cluster::well();
@@ -16,12 +16,12 @@ async fn several_proxies_hear_each_other_and_one_that_does_not_is_alone() {
     cluster.complains("bad proxy: 2 replicas").await;
     cluster.change(PROXY, ARGUMENTS, peers);
     cluster
-        .complains("doubtful proxy: the old ones are ended")
+        .complains("doubtful proxy: an update stops all replicas")
         .await;
     let mut cluster = Cluster::well();
     cluster.change(PROXY, "/spec/strategy/type", json!("RollingUpdate"));
     cluster
-        .complains("doubtful proxy: a new one is started before")
+        .complains("doubtful proxy: an update starts a new proxy before")
         .await;
     let mut cluster = Cluster::well();
     cluster.change(PROXY, "/status/conditions", json!([]));
@@ -29,23 +29,25 @@ async fn several_proxies_hear_each_other_and_one_that_does_not_is_alone() {
     let mut cluster = Cluster::well();
     cluster.change(NODE_SERVICE, "/spec/publishNotReadyAddresses", json!(false));
     cluster
-        .complains("bad service that nodes dial: leads to the proxy only once")
+        .complains("bad service that nodes dial: routes only to a ready proxy")
         .await;
 }
 
 #[tokio::test]
-async fn the_doctor_reports_too_few_nodes() {
+async fn too_few_nodes_are_reported() {
     let mut cluster = Cluster::well();
     cluster.has(NODES, list((0..2).map(node)));
-    cluster.complains("bad nodes: 2 found, 3 needed").await;
+    cluster
+        .complains("bad nodes: 2 found, but at least 3")
+        .await;
     cluster.has(NODES, list((0..5).map(node)));
     cluster
-        .complains("doubtful nodes: 5 found: the code 10+2 needs 12")
+        .complains("doubtful nodes: 5 found: the 10+2 code requires 12")
         .await;
 }
 
 #[tokio::test]
-async fn each_node_is_looked_at() {
+async fn node_misconfigurations_are_reported() {
     let template = "/items/3/spec/template";
     let annotation =
         |name| format!("{template}/metadata/annotations/autoscaling.knative.dev~1{name}");
@@ -53,22 +55,22 @@ async fn each_node_is_looked_at() {
         (
             annotation("max-scale"),
             json!("3"),
-            "bad node infinicache-node-3: may have several pods",
+            "bad node infinicache-node-3: can scale to more than one pod",
         ),
         (
             annotation("min-scale"),
             json!("1"),
-            "doubtful node infinicache-node-3: never sleeps",
+            "doubtful node infinicache-node-3: never scales to zero",
         ),
         (
             format!("{template}/spec/timeoutSeconds"),
             json!(45),
-            "bad node infinicache-node-3: has 45 s to be emptied, of which the platform takes 30 s",
+            "bad node infinicache-node-3: has only 45 s to evacuate, of which Knative uses 30 s",
         ),
         (
             format!("{template}/spec/containerConcurrency"),
             json!(1),
-            "bad node infinicache-node-3: limits its requests",
+            "bad node infinicache-node-3: limits concurrent requests",
         ),
         (
             "/items/3/status/conditions".into(),
@@ -78,7 +80,7 @@ async fn each_node_is_looked_at() {
         (
             "/items/3/metadata/labels".into(),
             json!({}),
-            "doubtful node infinicache-node-3: can be reached from outside",
+            "doubtful node infinicache-node-3: is reachable from outside",
         ),
     ] {
         let mut cluster = Cluster::well();
@@ -89,7 +91,7 @@ async fn each_node_is_looked_at() {
 }
 
 #[tokio::test]
-async fn the_doctor_reports_each_way_in_which_a_wake_goes() {
+async fn each_wake_outcome_is_reported() {
     let (mut facts, _) = Cluster::well().examined(false).await;
     let seen = [
         ("a", WakeSeen::AsksForProof),
@@ -108,16 +110,16 @@ async fn the_doctor_reports_each_way_in_which_a_wake_goes() {
         of_wakes.iter().map(|(level, _)| *level).collect::<Vec<_>>(),
         levels
     );
-    assert_eq!(of_wakes[2].1, "was answered with 503: no healthy upstream");
+    assert_eq!(of_wakes[2].1, "returned HTTP 503: no healthy upstream");
 }
 
 #[tokio::test]
-async fn nodes_that_go_before_the_proxy_wakes_them_again_are_bad() {
+async fn idle_window_longer_than_retention_is_bad() {
     let mut cluster = Cluster::well();
     let window = "/data/INFINICACHE_NODE_IDLE_WINDOW";
     cluster.change(CONFIGURATION, window, json!("90s"));
     cluster
-        .complains("bad how long nodes are kept: 60s, and the proxy takes them to be kept for 90s")
+        .complains("bad how long nodes are kept: 60s, but the proxy assumes 90s")
         .await;
     let retention = "autoscaling.knative.dev/scale-to-zero-pod-retention-period";
     let nodes = (0..14).map(|index| {
