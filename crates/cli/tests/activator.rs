@@ -199,7 +199,17 @@ async fn external_sigterm_leads_to_replacement() {
     };
     time::timeout(DEADLINE, terminating).await.unwrap();
 
-    let second = stage.pid("/a/wake").await;
+    // A process that does not respond to the probe within a second still gets the request.
+    let replaced = async {
+        loop {
+            let sent = time::Instant::now();
+            let pid = stage.pid("/a/wake").await;
+            if pid != first || sent.elapsed() < Duration::from_secs(1) {
+                return pid;
+            }
+        }
+    };
+    let second = time::timeout(DEADLINE, replaced).await.unwrap();
     assert_ne!(first, second);
     assert_eq!(stage.pid("/a/wake").await, second);
     let processes = stage.status().await[0]["processes"].take();
@@ -232,16 +242,23 @@ async fn nodes_can_be_replaced_singly_or_together() {
 
 #[tokio::test]
 async fn start_faults_apply_until_cleared() {
+    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    stage.harm("a", r#"{"start": "fails"}"#).await;
+    assert_eq!(stage.post("/a/wake").await.0, StatusCode::BAD_GATEWAY);
+    stage.harm("a", "{}").await;
+    stage.pid("/a/wake").await;
+    stage.stop().await;
+
     let stage = Stage::new(launcher("polite"), |timing| {
         timing.start = Duration::from_millis(500);
     })
     .await;
-    stage.harm("a", r#"{"start": "fails"}"#).await;
-    assert_eq!(stage.post("/a/wake").await.0, StatusCode::BAD_GATEWAY);
     stage.harm("a", r#"{"start": "hangs"}"#).await;
     assert_eq!(stage.post("/a/wake").await.0, StatusCode::GATEWAY_TIMEOUT);
     stage.harm("a", "{}").await;
-    stage.pid("/a/wake").await;
+    // On a busy machine, a normal start can miss the short timeout too.
+    let started = async { while stage.post("/a/wake").await.0 != StatusCode::OK {} };
+    time::timeout(DEADLINE, started).await.unwrap();
     stage.stop().await;
 }
 

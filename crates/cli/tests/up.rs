@@ -269,9 +269,16 @@ async fn up_survives_replacement_of_its_binary() {
     };
     time::timeout(DEADLINE, restarted).await.unwrap();
     up.round_trip().await;
-    for pid in up.pids().await {
-        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap();
-        assert_eq!(name.trim(), "infinicache");
+    // A node that is just starting has not set its name yet.
+    let deadline = time::Instant::now() + DEADLINE;
+    loop {
+        let name = |pid: &u64| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        let names: Vec<String> = up.pids().await.iter().map(name).collect();
+        if names.iter().all(|name| name.trim() == "infinicache") {
+            break;
+        }
+        assert!(time::Instant::now() < deadline, "{names:?}");
+        time::sleep(Duration::from_millis(20)).await;
     }
 }
 

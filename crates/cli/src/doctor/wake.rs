@@ -112,10 +112,10 @@ mod tests {
 
     #[tokio::test]
     async fn wake_to_closed_port_reports_cause() {
-        let port = {
-            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            listener.local_addr().unwrap().port()
-        };
+        // A socket that is bound but not listening refuses connections, and reserves its port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = socket.local_addr().unwrap().port();
         let seen = try_wake("n", &format!("http://127.0.0.1:{port}")).await;
         let WakeSeen::Unreachable(text) = seen else {
             panic!("{seen:?}")

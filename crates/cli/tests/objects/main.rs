@@ -16,7 +16,7 @@ use std::{
     ops::Deref,
     path::PathBuf,
     process::{Output, Stdio},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use processes::{DEADLINE, kill, ports};
@@ -25,6 +25,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
     process::{Child, ChildStdin, Command},
     time,
 };
@@ -385,18 +386,24 @@ async fn changing_file_keeps_previous_value() {
     let cache = Cache::new("changing").await;
     cache.write("file", b"before");
     cache.done("put key file").await;
-    // Much larger than the buffers, so that the file is still being read when it changes.
-    cache.write("file", &value(64_000_000));
+    cache.write("file", &value(8_000_000));
+    // `put` opens the file before it connects. A relay changes the file between the two.
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let put = format!("put key file --server {}", relay.local_addr().unwrap());
     let growing = async {
         let path = cache.directory.join("file");
         let mut file = fs::OpenOptions::new().append(true).open(path).unwrap();
         loop {
+            let (mut client, _) = relay.accept().await.unwrap();
             std::io::Write::write_all(&mut file, b"more").unwrap();
-            time::sleep(Duration::from_millis(1)).await;
+            let mut server = TcpStream::connect(&cache.server).await.unwrap();
+            tokio::spawn(async move {
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+            });
         }
     };
     let stderr = tokio::select! {
-        stderr = cache.fails("put key file", 1) => stderr,
+        stderr = cache.fails(&put, 1) => stderr,
         () = growing => unreachable!(),
     };
     assert!(

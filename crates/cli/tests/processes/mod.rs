@@ -14,7 +14,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time;
+use tokio::{net::TcpSocket, time};
 
 /// The timeout for anything that is expected to happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -73,6 +73,16 @@ const OF_ONE: u16 = 32;
 /// The number of blocks that one process keeps reserved: more than its concurrent tests use.
 const RESERVED_BLOCKS: usize = 256;
 
+/// Returns whether a server could listen on `port`.
+///
+/// The probe does not listen: a process that another thread is spawning inherits the socket until
+/// it calls `exec`, and would keep a listener's port in use for that long.
+fn can_bind(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+}
+
 /// Returns consecutive free ports from a block that no other test is given.
 ///
 /// A listener on the last port of the block reserves it against other test processes, also while a
@@ -88,7 +98,7 @@ pub(crate) fn ports<const N: usize>() -> [u16; N] {
         let port = first as u16 + (number % blocks) as u16 * OF_ONE;
         let last = port + OF_ONE - 1;
         let reservation = bind(last)?;
-        let is_free = (port..last).all(|port| bind(port).is_some());
+        let is_free = (port..last).all(can_bind);
         is_free.then_some((port, reservation))
     });
     let (port, reservation) = block.expect("free ports");
