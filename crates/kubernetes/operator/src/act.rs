@@ -1,4 +1,4 @@
-//! Takes one step. What keeps it from that becomes a reason and a message, as conditions have them.
+//! Executes one step of a plan, and maps API rejections to condition reasons and messages.
 
 use k8s_openapi::ByteString;
 use kube::{
@@ -20,31 +20,31 @@ use crate::{
     },
 };
 
-/// Why the operator cannot do something, until a user removes the cause.
+/// A problem that blocks the operator until a user removes its cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// In one word, as conditions have it.
+    /// The machine-readable reason of the condition.
     pub reason: &'static str,
-    /// In a sentence.
+    /// The human-readable message.
     pub message: String,
 }
 
-/// What became of a step.
+/// The result of a step.
 #[derive(Debug)]
 pub enum StepOutcome {
-    /// It is done.
+    /// The step succeeded.
     Done,
-    /// What it was about has changed meanwhile: it has to be looked at again.
+    /// The object changed since it was observed, so the step must be planned again.
     Stale,
-    /// It cannot be done.
+    /// The API server rejected the step.
     Stalled(Problem),
 }
 
-/// Takes one step in a namespace.
+/// Executes `step` in `namespace`.
 ///
 /// # Errors
 ///
-/// If the API does not answer as it should: then it is not known whether the step was taken.
+/// Fails on an unexpected API error, in which case the step may or may not have taken effect.
 pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<StepOutcome, Error> {
     let (kind, name) = subject(step);
     match take(client, namespace, step).await {
@@ -62,8 +62,9 @@ pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<St
     }
 }
 
-/// Whether what could not be made is there, and of the cache: another operator was faster, or it is of a
-/// cache that had the name before, and goes.
+/// Returns whether a create conflict is transient: another operator created the object first, or it
+/// belongs to a deleted cache with the same name and will be garbage collected.
+// RENAME is_of_cache is_transient_conflict
 async fn is_of_cache(client: &Client, namespace: &str, step: &PlanStep) -> Result<bool, Error> {
     let PlanStep::Create(part) = step else {
         return Ok(false);
@@ -94,6 +95,7 @@ fn subject(step: &PlanStep) -> (Kind, String) {
     }
 }
 
+// RENAME take execute
 async fn take(client: &Client, namespace: &str, step: &PlanStep) -> Result<(), Error> {
     match step {
         PlanStep::Create(part) => {
@@ -140,7 +142,7 @@ async fn take(client: &Client, namespace: &str, step: &PlanStep) -> Result<(), E
     Ok(())
 }
 
-/// Changes the metadata of an object that is still what it was.
+/// Patches the metadata of `target`, unless it changed since it was observed.
 async fn relabel(
     client: &Client,
     namespace: &str,
@@ -150,7 +152,7 @@ async fn relabel(
     change_seen(client, namespace, target, json!({ "metadata": change })).await
 }
 
-/// Changes the keys of a Secret that is still what it was.
+/// Changes the keys of the Secret `target`, unless it changed since it was observed.
 async fn rekey(
     client: &Client,
     namespace: &str,
@@ -172,6 +174,7 @@ async fn rekey(
     change_seen(client, namespace, target, change).await
 }
 
+// RENAME change_seen patch_if_unchanged
 async fn change_seen(
     client: &Client,
     namespace: &str,
@@ -193,21 +196,21 @@ async fn delete(client: &Client, namespace: &str, target: &SeenObject) -> Result
         resource_version: Some(target.resource_version.clone()),
     });
     if target.kind == Kind::POD {
-        // The cache does not need what it holds.
+        // The cache does not need this pod's data, so skip the drain.
         params = params.grace_period(1);
     }
     let api = target.kind.api(client, namespace);
     api.delete(&target.name, &params).await.map(drop)
 }
 
-/// What a refusal means; `None` if it says nothing of the step.
+/// Maps an API error to an outcome. Returns `None` if the error is not specific to the step.
 fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<StepOutcome> {
     let message = &status.message;
     let stalled = |reason, message| Some(StepOutcome::Stalled(Problem { reason, message }));
     let what = format!("{} {name}", kind.kind);
     match (status.code, step) {
         (409, PlanStep::Create(_)) => {
-            let message = format!("{what} exists already, and is not of this cache");
+            let message = format!("{what} already exists and does not belong to this cache");
             stalled("NameTaken", message)
         }
         (409 | 404, _) if !matches!(step, PlanStep::Create(_)) => Some(StepOutcome::Stale),
@@ -216,7 +219,7 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
         (403, _) if message.contains("exceeded quota") => {
             stalled("QuotaExceeded", format!("{what}: {message}"))
         }
-        // All goes with the namespace.
+        // The cache is being deleted with its namespace.
         (403, _) if message.contains("is being terminated") => Some(StepOutcome::Stale),
         (403, _) => stalled("Forbidden", format!("{what}: {message}")),
         (400 | 422 | 500, _) if status.code != 500 || is_unasked(status) => {
@@ -228,19 +231,20 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
     }
 }
 
-/// Whether a webhook that the API server asks about each such object did not answer, such as Knative's
-/// while that is being installed.
+/// Returns whether an admission webhook was unreachable, as Knative's is during its installation.
+// RENAME is_unasked is_webhook_failure
 fn is_unasked(status: &Status) -> bool {
     status.message.contains("failed calling webhook")
 }
 
-/// Whether an object has been replaced by another of its name: no request can change a uid.
+/// Returns whether the object was replaced by one with the same name, and so has a different UID.
+// RENAME is_of_another is_uid_mismatch
 fn is_of_another(status: &Status) -> bool {
     let details = status.details.iter();
     let mut causes = details.flat_map(|details| &details.causes);
     causes.any(|cause| cause.field == "metadata.uid")
 }
 
-/// What is said where there are no Knative Services.
+/// The message for a cluster without Knative Serving.
 pub const KNATIVE_MISSING: &str =
-    "the cluster has no Knative Services: install Knative Serving 1.20 or later";
+    "the Knative Service API is not available: install Knative Serving 1.20 or later";

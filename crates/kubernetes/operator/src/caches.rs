@@ -1,9 +1,9 @@
-//! What the command line does with caches: what `kubectl` can do too, and how a namespace becomes
-//! that of an organisation.
+//! The cache operations of the command line: the equivalents of `kubectl` commands, and namespace
+//! setup.
 //!
-//! - [`organisation`]: a namespace with what keeps it to itself;
-//! - [`quota`]: its memory quota;
-//! - [`rollout`]: when a change of the policies is in effect.
+//! - [`organisation`]: creates an isolated namespace;
+//! - [`quota`]: manages its memory quota;
+//! - [`rollout`]: waits for a policy change to take effect.
 
 pub mod organisation;
 pub mod quota;
@@ -24,12 +24,12 @@ use crate::{
     resource::{Cache, CacheSpec, tiers::PrefixPolicy},
 };
 
-/// Which cache is meant: `NAMESPACE/NAME`.
+/// A reference to a cache, written `NAMESPACE/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheName {
-    /// The namespace: that of an organisation.
+    /// The namespace of the cache.
     pub namespace: String,
-    /// The cache's own.
+    /// The name of the cache.
     pub name: String,
 }
 
@@ -46,7 +46,7 @@ impl std::str::FromStr for CacheName {
                     name: name.into(),
                 })
             }
-            _ => Err("NAMESPACE/NAME expected, such as acme/media"),
+            _ => Err("expected NAMESPACE/NAME, such as acme/media"),
         }
     }
 }
@@ -61,11 +61,11 @@ fn api(client: &Client, name: &CacheName) -> Api<Cache> {
     Api::namespaced(client.clone(), &name.namespace)
 }
 
-/// Makes a cache in a namespace that there is.
+/// Creates a cache in an existing namespace.
 ///
 /// # Errors
 ///
-/// If the API refuses it, or has one of that name.
+/// Fails if the API server rejects the cache, or the name is taken.
 pub async fn create(client: &Client, name: &CacheName, spec: CacheSpec) -> Result<Cache, Error> {
     let cache = Cache::new(&name.name, spec);
     api(client, name)
@@ -73,11 +73,11 @@ pub async fn create(client: &Client, name: &CacheName, spec: CacheSpec) -> Resul
         .await
 }
 
-/// The caches of a namespace, or of all.
+/// Lists the caches in `namespace`, or in all namespaces.
 ///
 /// # Errors
 ///
-/// If the API does not tell.
+/// Fails if the API request fails.
 pub async fn list(client: &Client, namespace: Option<&str>) -> Result<Vec<Cache>, Error> {
     let api: Api<Cache> = match namespace {
         Some(namespace) => Api::namespaced(client.clone(), namespace),
@@ -86,30 +86,30 @@ pub async fn list(client: &Client, namespace: Option<&str>) -> Result<Vec<Cache>
     Ok(api.list(&ListParams::default()).await?.items)
 }
 
-/// A cache.
+/// Fetches a cache.
 ///
 /// # Errors
 ///
-/// If there is none, or the API does not tell.
+/// Fails if the cache does not exist, or the API request fails.
 pub async fn get(client: &Client, name: &CacheName) -> Result<Cache, Error> {
     api(client, name).get(&name.name).await
 }
 
-/// What it means to let a cache have so many nodes at most.
+/// The predicted effect of changing the maximum number of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scaling {
-    /// How many it may have now.
+    /// The current maximum.
     pub from: i32,
-    /// How many it is to have at most.
+    /// The new maximum.
     pub to: i32,
-    /// Nodes that are emptied and deleted.
+    /// The number of nodes that will be drained and deleted.
     pub emptied: i32,
-    /// Bytes that are stored, and bytes that the nodes which are left can hold.
+    /// The bytes in use, and the capacity in bytes at the new maximum.
     pub fill: Option<(u64, u64)>,
 }
 
 impl Scaling {
-    /// What that means for a cache, as its status has it.
+    /// Predicts the effect of scaling `cache` to `to` nodes, based on its status.
     pub fn of(cache: &Cache, to: i32) -> Self {
         let status = cache.status.clone().unwrap_or_default();
         let used = status.figures.used.as_deref().and_then(quantity::bytes);
@@ -124,26 +124,26 @@ impl Scaling {
         }
     }
 
-    /// Whether values have to go for it.
+    /// Returns whether scaling will evict values.
     pub fn evicts(&self) -> bool {
         self.fill.is_some_and(|(used, capacity)| used > capacity)
     }
 }
 
-/// Lets a cache have so many nodes at most, as `kubectl scale` does.
+/// Sets the maximum number of nodes, like `kubectl scale`.
 ///
 /// # Errors
 ///
-/// If the API refuses it.
+/// Fails if the API server rejects the change.
 pub async fn scale(client: &Client, name: &CacheName, nodes: i32) -> Result<(), Error> {
     patch_scale(client, name, nodes, &PatchParams::default()).await
 }
 
-/// Asks the API whether it would accept [`scale`], and changes nothing.
+/// Validates a [`scale`] request with a server-side dry run.
 ///
 /// # Errors
 ///
-/// If the API would refuse it.
+/// Fails if the API server would reject the change.
 pub async fn check_scale(client: &Client, name: &CacheName, nodes: i32) -> Result<(), Error> {
     patch_scale(client, name, nodes, &PatchParams::default().dry_run()).await
 }
@@ -159,11 +159,11 @@ async fn patch_scale(
     api.patch_scale(&name.name, params, &patch).await.map(drop)
 }
 
-/// Changes the policies of a cache as the lines of a file; anew, if another writer was first.
+/// Edits the policies of a cache as the text of a policy file, and retries on conflict.
 ///
 /// # Errors
 ///
-/// If `edit` fails, or the API refuses.
+/// Fails if `edit` fails, the API server rejects the change, or conflicts persist.
 pub async fn edit_policies<T>(
     client: &Client,
     name: &CacheName,
@@ -195,23 +195,23 @@ pub async fn edit_policies<T>(
             patched => return Ok(patched.map(|_| outcome)?),
         }
     }
-    anyhow::bail!("{name} keeps changing")
+    anyhow::bail!("cannot update {name}: too many conflicting changes; try again")
 }
 
-/// How applications connect to a cache. There is a password in it, so it cannot be printed by mistake.
+/// The connection details of a cache. Does not implement `Debug`, because it has a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// What most clients take: `redis://default:password@host:port`.
+    /// The connection URI: `redis://default:password@host:port`.
     pub uri: String,
-    /// The password; none, if there is none, or users have their own.
+    /// The password, or `None` if authentication is off or uses an ACL file.
     pub password: Option<String>,
 }
 
-/// How applications connect to a cache; none, if nothing tells yet.
+/// Returns the connection details of a cache, or `None` if its Secret does not exist yet.
 ///
 /// # Errors
 ///
-/// If the API does not tell.
+/// Fails if the API request fails.
 pub async fn credentials(client: &Client, name: &CacheName) -> Result<Option<Credentials>, Error> {
     let secrets = Kind::SECRET.api(client, &name.namespace);
     let Some(secret) = secrets.get_opt(&name.name).await? else {
@@ -221,11 +221,11 @@ pub async fn credentials(client: &Client, name: &CacheName) -> Result<Option<Cre
     Ok(entry(&secret, "uri").map(|uri| Credentials { uri, password }))
 }
 
-/// Deletes a cache, and all that it holds.
+/// Deletes a cache and its data.
 ///
 /// # Errors
 ///
-/// If there is none, or the API refuses it.
+/// Fails if the cache does not exist, or the API server rejects the request.
 pub async fn delete(client: &Client, name: &CacheName) -> Result<(), Error> {
     let (api, params) = (api(client, name), DeleteParams::default());
     api.delete(&name.name, &params).await.map(drop)
@@ -237,7 +237,7 @@ mod tests {
     use crate::resource::status::{CacheFigures, CacheStatus, NodeCounts};
 
     #[test]
-    fn a_cache_is_named_with_its_namespace() {
+    fn cache_name_requires_a_namespace() {
         let name: CacheName = "acme/media".parse().unwrap();
         assert_eq!((&*name.namespace, &*name.name), ("acme", "media"));
         for bad in ["media", "/media", "acme/", "a/b/c", ""] {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scaling_says_beforehand_what_does_not_fit_any_more() {
+    fn scaling_predicts_drains_and_evictions() {
         let mut cache = Cache::new("media", CacheSpec::default());
         cache.status = Some(CacheStatus {
             nodes: Some(NodeCounts {

@@ -8,20 +8,21 @@ use tokio::time;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a watch lasts before it is resumed, in seconds. A quiet watch sends nothing until it
-/// ends, so this must be less than [`SILENCE`].
+/// ends, so this must be less than [`STALL_TIMEOUT`].
 pub(crate) const WATCH_SECONDS: u32 = 20;
 
 /// How long a request or a response may make no progress.
+// RENAME SILENCE STALL_TIMEOUT
 const SILENCE: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 10);
 
 /// The deadline of a request that is repeated every few seconds.
 const SHORT_DEADLINE: Duration = Duration::from_secs(4);
 
-/// Creates a client whose requests fail when the API server stops answering.
+/// Creates a client whose requests fail when the API server stops responding.
 ///
 /// # Errors
 ///
-/// If the configuration is unusable.
+/// Fails if the configuration is invalid.
 pub fn with_timeouts(mut config: Config) -> Result<Client, Error> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(SILENCE);

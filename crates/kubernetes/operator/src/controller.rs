@@ -1,4 +1,4 @@
-//! Has each cache reconciled when something about it may have changed, and now and then anyway.
+//! Reconciles each cache periodically, and whenever it or one of its objects changes.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -28,59 +28,61 @@ use crate::{
     tolerations,
 };
 
-/// How many caches are reconciled at once.
+/// The number of caches that are reconciled concurrently.
+// RENAME AT_ONCE CONCURRENCY
 const AT_ONCE: u16 = 4;
 
-/// For how long changes of one cache are gathered: a rollout is many.
+/// How long changes to a cache are batched. A rollout causes many.
+// RENAME GATHERING DEBOUNCE
 const GATHERING: Duration = Duration::from_millis(500);
 
-/// How long is waited after a failure of one cache.
+/// The backoff after a failed reconcile of a cache.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
 
-/// Where caches are looked after.
+/// The namespaces that the operator watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In the whole cluster.
+    /// All namespaces.
     Cluster,
-    /// In these namespaces, which takes no right beyond them.
+    /// Only these namespaces, which requires no permissions outside them.
     Namespaces(Vec<String>),
 }
 
-/// Looks after all caches until `shutdown` completes; what has begun is finished.
+/// Reconciles all caches until `shutdown` completes, then finishes the reconciles in progress.
 pub async fn run<P: Proxies + Clone>(
     context: Context<P>,
     scope: Scope,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let overseer = Arc::new(Overseer {
+    let reconciler = Arc::new(Overseer {
         context,
         failures: Mutex::default(),
     });
     let shutdown = shutdown.shared();
-    let places = match scope {
+    let namespaces = match scope {
         Scope::Cluster => vec![None],
         Scope::Namespaces(names) => names.into_iter().map(Some).collect(),
     };
-    let running = places.iter().map(|place| {
-        let place = place.as_deref();
+    let running = namespaces.iter().map(|namespace| {
+        let namespace = namespace.as_deref();
         let ends = shutdown.clone();
-        controller(&overseer.context.client, place)
+        controller(&reconciler.context.client, namespace)
             .graceful_shutdown_on(ends)
-            .run(Overseer::look_after, Overseer::failed, overseer.clone())
+            .run(Overseer::look_after, Overseer::failed, reconciler.clone())
             .for_each(async |outcome| {
                 if let Err(error) = outcome {
-                    debug!(error = chain(&error), "not reconciled");
+                    debug!(error = chain(&error), "reconcile failed");
                 }
             })
     });
-    let client = &overseer.context.client;
-    let pods = places
+    let client = &reconciler.context.client;
+    let pods = namespaces
         .iter()
-        .map(|place| tolerations::run(client, place.as_deref()));
+        .map(|namespace| tolerations::run(client, namespace.as_deref()));
     tokio::select! {
         _ = join_all(running) => {}
         _ = join_all(pods) => {}
-        () = follow_demand(&overseer.context) => {}
+        () = follow_demand(&reconciler.context) => {}
     }
 }
 
@@ -92,17 +94,19 @@ async fn follow_demand(context: &Context<impl Proxies>) {
             caches.for_each_concurrent(usize::from(AT_ONCE), |(namespace, name)| async move {
                 match reconcile(context, &namespace, &name).await {
                     Ok(done) => _ = context.metrics.steps.inc_by(done.steps as u64),
-                    // The periodic reconcile tries again, and reports the error if it lasts.
-                    Err(error) => debug!(namespace, name, error = chain(&error), "not reconciled"),
+                    // The periodic reconcile retries, and reports the error if it persists.
+                    Err(error) => {
+                        debug!(namespace, name, error = chain(&error), "reconcile failed")
+                    }
                 }
             });
         growing.await;
     }
 }
 
-/// What tells of changes in a namespace, or in all.
-fn controller(client: &Client, place: Option<&str>) -> Controller<Cache> {
-    let caches = match place {
+/// Creates a controller that watches one namespace, or all if `namespace` is `None`.
+fn controller(client: &Client, namespace: Option<&str>) -> Controller<Cache> {
+    let caches = match namespace {
         Some(namespace) => Api::namespaced(client.clone(), namespace),
         None => Api::all(client.clone()),
     };
@@ -111,7 +115,7 @@ fn controller(client: &Client, place: Option<&str>) -> Controller<Cache> {
     let mut controller = Controller::new(caches, all()).with_config(config);
     for kind in [Kind::DEPLOYMENT, Kind::NODE] {
         let resource = kind.resource();
-        let parts: Api<DynamicObject> = match place {
+        let parts: Api<DynamicObject> = match namespace {
             Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
             None => Api::all_with(client.clone(), &resource),
         };
@@ -120,7 +124,8 @@ fn controller(client: &Client, place: Option<&str>) -> Controller<Cache> {
     controller
 }
 
-/// What reconciles, and remembers how often that has failed.
+/// The reconcile context, and the number of consecutive failures of each cache.
+// RENAME Overseer Reconciler
 struct Overseer<P> {
     context: Context<P>,
     failures: Mutex<BTreeMap<ObjectRefKey, u32>>,
@@ -134,30 +139,30 @@ fn key(cache: &Cache) -> ObjectRefKey {
 }
 
 impl<P: Proxies> Overseer<P> {
-    async fn look_after(cache: Arc<Cache>, overseer: Arc<Self>) -> Result<Action, Error> {
+    // RENAME look_after reconcile_cache
+    async fn look_after(cache: Arc<Cache>, reconciler: Arc<Self>) -> Result<Action, Error> {
         let (namespace, name) = key(&cache);
-        let done = reconcile(&overseer.context, &namespace, &name).await?;
-        overseer.context.metrics.reconciles.inc();
-        overseer.context.metrics.steps.inc_by(done.steps as u64);
-        overseer.failures().remove(&(namespace, name));
+        let done = reconcile(&reconciler.context, &namespace, &name).await?;
+        reconciler.context.metrics.reconciles.inc();
+        reconciler.context.metrics.steps.inc_by(done.steps as u64);
+        reconciler.failures().remove(&(namespace, name));
         Ok(done
             .again
             .map_or_else(Action::await_change, Action::requeue))
     }
 
-    fn failed(cache: Arc<Cache>, error: &Error, overseer: Arc<Self>) -> Action {
-        overseer.context.metrics.failures.inc();
-        let mut failures = overseer.failures();
+    fn failed(cache: Arc<Cache>, error: &Error, reconciler: Arc<Self>) -> Action {
+        reconciler.context.metrics.failures.inc();
+        let mut failures = reconciler.failures();
         let count = failures.entry(key(&cache)).or_default();
         let wait = BACKOFF.jittered(*count, getrandom::u32().unwrap_or(0));
         *count = count.saturating_add(1);
         let cache = ObjectRef::from_obj(&*cache);
-        warn!(%cache, error = chain(error), ?wait, "cache cannot be looked after");
+        warn!(%cache, error = chain(error), ?wait, "reconcile failed; retrying");
         Action::requeue(wait)
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<ObjectRefKey, u32>> {
-        // Each entry is whole at any time.
         self.failures.lock()
     }
 }

@@ -1,6 +1,6 @@
-//! Polls the leaders of caches between reconciles, so that nodes are created as soon as they are wanted.
+//! Polls leaders between reconciles, so that nodes are created as soon as a leader requests them.
 //!
-//! A reconcile takes more than a dozen requests to the API. A poll takes one to the leader.
+//! A reconcile makes more than a dozen API requests. A poll makes one request to the leader.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,7 +39,7 @@ impl Leader {
 }
 
 impl Leaders {
-    /// Records what a reconcile saw of a cache. Without a leader that reports demand, it is not polled.
+    /// Records the leader that a reconcile observed. Only leaders that report demand are polled.
     pub fn record(&self, namespace: &str, name: &str, observed: Option<&Observed>) {
         let key = (namespace.to_owned(), name.to_owned());
         match observed.and_then(Leader::of) {
@@ -50,7 +50,7 @@ impl Leaders {
 
     /// Waits for the next poll, and returns namespace and name of each cache that wants more nodes.
     ///
-    /// Such a cache, and one whose leader does not answer, is not polled again until its next reconcile.
+    /// A returned cache, or one whose leader does not respond, is skipped until its next reconcile.
     pub async fn poll(&self, proxies: &impl Proxies) -> Vec<(String, String)> {
         time::sleep(INTERVAL).await;
         let leaders = self.lock().clone();
@@ -68,7 +68,6 @@ impl Leaders {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Leader>> {
-        // Each entry is whole at any time.
         self.0.lock()
     }
 }

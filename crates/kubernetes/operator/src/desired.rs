@@ -1,13 +1,14 @@
-//! What a cache consists of when all is as its resource says: pure.
+//! Renders the desired Kubernetes objects of a cache from its spec, without I/O.
 //!
-//! - [`proxy`]: the Deployment of the proxies, and the Services that lead to them;
-//! - [`doorman`]: how clients reach it while no proxy is there;
-//! - `rights`: what proxies may do with the API;
+//! - [`proxy`]: the proxy Deployment and its Services;
+//! - [`doorman`]: the EndpointSlices that route clients to the doormen;
+//! - `rights`: the RBAC objects of the proxies;
 //! - `nodes`: the Knative Service of each node;
-//! - `access`: which Secrets the proxy reads, and what that takes of its configuration;
-//! - `secrets`: the Secrets that are made once;
-//! - `network`: which pods may talk to each other;
-//! - [`part`]: one object, and how it is marked;
+//! - `access`: the Secrets that proxies mount, and the matching configuration;
+//! - `tiers`: the configuration of the backing store and the policies;
+//! - [`secrets`]: the generated Secrets;
+//! - `network`: the NetworkPolicies;
+//! - [`part`]: one object, and its comparison with the live one.
 
 pub(crate) mod access;
 pub mod doorman;
@@ -40,7 +41,7 @@ use crate::{
     settings::OperatorSettings,
 };
 
-/// For how long a wake keeps a node.
+/// How long a wake keeps a node awake.
 const IDLE_WINDOW: Duration = Duration::from_secs(60);
 
 // The schema has the same limits, but cannot check them for every spelling.
@@ -51,29 +52,30 @@ const MIN_PROXY_MEMORY: u64 = 128 << 20;
 /// The ClusterRole that operators of version 0.1 bound to the proxies of each cache.
 pub const PROXY_ROLE: &str = "infinicache-proxy";
 
-/// What a cache is to consist of.
+/// The desired state of a cache.
 #[derive(Clone, Debug)]
 pub struct Desired<'a> {
     cache: &'a Cache,
-    /// How the operator is configured.
+    /// The operator's settings.
     pub settings: &'a OperatorSettings,
-    /// What its parts are called.
+    /// The names of the cache's objects.
     pub names: Names,
     owner: OwnerReference,
-    /// How long the pod of a node stays that gets no request.
+    /// How long a node's pod runs without a request.
     pub life: PodLifetime,
-    /// How long the cache has to be idle for its proxies to go.
+    /// How long the cache must be idle before its proxies are stopped.
     pub hibernate_after: Option<Duration>,
-    /// The last request for another secret of proxies and nodes, if there was one.
+    /// The value of the annotation that requests a rotation of the pool secret, if set.
     pub rotation: Option<&'a str>,
     node_memory: u64,
     proxy_memory: u64,
     tiers: TierSettings,
 }
 
-/// Something in a spec that no rule of the schema can say.
+/// A spec error that the schema's validation rules cannot detect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
+// RENAME Unusable InvalidSpec
 pub struct Unusable(String);
 
 impl From<InvalidField> for Unusable {
@@ -92,11 +94,11 @@ fn parse_hibernate_after(value: &str) -> Result<Duration, InvalidField> {
 }
 
 impl<'a> Desired<'a> {
-    /// Reads a resource.
+    /// Validates `cache` and computes its desired state.
     ///
     /// # Errors
     ///
-    /// If there can be no such cache.
+    /// Fails if the spec is invalid.
     pub fn new(cache: &'a Cache, settings: &'a OperatorSettings) -> Result<Self, Unusable> {
         let spec = &cache.spec;
         let outage = units::duration("nodes.surviveOutage", &spec.nodes.survive_outage)?;
@@ -124,7 +126,7 @@ impl<'a> Desired<'a> {
             cache,
             settings,
             names: Names::of(cache),
-            owner: owner.ok_or_else(|| Unusable("it has no uid".into()))?,
+            owner: owner.ok_or_else(|| Unusable("metadata.uid is missing".into()))?,
             life,
             hibernate_after: idle.map(parse_hibernate_after).transpose()?,
             rotation: cache.annotations().get(ROTATE).map(String::as_str),
@@ -141,19 +143,21 @@ impl<'a> Desired<'a> {
         Ok(desired)
     }
 
-    /// All but the nodes and the Secrets, in the order in which they are needed.
+    /// Returns all objects except the nodes and the Secrets, in dependency order.
+    // RENAME around base_parts
     pub fn around(&self) -> Vec<CachePart> {
         self.around_running(None, None)
     }
 
-    /// Like [`Self::around`], given the live Deployment of the `proxies` and the digest of the store's
-    /// Secret.
+    /// Like [`Self::base_parts`], given the live Deployment of the `proxies` and the digest of the
+    /// store's Secret.
+    // RENAME around_running base_parts_for
     pub fn around_running(
         &self,
         proxies: Option<&DynamicObject>,
         store_keys: Option<&str>,
     ) -> Vec<CachePart> {
-        // While the Secret is missing, new pods could not start: leave the running ones.
+        // New pods cannot start while the Secret is missing, so avoid a rollout.
         let store_keys = store_keys.or_else(|| tiers::running_store_keys(proxies?));
         let proxy = self.proxy();
         let mut parts = self.rights();
@@ -166,12 +170,12 @@ impl<'a> Desired<'a> {
         parts
     }
 
-    /// Over how many nodes one value is spread.
+    /// Returns the number of nodes that a full-width value is spread over.
     pub fn width(&self) -> usize {
         self.cache.spec.code.width()
     }
 
-    /// How many nodes may be on their way out at once.
+    /// Returns how many nodes may be replaced or removed concurrently.
     pub fn batch(&self) -> usize {
         self.cache.spec.code.batch()
     }

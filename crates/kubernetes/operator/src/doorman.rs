@@ -1,8 +1,8 @@
-//! The doorman of a cluster: it answers for caches whose proxies are not there, each at a port of its
-//! own, and has these started.
+//! Runs the doorman in a cluster. It accepts connections for hibernated caches, each on its own
+//! port, and starts their proxies.
 //!
-//! It takes no operator for that: which cache has which port stands in its list of endpoints, and to
-//! start proxies is to scale their Deployment.
+//! It works without the operator: it reads each cache's port from an EndpointSlice, and starts
+//! proxies by scaling their Deployment.
 
 use std::{
     collections::BTreeMap,
@@ -42,24 +42,27 @@ use crate::{
     roster,
 };
 
-/// How often the lists of endpoints are read.
+/// The interval at which the EndpointSlices are listed.
+// RENAME READING LIST_INTERVAL
 const READING: Duration = Duration::from_secs(2);
 
-/// How often a proxy that starts is looked for.
+/// The interval at which starting proxies are polled.
+// RENAME LOOKING POLL_INTERVAL
 const LOOKING: Duration = Duration::from_millis(200);
 
-/// The waits between the attempts of a request during a wake.
+/// The backoff between attempts of an API request during a wake.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 
-/// How often such a request is retried.
+/// The number of retries of an API request during a wake.
 const RETRIES: u32 = 4;
 
-/// A cache that may sleep.
+/// A cache that has hibernation enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME Guarded DoorConfig
 struct Guarded {
     names: Names,
     login: Login,
-    /// How many proxies it has when it is awake.
+    /// The number of proxies to start.
     replicas: u32,
 }
 
@@ -84,15 +87,15 @@ impl Guarded {
     }
 }
 
-/// Answers for all caches that may sleep, for ever. Those who are in when it is dropped stay in the `lobby`.
+/// Serves all caches that can hibernate, forever. If cancelled, open connections stay in `lobby`.
 pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
-    let (tell, has_read) = watch::channel(false);
+    let (set_has_read, has_read) = watch::channel(false);
     let metrics = lobby.metrics.clone();
     let ready = async move || {
         if *has_read.borrow() {
             (StatusCode::OK, "ready\n")
         } else {
-            let why = "the API has not answered yet\n";
+            let why = "waiting for the Kubernetes API\n";
             (StatusCode::SERVICE_UNAVAILABLE, why)
         }
     };
@@ -109,7 +112,7 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
         if let Err(error) =
             infinicache_daemon::pages::serve(Arc::new(admin), pages, pending()).await
         {
-            warn!(%error, "the pages for operators are not served any more");
+            warn!(%error, "admin server stopped");
         }
     }));
     let mut doors = BTreeMap::new();
@@ -117,42 +120,44 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
         match guarded(&client).await {
             Ok(caches) => {
                 follow(&mut doors, caches, &client, &lobby).await;
-                tell.send_replace(true);
+                set_has_read.send_replace(true);
             }
-            // Those that are known are served as they are.
+            // Keep serving the known caches.
             Err(error) => warn!(
                 error = chain(&error),
-                "the API does not tell which caches may sleep"
+                "cannot list caches with hibernation enabled"
             ),
         }
         time::sleep(READING).await;
     }
 }
 
+// RENAME guarded list_door_configs
 async fn guarded(client: &Client) -> Result<BTreeMap<u16, Guarded>, kube::Error> {
     let mut doors = roster::doors(client).await?;
-    // Of two that chose the same port, the first keeps it.
+    // If two caches chose the same port, the first by namespace and name keeps it.
     doors.sort_by_key(|door| std::cmp::Reverse((door.namespace(), door.name_any())));
     Ok(doors.iter().filter_map(Guarded::read).collect())
 }
 
-/// A port that is open.
+/// An open port and its accept task.
 type OpenDoor = (Guarded, AbortOnDropHandle<()>);
 
-/// Opens ports that are new, and closes those that are no more. Those who are in stay.
+/// Opens new ports and closes outdated ones. Established connections stay open.
+// RENAME follow sync_doors
 async fn follow(
     doors: &mut BTreeMap<u16, OpenDoor>,
     caches: BTreeMap<u16, Guarded>,
     client: &Client,
     lobby: &Lobby,
 ) {
-    let outdated = doors.extract_if(.., |port, (guarded, _)| caches.get(port) != Some(guarded));
+    let outdated = doors.extract_if(.., |port, (config, _)| caches.get(port) != Some(config));
     for (_, (_, listening)) in outdated.collect::<Vec<_>>() {
         // The port must be free before it is bound again.
         listening.abort();
         let _ = listening.await;
     }
-    for (port, guarded) in caches {
+    for (port, config) in caches {
         if doors.contains_key(&port) {
             continue;
         }
@@ -163,29 +168,30 @@ async fn follow(
                 continue;
             }
         };
-        let Names { cache, namespace } = &guarded.names;
-        info!(port, cache, namespace, "a cache may sleep");
+        let Names { cache, namespace } = &config.names;
+        info!(port, cache, namespace, "listening for cache");
         let sleeper = Arc::new(ClusterCache {
             client: client.clone(),
-            names: guarded.names.clone(),
-            replicas: guarded.replicas,
-            port: match guarded.login {
+            names: config.names.clone(),
+            replicas: config.replicas,
+            port: match config.login {
                 Login::Tls => TLS_PORT,
                 _ => REDIS_PORT,
             },
         });
-        let door = Door::new(sleeper, guarded.login.clone(), lobby);
+        let door = Door::new(sleeper, config.login.clone(), lobby);
         let opened = task::spawn(async move { door.open(&listener).await });
-        doors.insert(port, (guarded, AbortOnDropHandle::new(opened)));
+        doors.insert(port, (config, AbortOnDropHandle::new(opened)));
     }
 }
 
-/// A listener on all addresses, of both families if there are both.
+/// Listens on `port` on all addresses, dual-stack if available.
+// RENAME anywhere listen_on_all
 pub async fn anywhere(port: u16) -> std::io::Result<Listener> {
     listen((Ipv6Addr::UNSPECIFIED, port).into(), Keepalive::PROMPT).await
 }
 
-/// A cache of a cluster, as its doorman knows it.
+/// A cache that the doorman wakes through the Kubernetes API.
 struct ClusterCache {
     client: Client,
     names: Names,
@@ -199,25 +205,25 @@ impl Sleeper for ClusterCache {
         Box::pin(async move {
             while !retried(|| self.start())
                 .await
-                .context("its Deployment cannot be scaled")?
+                .context("cannot scale the proxy Deployment")?
             {
                 time::sleep(LOOKING).await;
             }
             let proxies = ClusterProxies::default();
             loop {
-                let asked = retried(|| self.addresses())
+                let probes = retried(|| self.addresses())
                     .await?
                     .into_iter()
                     .map(|address| {
                         let proxies = &proxies;
                         Box::pin(async move {
-                            ensure!(proxies.is_ready(&address).await, "it is not ready");
+                            ensure!(proxies.is_ready(&address).await, "proxy is not ready");
                             Ok(SocketAddr::new(address.parse::<IpAddr>()?, self.port))
                         })
                     });
-                let asked: Vec<_> = asked.collect();
-                if !asked.is_empty()
-                    && let Ok((address, _)) = select_ok(asked).await
+                let probes: Vec<_> = probes.collect();
+                if !probes.is_empty()
+                    && let Ok((address, _)) = select_ok(probes).await
                 {
                     return Ok(address);
                 }
@@ -227,7 +233,7 @@ impl Sleeper for ClusterCache {
     }
 }
 
-/// Retries a request that got no answer: a failed wake would fail every client that is held.
+/// Retries `request` on transport and server errors. A failed wake would fail every held client.
 async fn retried<T, F>(request: impl Fn() -> F) -> Result<T, kube::Error>
 where
     F: Future<Output = Result<T, kube::Error>>,
@@ -238,7 +244,7 @@ where
                 return Err(kube::Error::Api(status));
             }
             Err(error) => warn!(error = chain(&error), "API request failed; retrying"),
-            answered => return answered,
+            result => return result,
         }
         time::sleep(BACKOFF.jittered(failures, getrandom::u32().unwrap_or(0))).await;
     }
@@ -246,8 +252,8 @@ where
 }
 
 impl ClusterCache {
-    /// Starts the proxies if there are none. All of them, because the operator may be gone, and a single
-    /// one could be scheduled onto a host that has just died.
+    /// Starts the proxies if there are none. It starts all replicas, because the operator may be
+    /// down, and a single one could be scheduled onto a host that has just failed.
     ///
     /// Returns false if the Deployment changed concurrently.
     async fn start(&self) -> Result<bool, kube::Error> {
@@ -261,7 +267,7 @@ impl ClusterCache {
         info!(
             cache = self.names.cache,
             namespace = self.names.namespace,
-            "a cache is woken"
+            "waking cache"
         );
         let patch = json!({
             "metadata": { "resourceVersion": scale.metadata.resource_version },
@@ -269,11 +275,11 @@ impl ClusterCache {
         });
         let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
         let scaled = with_deadline(deployments.patch_scale(&name, &params, &patch)).await;
-        // After a conflict, look again: the change need not have been another wake.
+        // After a conflict, check again: the change may not have been another wake.
         Ok(unless_changed(scaled)?.is_some())
     }
 
-    /// Where its proxies are, be they ready or not: kubelet and the API take longer to tell than they do.
+    /// Returns the addresses of all proxies, ready or not. Probing them is faster than the kubelet.
     async fn addresses(&self) -> Result<Vec<String>, kube::Error> {
         let slices = Kind::SLICE.api(&self.client, &self.names.namespace);
         let service = format!("kubernetes.io/service-name={}", self.names.peers());
@@ -283,9 +289,9 @@ impl ClusterCache {
             .iter()
             .filter_map(|slice| slice.data["endpoints"].as_array());
         let address = |endpoint: &serde_json::Value| {
-            let is_going = endpoint["conditions"]["terminating"] == true;
+            let is_terminating = endpoint["conditions"]["terminating"] == true;
             let address = endpoint["addresses"][0].as_str();
-            address.filter(|_| !is_going).map(str::to_owned)
+            address.filter(|_| !is_terminating).map(str::to_owned)
         };
         Ok(endpoints.flatten().filter_map(address).collect())
     }

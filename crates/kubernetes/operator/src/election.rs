@@ -1,11 +1,11 @@
-//! Leader election between the replicas of the operator, by a Lease.
+//! Elects a leader among the operator's replicas with a Lease.
 //!
 //! The leader renews the Lease, and stops working when it has not succeeded for `RENEW_DEADLINE`. A
 //! standby takes over once it has seen no change for `LEASE_DURATION`, which is longer. Each
 //! measures with its own monotonic clock, so the clocks of hosts need not agree.
 //!
-//! The election avoids duplicate work; safety does not depend on it. A reconcile may run beside
-//! another, as it does beside a leader that was frozen, or an operator of version 0.1.
+//! The election avoids duplicate work; safety does not depend on it. Reconciles may run
+//! concurrently, for example with a leader that was frozen, or with an operator of version 0.1.
 
 use std::{pin::pin, time::Duration};
 
@@ -67,7 +67,7 @@ impl Election {
         }
     }
 
-    /// Runs `work` whenever this replica leads, until `stop` is cancelled, and then releases the
+    /// Runs `work` while this replica is the leader, until `stop` is cancelled, then releases the
     /// Lease.
     ///
     /// The future of `work` is dropped when leadership is lost. It should finish when `stop` is
@@ -79,7 +79,7 @@ impl Election {
     ) {
         while let Some(renewed) = stop.run_until_cancelled(self.acquire()).await {
             let identity = self.identity.clone();
-            info!(event = "leadership_acquired", identity, "leading");
+            info!(event = "leadership_acquired", identity, "became the leader");
             let overdue = async {
                 stop.cancelled().await;
                 time::sleep(FINISH_TIMEOUT).await;
@@ -98,7 +98,7 @@ impl Election {
         }
     }
 
-    /// Waits for the Lease, and returns when the successful attempt began.
+    /// Waits until the Lease is acquired, and returns the start time of the successful attempt.
     async fn acquire(&mut self) -> Instant {
         loop {
             let began = Instant::now();
@@ -109,7 +109,7 @@ impl Election {
         }
     }
 
-    /// Renews the Lease, and returns when it may be lost.
+    /// Keeps renewing the Lease, and returns once it may have been lost.
     async fn hold(&mut self, renewed: Instant) {
         let mut expiry = pin!(time::sleep_until(renewed + RENEW_DEADLINE));
         let mut began = renewed;

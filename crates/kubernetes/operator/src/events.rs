@@ -1,4 +1,4 @@
-//! What happens to a cache, as events: once for each change of a condition, and for each loss.
+//! Publishes Kubernetes events for a cache: one for each condition change and each data loss.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{
@@ -17,24 +17,26 @@ use crate::{
     },
 };
 
-/// The longest note that an event may have.
+/// The maximum length of an event's note, in characters.
+// RENAME LONGEST MAX_NOTE_LEN
 const LONGEST: usize = 1000;
 
-/// Something that happened.
+/// An event to publish for a cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME Happening CacheEvent
 pub struct Happening {
-    /// In one word.
+    /// The machine-readable reason.
     pub reason: String,
-    /// In a sentence.
+    /// The human-readable message.
     pub note: String,
-    /// Whether the user should look.
+    /// True if the event needs the user's attention.
     pub is_warning: bool,
 }
 
 impl Happening {
     /// Returns the events for a change of the status.
     ///
-    /// While `is_handover`, a proxy is being stopped on purpose, and a moment without a leader is normal.
+    /// `is_handover` means that a proxy is stopping on purpose, so having no leader is normal.
     pub fn of(before: &CacheStatus, after: &CacheStatus, is_handover: bool) -> Vec<Self> {
         let mut happened = Self::between(&before.conditions, &after.conditions);
         for it in &mut happened {
@@ -61,15 +63,15 @@ impl Happening {
         happened
     }
 
-    /// What happened between two sets of conditions.
+    /// Returns the events for the changes between two sets of conditions.
     ///
-    /// Reasons tell, not messages: those have numbers, which change all the time.
+    /// Messages are not compared, because they contain numbers that change constantly.
     pub fn between(before: &[Condition], after: &[Condition]) -> Vec<Self> {
         let is_new = |it: &&Condition| {
             let before = before.iter().find(|before| before.type_ == it.type_);
             before.is_none_or(|before| (&before.status, &before.reason) != (&it.status, &it.reason))
         };
-        // That nothing is wrong is news only if something was.
+        // A healthy condition is only worth an event if it was unhealthy before.
         let is_news = |it: &&Condition| {
             let before = before.iter().find(|before| before.type_ == it.type_);
             let was_so = before.is_some_and(|it| it.type_ == "Ready" || it.status == "True");
@@ -96,7 +98,7 @@ fn is_warning(condition: &Condition) -> bool {
     }
 }
 
-/// What publishes events. It lives on, for what happens again is one event with a count.
+/// Creates an event recorder. Reuse it, so that repeated events are merged into one with a count.
 pub fn recorder(client: &Client) -> Recorder {
     let reporter = Reporter {
         controller: MANAGER.into(),
@@ -105,9 +107,9 @@ pub fn recorder(client: &Client) -> Recorder {
     Recorder::new(client.clone(), reporter)
 }
 
-/// Publishes what has happened to a cache.
+/// Publishes events for `cache`.
 ///
-/// What cannot be published is logged: a cache does not depend on who reads of it.
+/// Failures are only logged, because the cache does not depend on its events.
 pub async fn publish(recorder: &Recorder, cache: &Cache, happened: Vec<Happening>) {
     let about = cache.object_ref(&());
     for Happening {
@@ -128,7 +130,7 @@ pub async fn publish(recorder: &Recorder, cache: &Cache, happened: Vec<Happening
             secondary: None,
         };
         if let Err(error) = recorder.publish(&event, &about).await {
-            warn!(%error, "an event could not be published");
+            warn!(%error, "cannot publish event");
         }
     }
 }
@@ -152,38 +154,38 @@ mod tests {
         }
     }
 
-    fn told(before: &[Condition], after: &[Condition]) -> Vec<(String, bool)> {
+    fn events(before: &[Condition], after: &[Condition]) -> Vec<(String, bool)> {
         let happened = Happening::between(before, after).into_iter();
         happened.map(|it| (it.reason, it.is_warning)).collect()
     }
 
     #[test]
-    fn a_change_makes_one_event_and_numbers_make_none() {
+    fn only_status_or_reason_changes_cause_events() {
         let creating = condition("Ready", "False", "Creating");
         let serving = condition("Ready", "True", "Serving");
-        let whole = condition("Degraded", "False", "AllWhole");
+        let healthy = condition("Degraded", "False", "AllWhole");
         let lost = condition("Degraded", "True", "NodesLost");
-        assert_eq!(told(&[], &[creating.clone(), whole.clone()]), []);
-        let before = [creating, whole.clone()];
+        assert_eq!(events(&[], &[creating.clone(), healthy.clone()]), []);
+        let before = [creating, healthy.clone()];
         let served = [("Serving".to_owned(), false)];
-        assert_eq!(told(&before, &[serving.clone(), whole.clone()]), served);
+        assert_eq!(events(&before, &[serving.clone(), healthy.clone()]), served);
         let mut later = serving.clone();
         later.message = "8 of 12".into();
-        assert_eq!(told(&[serving], &[later]), []);
+        assert_eq!(events(&[serving], &[later]), []);
         let warned = [("NodesLost".to_owned(), true)];
         assert_eq!(
-            told(slice::from_ref(&whole), slice::from_ref(&lost)),
+            events(slice::from_ref(&healthy), slice::from_ref(&lost)),
             warned
         );
         assert_eq!(
-            told(slice::from_ref(&lost), slice::from_ref(&whole)),
+            events(slice::from_ref(&lost), slice::from_ref(&healthy)),
             [("AllWhole".to_owned(), false)]
         );
         let unobserved = condition("Degraded", "Unknown", "Unobserved");
         assert_eq!(
-            told(slice::from_ref(&whole), slice::from_ref(&unobserved)),
+            events(slice::from_ref(&healthy), slice::from_ref(&unobserved)),
             []
         );
-        assert_eq!(told(&[unobserved], &[whole]), []);
+        assert_eq!(events(&[unobserved], &[healthy]), []);
     }
 }

@@ -1,10 +1,10 @@
-//! What a cluster is given for the operator to run.
+//! Generates the manifests that install the operator and the doorman.
 //!
-//! One function writes it for both ways of installing: `deploy/operator`, for kustomize, and
-//! `deploy/chart`, for Helm, in which some texts are what Helm fills in. Tests hold the files to it.
+//! The same code generates `deploy/operator` for kustomize and `deploy/chart` for Helm, where some
+//! values are template expressions. Tests check that the files are up to date.
 //!
-//! - [`rights`]: what the operator and the proxies may do;
-//! - [`chart`]: the same for Helm.
+//! - [`rights`]: the RBAC rules;
+//! - [`chart`]: the Helm chart.
 
 pub mod chart;
 pub mod rights;
@@ -17,16 +17,16 @@ use crate::{
     resource::crd,
 };
 
-/// Where the operator lives, unless the user names another namespace.
+/// The default namespace of the operator.
 pub const NAMESPACE: &str = "infinicache-system";
 
-/// What its Deployment, its account and its rights are called.
+/// The name of the operator's Deployment, ServiceAccount and ClusterRole.
 pub const NAME: &str = "infinicache-operator";
 
-/// The same of the doorman.
+/// The name of the doorman's Deployment, ServiceAccount and ClusterRole.
 pub const DOORMAN_NAME: &str = "infinicache-doorman";
 
-/// What differs from cluster to cluster.
+/// The configurable parts of an installation.
 #[derive(Clone, Debug)]
 pub struct Installation {
     /// The namespace.
@@ -35,9 +35,9 @@ pub struct Installation {
     pub image: Value,
     /// The images of proxies and of nodes.
     pub cache_images: [Value; 2],
-    /// What the operator's container requests, and its limits.
+    /// The resource requests and limits of the container.
     pub resources: Value,
-    /// More fields of its pod.
+    /// Additional fields of the pod spec.
     pub pod: Value,
 }
 
@@ -57,40 +57,40 @@ impl Default for Installation {
     }
 }
 
-/// The definition of the resource, which is there once in a cluster.
+/// Returns the CustomResourceDefinition, which is shared by the whole cluster.
 pub fn definition() -> Value {
     let mut definition = crd::definition();
     definition["metadata"]["labels"] = labels();
     definition
 }
 
-/// All but that.
-pub fn documents(place: &Installation) -> Vec<Value> {
+/// Returns all manifests except the CustomResourceDefinition.
+pub fn documents(installation: &Installation) -> Vec<Value> {
     let operator = Program::operator();
-    let mut documents = operator.documents(place, &rights::operator(), &rights::election());
-    documents.extend(needed_by_caches(place));
+    let mut documents = operator.documents(installation, &rights::operator(), &rights::election());
+    documents.extend(needed_by_caches(installation));
     documents
 }
 
-/// Returns those of [`documents`] that caches need in order to serve.
-fn needed_by_caches(place: &Installation) -> Vec<Value> {
+/// Returns the subset of [`documents`] that caches need in order to serve clients.
+fn needed_by_caches(installation: &Installation) -> Vec<Value> {
     let doorman = Program::doorman();
     let proxy = rights::role(PROXY_ROLE, &rights::proxy(), &labels());
     let mut documents = vec![proxy];
     documents.extend(rights::door_policy(doorman.name, &doorman.labels()));
-    documents.extend(doorman.documents(place, &rights::doorman(), &rights::roster()));
+    documents.extend(doorman.documents(installation, &rights::doorman(), &rights::roster()));
     documents
 }
 
-/// What the image of the operator is started as.
+/// A workload that runs the operator's image: the operator or the doorman.
 struct Program {
     name: &'static str,
     component: &'static str,
-    /// The limits of its rolling update.
+    /// The `rollingUpdate` settings.
     strategy: Value,
-    /// Merged into its pod.
+    /// A merge patch for the pod spec.
     pod: Value,
-    /// Merged into its container.
+    /// A merge patch for the container.
     container: Value,
 }
 
@@ -116,7 +116,7 @@ impl Program {
         }
     }
 
-    /// It has no need of the operator, and the clients of hibernated caches need it.
+    /// Returns the doorman, which hibernated caches need even while the operator is down.
     fn doorman() -> Self {
         Self {
             name: DOORMAN_NAME,
@@ -143,31 +143,36 @@ impl Program {
         })
     }
 
-    /// Returns its documents, with the rights `everywhere` and those in its `own` namespace.
+    /// Returns the manifests, with cluster-wide rules `everywhere` and namespaced rules `own`.
     fn documents(
         &self,
-        place: &Installation,
+        installation: &Installation,
         everywhere: &[rights::Rule],
         own: &[rights::Rule],
     ) -> Vec<Value> {
         let account = json!({
             "apiVersion": "v1",
             "kind": "ServiceAccount",
-            "metadata": self.metadata(place),
-            // Its pods ask for its token.
+            "metadata": self.metadata(installation),
+            // The pods request the token explicitly.
             "automountServiceAccountToken": false,
         });
         let cluster_role = rights::role(self.name, everywhere, &self.labels());
-        let cluster_binding = self.binding(place, &cluster_role);
+        let cluster_binding = self.binding(installation, &cluster_role);
         let mut role = rights::role(self.name, own, &self.labels());
         role["kind"] = json!("Role");
-        role["metadata"] = self.metadata(place);
-        // With another name: users bind the ClusterRole by RoleBindings of its own name.
+        role["metadata"] = self.metadata(installation);
+        // Use a different name, because users create RoleBindings named after the ClusterRole.
         role["metadata"]["name"] = json!(format!("{}-leases", self.name));
-        let binding = self.binding(place, &role);
-        let labels = serde_json::from_value(self.labels()).expect("labels are texts");
-        let budget = budget::one_at_a_time(self.name, &place.namespace, &labels, &self.selector());
-        let deployment = self.deployment(place);
+        let binding = self.binding(installation, &role);
+        let labels = serde_json::from_value(self.labels()).expect("labels are strings");
+        let budget = budget::one_at_a_time(
+            self.name,
+            &installation.namespace,
+            &labels,
+            &self.selector(),
+        );
+        let deployment = self.deployment(installation);
         vec![
             account,
             cluster_role,
@@ -180,7 +185,7 @@ impl Program {
     }
 
     /// Returns the binding of its account to `role`, a Role or a ClusterRole.
-    fn binding(&self, place: &Installation, role: &Value) -> Value {
+    fn binding(&self, installation: &Installation, role: &Value) -> Value {
         let kind = role["kind"].as_str().expect("a role has a kind");
         json!({
             "apiVersion": "rbac.authorization.k8s.io/v1",
@@ -194,16 +199,16 @@ impl Program {
             "subjects": [{
                 "kind": "ServiceAccount",
                 "name": self.name,
-                "namespace": place.namespace,
+                "namespace": installation.namespace,
             }],
         })
     }
 
-    fn metadata(&self, place: &Installation) -> Value {
-        json!({ "name": self.name, "namespace": place.namespace, "labels": self.labels() })
+    fn metadata(&self, installation: &Installation) -> Value {
+        json!({ "name": self.name, "namespace": installation.namespace, "labels": self.labels() })
     }
 
-    fn deployment(&self, place: &Installation) -> Value {
+    fn deployment(&self, installation: &Installation) -> Value {
         let mut pod = json!({
             "serviceAccountName": self.name,
             "automountServiceAccountToken": true,
@@ -214,20 +219,20 @@ impl Program {
                 "runAsGroup": 65532,
                 "seccompProfile": { "type": "RuntimeDefault" },
             },
-            "containers": [self.container(place)],
+            "containers": [self.container(installation)],
             "topologySpreadConstraints": hosts::spread(&self.selector()),
             "tolerations": hosts::tolerations(),
         });
         json_patch::merge(&mut pod, &self.pod);
-        for (field, value) in place.pod.as_object().into_iter().flatten() {
+        for (field, value) in installation.pod.as_object().into_iter().flatten() {
             pod[field] = value.clone();
         }
         json!({
             "apiVersion": "apps/v1",
             "kind": "Deployment",
-            "metadata": self.metadata(place),
+            "metadata": self.metadata(installation),
             "spec": {
-                // On two hosts, so that the loss of one leaves a replica.
+                // The replicas are spread over two hosts, so one survives a host failure.
                 "replicas": 2,
                 "strategy": { "type": "RollingUpdate", "rollingUpdate": self.strategy },
                 "revisionHistoryLimit": 3,
@@ -237,11 +242,11 @@ impl Program {
         })
     }
 
-    fn container(&self, place: &Installation) -> Value {
-        let [proxy, node] = &place.cache_images;
+    fn container(&self, installation: &Installation) -> Value {
+        let [proxy, node] = &installation.cache_images;
         let mut container = json!({
             "name": self.component,
-            "image": place.image,
+            "image": installation.image,
             "imagePullPolicy": "IfNotPresent",
             "env": [
                 {
@@ -258,7 +263,7 @@ impl Program {
                 { "name": "INFINICACHE_LOG_FORMAT", "value": "json" },
             ],
             "ports": [{ "name": "admin", "containerPort": ADMIN_PORT }],
-            "resources": place.resources,
+            "resources": installation.resources,
             "securityContext": {
                 "allowPrivilegeEscalation": false,
                 "readOnlyRootFilesystem": true,

@@ -1,20 +1,20 @@
-//! The kinds of objects that a cache consists of, as the API has them.
+//! The Kubernetes resource types that make up a cache.
 
 use kube::{
     Api, Client,
     api::{ApiResource, DynamicObject},
 };
 
-/// A kind of object.
+/// A Kubernetes resource type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind {
-    /// Its group; empty for the oldest ones.
+    /// The API group, which is empty for the core group.
     pub group: &'static str,
-    /// Its version.
+    /// The API version.
     pub version: &'static str,
-    /// Its name.
+    /// The kind, such as `Deployment`.
     pub kind: &'static str,
-    /// What its collections are called.
+    /// The plural resource name, such as `deployments`.
     pub plural: &'static str,
 }
 
@@ -27,7 +27,7 @@ const fn kind(group: &'static str, kind: &'static str, plural: &'static str) -> 
     }
 }
 
-#[allow(missing_docs, reason = "they are called what they are")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 impl Kind {
     pub const BUDGET: Self = kind("policy", "PodDisruptionBudget", "poddisruptionbudgets");
     pub const DEPLOYMENT: Self = kind("apps", "Deployment", "deployments");
@@ -43,7 +43,7 @@ impl Kind {
     pub const SLICE: Self = kind("discovery.k8s.io", "EndpointSlice", "endpointslices");
     pub const SERVICE_ACCOUNT: Self = kind("", "ServiceAccount", "serviceaccounts");
 
-    /// Those that a cache is looked for in. Secrets are not: they are asked for by name only.
+    /// The kinds that are listed to observe a cache. Secrets are only ever fetched by name.
     pub const LISTED: [Self; 10] = [
         Self::SERVICE_ACCOUNT,
         Self::ROLE,
@@ -59,7 +59,7 @@ impl Kind {
 }
 
 impl Kind {
-    /// `apps/v1`.
+    /// Returns the `apiVersion`, such as `apps/v1`.
     pub fn api_version(self) -> String {
         match self.group {
             "" => self.version.to_owned(),
@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// The same in the words of the client.
+    /// Returns the equivalent [`ApiResource`].
     pub fn resource(self) -> ApiResource {
         ApiResource {
             group: self.group.to_owned(),
@@ -78,7 +78,7 @@ impl Kind {
         }
     }
 
-    /// The objects of this kind in a namespace.
+    /// Returns an API handle for objects of this kind in `namespace`.
     pub fn api(self, client: &Client, namespace: &str) -> Api<DynamicObject> {
         Api::namespaced_with(client.clone(), namespace, &self.resource())
     }

@@ -1,26 +1,25 @@
-//! The operator: one `Cache` resource a cache, which it makes true, and of which it says what is wrong.
+//! The Kubernetes operator, which reconciles `Cache` resources and reports their status.
 //!
-//! What is to be done follows from the resource and from what there is, by pure functions. Around them
-//! is little: what there is is read anew each time, and each step that is taken holds only for what was
-//! seen. So the operator can end at any moment, and nothing of it has to be cleaned up: what belongs to
-//! a cache goes with it, by owner references.
+//! Pure functions compute the plan from the spec and the observed state. Each reconcile reads the
+//! state again, and each step has preconditions on what was observed. The operator can therefore
+//! stop at any time and needs no cleanup: owner references delete a cache's objects with it.
 //!
 //! In reading order:
 //!
-//! - [`resource`]: what users write, and what the operator reports to them;
-//! - [`names`], [`kinds`]: what a cache consists of;
-//! - [`desired`]: what that is to be; [`version`]: of which version;
-//! - [`observed`]: what there is; [`observe`] reads it, and [`proxies`] are asked;
-//! - [`plan`]: the next steps; [`act`] takes them;
-//! - [`status`], [`events`], [`metrics`]: what the operator tells of a cache;
-//! - [`mod@reconcile`]: all of that once; [`controller`]: whenever something has changed;
-//!   [`demand`]: and whenever a leader wants more nodes;
-//! - [`client`], [`election`]: the API client, and which replica reconciles;
-//! - `tolerations`: how pods leave a dead host;
-//! - [`install`]: what a cluster is given for the operator to run;
-//! - [`caches`]: what the command line does with caches;
-//! - [`doorman`]: another program, for caches whose proxies are not there; [`roster`]: which of
-//!   its replicas are alive.
+//! - [`resource`]: the spec and status of a `Cache`;
+//! - [`names`], [`kinds`]: the names and types of its objects;
+//! - [`desired`]: the desired state; [`version`]: the version to run;
+//! - [`observed`]: the observed state, which [`observe`] reads from the API and from [`proxies`];
+//! - [`plan`]: computes the next steps; [`act`]: executes them;
+//! - [`status`], [`events`], [`metrics`]: reporting;
+//! - [`mod@reconcile`]: one pass of all the above, triggered by [`controller`] on changes and by
+//!   [`demand`] when a leader requests more nodes;
+//! - [`client`], [`election`]: the API client, and leader election among replicas;
+//! - `tolerations`: fast eviction of pods from a dead host;
+//! - [`install`]: the installation manifests;
+//! - [`caches`]: the cache operations of the command line;
+//! - [`doorman`]: the subcommand that serves hibernated caches; [`roster`]: tracks its live
+//!   replicas.
 #![forbid(unsafe_code)]
 
 pub mod act;

@@ -1,5 +1,5 @@
-//! The operator's program: it reaches for the API, and looks after caches until a signal asks it to stop.
-//! `infinicache-operator doorman` is another: it answers for caches whose proxies are not there.
+//! The operator binary, which reconciles caches until it receives a termination signal.
+//! `infinicache-operator doorman` runs the doorman for hibernated caches instead.
 #![forbid(unsafe_code)]
 
 use std::{future::pending, sync::Arc, time::Duration};
@@ -24,10 +24,10 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-/// How long a doorman that is to go lets clients in: the operator takes it off their lists meanwhile.
-const LISTED: Duration = Duration::from_secs(20);
+/// How long a stopping doorman keeps accepting connections while it is removed from the endpoints.
+const DEREGISTRATION_DELAY: Duration = Duration::from_secs(20);
 
-/// How long it serves those who are in after that.
+/// How long it then keeps serving established connections.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[tokio::main(worker_threads = 2)]
@@ -45,15 +45,15 @@ async fn main() -> anyhow::Result<()> {
     let stopped = signals::stop()?;
     let config = Config::infer()
         .await
-        .context("no Kubernetes API: neither in a pod nor with a kubeconfig")?;
-    let client = client::with_timeouts(config).context("unusable Kubernetes configuration")?;
+        .context("cannot find the Kubernetes API: run in a pod or provide a kubeconfig")?;
+    let client = client::with_timeouts(config).context("invalid Kubernetes configuration")?;
     let admin = doorman::anywhere(admin_port).await;
     let admin = admin.with_context(|| format!("cannot listen on port {admin_port}"))?;
     if let Some(Other::Doorman) = other {
         if let Some(pod) = pod_name {
             tokio::spawn(roster::run(client.clone(), settings.namespace, pod));
         }
-        answer_for_caches(client, admin, stopped).await;
+        run_doorman(client, admin, stopped).await;
         return Ok(());
     }
     let scope = if namespaces.is_empty() {
@@ -72,9 +72,9 @@ async fn main() -> anyhow::Result<()> {
     if lease == "none" {
         controller::run(context, scope, stopped).await;
     } else {
-        // A container that restarts keeps the name of its pod.
-        let random =
-            getrandom::u64().map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
+        // A restarted container keeps its pod name, so add a random suffix.
+        let random = getrandom::u64()
+            .map_err(|error| anyhow::anyhow!("cannot generate a random number: {error}"))?;
         let identity = format!(
             "{}_{random:016x}",
             pod_name.as_deref().unwrap_or("operator")
@@ -83,11 +83,11 @@ async fn main() -> anyhow::Result<()> {
         let election = Election::new(client, namespace, &lease, identity);
         reconcile_while_leading(election, &context, &scope, stopped).await;
     }
-    info!("operator ended");
+    info!("operator stopped");
     Ok(())
 }
 
-/// Reconciles caches whenever this replica leads, until `stopped` completes.
+/// Reconciles caches while this replica is the leader, until `stopped` completes.
 async fn reconcile_while_leading(
     election: Election,
     context: &Context<ClusterProxies>,
@@ -117,19 +117,19 @@ async fn reconcile_while_leading(
     election.run(&stop, term).await;
 }
 
-/// Is a doorman until `stopped` completes, and for a while after that.
-async fn answer_for_caches(client: Client, admin: Listener, stopped: impl Future<Output = ()>) {
+/// Runs the doorman until `stopped` completes, then drains its connections.
+async fn run_doorman(client: Client, admin: Listener, stopped: impl Future<Output = ()>) {
     info!("doorman started");
     let lobby = Lobby::default();
-    let is_off_the_lists = async {
+    let deregistered = async {
         stopped.await;
-        time::sleep(LISTED).await;
+        time::sleep(DEREGISTRATION_DELAY).await;
     };
     tokio::select! {
         biased;
-        () = is_off_the_lists => {}
+        () = deregistered => {}
         () = doorman::run(client, admin, lobby.clone()) => {}
     }
     let _ = time::timeout(DRAIN_TIMEOUT, lobby.emptied()).await;
-    info!("doorman ended");
+    info!("doorman stopped");
 }

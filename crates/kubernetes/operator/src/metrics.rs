@@ -1,4 +1,4 @@
-//! What the operator counts, and how the caches are that it looks after.
+//! The operator's Prometheus metrics, including the conditions of each cache.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,14 +16,14 @@ use prometheus_client::{
 #[derive(Debug)]
 pub struct OperatorMetrics {
     registry: Registry,
-    /// Times that a cache was looked after.
+    /// The number of completed reconciles.
     pub(crate) reconciles: Counter,
-    /// Times that one could not be.
+    /// The number of reconciles that failed or timed out.
     pub(crate) failures: Counter,
-    /// Changes that were made for that.
+    /// The number of changes that reconciles made.
     pub(crate) steps: Counter,
-    shown: Family<CacheCondition, Gauge>,
-    /// By namespace and name.
+    conditions: Family<CacheCondition, Gauge>,
+    /// The conditions of each cache, by namespace and name.
     caches: Mutex<BTreeMap<(String, String), Vec<Condition>>>,
 }
 
@@ -41,33 +41,37 @@ impl Default for OperatorMetrics {
         let mut registry = Registry::default();
         let own = registry.sub_registry_with_prefix("infinicache_operator");
         let [reconciles, failures, steps] = [
-            ("reconciles", "Times that a cache was looked after"),
-            ("failures", "Times that one could not be"),
-            ("steps", "Changes that were made for that"),
+            ("reconciles", "Completed reconciles"),
+            ("failures", "Reconciles that failed or timed out"),
+            ("steps", "Changes to Kubernetes objects made by reconciles"),
         ]
         .map(|(name, help)| {
             let counter = Counter::default();
             own.register(name, help, counter.clone());
             counter
         });
-        let shown = Family::default();
-        own.register("cache_condition", "How each cache is", shown.clone());
+        let conditions = Family::default();
+        own.register(
+            "cache_condition",
+            "Current conditions of each cache",
+            conditions.clone(),
+        );
         Self {
             registry,
             reconciles,
             failures,
             steps,
-            shown,
+            conditions,
             caches: Mutex::default(),
         }
     }
 }
 
 impl OperatorMetrics {
-    /// How a cache is; nothing, if there is none any more.
+    /// Records the conditions of a cache, or removes them if `conditions` is `None`.
+    // RENAME tell set_conditions
     pub fn tell(&self, namespace: &str, name: &str, conditions: Option<&[Condition]>) {
         let key = (namespace.to_owned(), name.to_owned());
-        // Each entry is whole at any time.
         let mut caches = self.caches.lock();
         match conditions {
             Some(conditions) => drop(caches.insert(key, conditions.to_vec())),
@@ -75,27 +79,27 @@ impl OperatorMetrics {
         }
     }
 
-    /// Forgets all caches: a replica that does not lead would report stale conditions.
+    /// Removes all caches, because a standby replica would report stale conditions.
     pub fn forget_caches(&self) {
         let mut caches = self.caches.lock();
         caches.clear();
     }
 
-    /// All of them, as Prometheus reads them.
+    /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
-        // Held until the text is there: another reader would find none of them.
+        // Hold the lock while rendering, or a concurrent scrape could see the cleared family.
         let caches = self.caches.lock();
-        self.shown.clear();
+        self.conditions.clear();
         for ((namespace, cache), conditions) in &*caches {
             for it in conditions {
-                let shown = CacheCondition {
+                let labels = CacheCondition {
                     namespace: namespace.clone(),
                     cache: cache.clone(),
                     r#type: it.type_.clone(),
                     status: it.status.clone(),
                     reason: it.reason.clone(),
                 };
-                self.shown.get_or_create(&shown).set(1);
+                self.conditions.get_or_create(&labels).set(1);
             }
         }
         exposition::text(&self.registry)

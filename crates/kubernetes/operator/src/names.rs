@@ -1,14 +1,14 @@
-//! How the parts of a cache are called, and by which labels they are found.
+//! The names and labels of a cache's objects.
 //!
-//! | name | what |
+//! | name | objects |
 //! | --- | --- |
-//! | `NAME` | the Service that clients connect to, and the Secret that tells them how |
-//! | `NAME-proxy` | the Deployment of the proxies, their account, budget and policy, and the Lease by which one leads |
-//! | `NAME-leader` | their rights: to write that Lease, and to watch nodes and pods |
-//! | `NAME-door`, `NAME-door-2` | the doormen, as endpoints of the Service that clients connect to, for each of its address families |
-//! | `NAME-peers` | the Service that nodes dial, and by which proxies find each other |
-//! | `NAME-pool` | the Secret that proxy and nodes share |
-//! | `NAME-node` | budget and policy of the nodes |
+//! | `NAME` | the client Service, and the Secret with the connection details |
+//! | `NAME-proxy` | the proxies' Deployment, ServiceAccount, PodDisruptionBudget, NetworkPolicy and leader Lease |
+//! | `NAME-leader` | the Role and RoleBinding that let proxies write that Lease and watch nodes and pods |
+//! | `NAME-door`, `NAME-door-2` | the doorman EndpointSlices of the client Service, one per address family |
+//! | `NAME-peers` | the Service through which nodes and proxies find the proxies |
+//! | `NAME-pool` | the Secret that proxies and nodes share |
+//! | `NAME-node` | the nodes' PodDisruptionBudget and NetworkPolicy |
 //! | `NAME-node-N`, `NAME-node-CLASS-N` | the Knative Service of a node |
 
 use infinicache_manifests::{Map, map, node::POOL_LABEL};
@@ -16,28 +16,28 @@ use infinicache_wire::NodeClass;
 
 use crate::resource::Cache;
 
-/// The label that each part of a cache has, and each of its pods: the name of the cache.
+/// The label with the cache's name, set on all of its objects and pods.
 pub const CACHE_LABEL: &str = "infinicache.io/cache";
 
-/// The annotation of a cache that asks for another secret of its proxies and nodes: each new value does.
+/// The annotation that requests a rotation of the pool secret whenever its value changes.
 pub const ROTATE: &str = "infinicache.io/rotate";
 
-/// The field manager of all that the operator writes.
+/// The operator's field manager.
 pub const MANAGER: &str = "infinicache-operator";
 
 const COMPONENT: &str = "app.kubernetes.io/component";
 
-/// The names of one cache's parts.
+/// The names of one cache's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {
-    /// The cache's own.
+    /// The name of the cache.
     pub cache: String,
-    /// Its namespace.
+    /// The namespace of the cache.
     pub namespace: String,
 }
 
 impl Names {
-    /// Those of a resource.
+    /// Returns the names for `cache`.
     pub fn of(cache: &Cache) -> Self {
         let metadata = &cache.metadata;
         Self {
@@ -46,37 +46,37 @@ impl Names {
         }
     }
 
-    /// What belongs to the proxies.
+    /// Returns the name of the proxy Deployment and its related objects.
     pub fn proxy(&self) -> String {
         format!("{}-proxy", self.cache)
     }
 
-    /// The Role of the proxies, and its binding.
+    /// Returns the name of the proxies' Role and RoleBinding.
     pub fn leader(&self) -> String {
         format!("{}-leader", self.cache)
     }
 
-    /// The doormen, as endpoints of the cache.
+    /// Returns the name of the first doorman EndpointSlice.
     pub fn door(&self) -> String {
         format!("{}-door", self.cache)
     }
 
-    /// The Service that nodes dial.
+    /// Returns the name of the Service that nodes connect to.
     pub fn peers(&self) -> String {
         format!("{}-peers", self.cache)
     }
 
-    /// The Secret that proxy and nodes share.
+    /// Returns the name of the Secret that proxies and nodes share.
     pub fn pool_secret(&self) -> String {
         format!("{}-pool", self.cache)
     }
 
-    /// What belongs to all nodes.
+    /// Returns the prefix of node names, which also names the objects that all nodes share.
     pub fn nodes(&self) -> String {
         format!("{}-node", self.cache)
     }
 
-    /// The class and the number of a node by its name.
+    /// Parses the class and number from a node's name.
     pub fn node_number(&self, name: &str) -> Option<(NodeClass, usize)> {
         let number = name.strip_prefix(&self.nodes())?.strip_prefix('-')?;
         let (class, number) = match number.split_once('-') {
@@ -87,22 +87,22 @@ impl Names {
             None => (NodeClass::Memory, number),
         };
         let parsed = number.parse().ok()?;
-        // `007` would be another name of 7.
+        // Reject `007`, which would be a second name for node 7.
         (number == usize::to_string(&parsed)).then_some((class, parsed))
     }
 
-    /// Where clients connect.
+    /// Returns the host and port that clients connect to.
     pub fn endpoint(&self) -> String {
         let port = infinicache_manifests::proxy::REDIS_PORT;
         format!("{}.{}.svc:{port}", self.cache, self.namespace)
     }
 
-    /// What all pods of a component are selected by.
+    /// Returns the labels that select all pods of `component`.
     pub fn selector(&self, component: &str) -> Map {
         map([(CACHE_LABEL, &self.cache), (COMPONENT, component)])
     }
 
-    /// The labels of something that belongs to a component.
+    /// Returns the labels for an object of `component`.
     pub fn labels(&self, component: &str) -> Map {
         let mut labels = self.selector(component);
         labels.extend(map([
@@ -113,14 +113,14 @@ impl Names {
         labels
     }
 
-    /// Selects all that belongs to the cache.
+    /// Returns a label selector for all objects of the cache.
     pub fn all(&self) -> String {
         format!("{CACHE_LABEL}={}", self.cache)
     }
 }
 
-/// Whether a node's Service is in the pool: the proxy finds nodes by this label, so a node leaves by
-/// losing it.
+/// Returns whether a node's Service has the pool label. Proxies discover nodes by this label, so
+/// removing it takes the node out of the pool.
 pub fn is_in_pool(labels: &std::collections::BTreeMap<String, String>) -> bool {
     labels.contains_key(POOL_LABEL)
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_known_by_its_number_and_nothing_that_looks_like_it() {
+    fn node_number_accepts_only_canonical_names() {
         let names = Names {
             cache: "media".into(),
             namespace: "acme".into(),

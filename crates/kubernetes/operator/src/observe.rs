@@ -1,7 +1,7 @@
-//! Looks at a cache: its objects, its pods, the Secrets that its user has made, its proxy.
+//! Reads the current state of a cache: its objects, pods and Secrets, and its proxies' reports.
 //!
-//! Nothing is remembered from one time to the next. Lists are those that a quorum of the API's store
-//! agrees on, so what was done just before is seen.
+//! Nothing is cached between reconciles. Lists are quorum reads, so they include the writes of the
+//! previous reconcile.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -22,11 +22,11 @@ use crate::{
     roster,
 };
 
-/// Looks at all of it.
+/// Reads the current state of `cache`.
 ///
 /// # Errors
 ///
-/// If the API does not tell.
+/// Fails if an API request fails.
 pub async fn observe(
     client: &Client,
     proxies: &impl Proxies,
@@ -95,10 +95,11 @@ async fn list(
 }
 
 impl Observed {
-    /// Takes in what is labelled as the cache's: what it controls is part of it.
+    /// Records listed objects. Only those that the cache with `uid` controls count as its parts.
+    // RENAME take record
     fn take(&mut self, kind: Kind, objects: Vec<DynamicObject>, uid: &str) {
         for object in objects {
-            // Of the proxy's Deployment, or of one that Knative has made for a node.
+            // Set on the proxy Deployment, or on one that Knative created for a node.
             let failure = condition(&object, "ReplicaFailure").filter(|it| it.is_true());
             self.refused_pods
                 .extend(failure.map(|it| it.message.to_owned()));
@@ -116,8 +117,9 @@ fn is_controlled(object: &DynamicObject, uid: &str) -> bool {
     owners.any(|owner| owner.controller == Some(true) && owner.uid == uid)
 }
 
-/// Whether a cache controls an object: if it has our labels and another uid, that is one which had the name
-/// before.
+/// Returns whether any `Cache` controls `object`. With our labels but another UID, that is a
+/// deleted cache with the same name.
+// RENAME is_of_a_cache is_controlled_by_any_cache
 fn is_of_a_cache(object: &DynamicObject) -> bool {
     let mut owners = object.owner_references().iter();
     owners.any(|owner| owner.controller == Some(true) && owner.kind == "Cache")
@@ -149,15 +151,16 @@ async fn secrets(
     Ok(())
 }
 
-/// Asks all proxies concurrently, and returns the report of the one that knows most, with its pod.
+/// Queries all proxies concurrently, and returns the most authoritative report with its pod name.
+// RENAME ask best_report
 async fn ask(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport, String)> {
-    let asked = observed.proxies().map(|pod| async move {
+    let requests = observed.proxies().map(|pod| async move {
         let report = proxies.report(pod.address.as_ref()?).await?;
         Some((report, pod))
     });
-    let answers = join_all(asked).await.into_iter().flatten();
-    // One that is about to lead knows more than one that follows.
-    let (report, pod) = answers.min_by_key(|(report, pod)| {
+    let reports = join_all(requests).await.into_iter().flatten();
+    // Prefer a proxy that is becoming the leader to a follower.
+    let (report, pod) = reports.min_by_key(|(report, pod)| {
         let follows = report.closed == Some(ClosedReason::Following);
         let is_closed = report.closed.is_some();
         (

@@ -1,4 +1,4 @@
-//! What there is of a cache in its cluster: facts, out of which all that is decided follows.
+//! The observed state of a cache, from which the plan and the status are computed.
 
 pub mod doormen;
 pub mod nodes;
@@ -13,70 +13,74 @@ use serde_json::Value;
 use self::doormen::Doormen;
 use crate::kinds::Kind;
 
-/// What was seen of a cache. There are secrets in it, so it cannot be printed.
+/// The observed state of a cache. Does not implement `Debug`, because it contains secrets.
 #[derive(Clone)]
 pub struct Observed {
-    /// When that was.
+    /// The time of the observation.
     pub at: Timestamp,
-    /// The objects that belong to it, by kind and name.
+    /// The objects that the cache controls, by kind and name.
     pub parts: BTreeMap<(Kind, String), DynamicObject>,
-    /// Its pods, without those that have [ended](has_ended).
+    /// The cache's pods, excluding those that have [ended](has_ended).
     pub pods: Vec<PodSeen>,
-    /// The revisions of its nodes.
+    /// The Knative revisions of the nodes.
     pub revisions: Vec<DynamicObject>,
-    /// Pods that are left of a cache which had its name before, and hold what that held.
+    /// Pods of a deleted cache with the same name, which may still hold its data.
+    // RENAME left_pods leftover_pods
     pub left_pods: Vec<DynamicObject>,
-    /// Whether there are other objects of such a cache.
+    /// True if other objects of a deleted cache with the same name still exist.
+    // RENAME has_left_parts has_leftover_parts
     pub has_left_parts: bool,
-    /// Why pods of it cannot even be created, as their Deployments tell.
+    /// The `ReplicaFailure` messages of Deployments that cannot create pods.
     pub refused_pods: Vec<String>,
-    /// Secrets of its user's that pods need, and that are not there.
+    /// The names of user-provided Secrets that pods need but that do not exist.
     pub missing_secrets: Vec<String>,
-    /// The password that its user has chosen, if there is one.
+    /// The user-provided password, if any.
     pub own_password: Option<String>,
     /// A digest of the Secret that `store.secretRef` names, if it exists.
     pub store_keys: Option<String>,
-    /// Whether the cluster has Knative Services.
+    /// True if Knative Serving is installed.
     pub has_knative: bool,
-    /// What the proxy that leads tells, or another if none does.
+    /// The leader's report, or another proxy's if there is no leader.
     pub report: Option<CacheReport>,
-    /// The pod of the one that leads.
+    /// The pod name of the leader.
     pub leading: Option<String>,
-    /// The pod that gave the report.
+    /// The name of the pod that sent `report`.
     pub reporting: Option<String>,
-    /// Whether the last status says that the cache has got past its creation.
+    /// True if the previous status shows that the cache got past `Creating`.
     pub has_served: bool,
-    /// Since when the last status says that it is not ready.
+    /// The time the cache became unready, according to the previous status.
     pub unready_since: Option<Timestamp>,
-    /// The doormen, if the cache may need them and they may be looked for.
+    /// The doormen, if hibernation is enabled and the operator has permission to list them.
     pub doormen: Option<Doormen>,
 }
 
-/// A pod of a cache.
+/// An observed pod of a cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME PodSeen ObservedPod
 pub struct PodSeen {
-    /// Its name.
+    /// The pod name.
     pub name: String,
-    /// Its address, once it has one.
+    /// The pod IP, once assigned.
     pub address: Option<String>,
-    /// The node that it is behind; none, if it is a proxy.
+    /// The node that the pod runs, or `None` for a proxy.
     pub node: Option<String>,
-    /// Which revision of the node's Service it is of.
+    /// The Knative revision of the pod.
     pub revision: String,
-    /// Whether it serves.
+    /// True if the pod is ready.
     pub ready: bool,
-    /// Whether its containers have been started.
+    /// True if the pod is in the `Running` phase.
     pub running: bool,
-    /// When it last became ready or unready, or else when it was created.
+    /// The time of the last readiness change, or else the creation time.
     pub since: Option<Timestamp>,
-    /// Whether it is about to be stopped.
+    /// True if the pod is terminating.
+    // RENAME leaving terminating
     pub leaving: bool,
-    /// Why it does not run: a reason, and what is said of it.
+    /// The reason and message if the pod cannot run.
     pub trouble: Option<(String, String)>,
 }
 
 impl PodSeen {
-    /// Reads a pod.
+    /// Extracts the relevant fields from a Pod.
     pub fn read(pod: &DynamicObject) -> Self {
         let label = |name: &str| pod.labels().get(name).cloned();
         let text = |path: &str| Some(pod.data.pointer(path)?.as_str()?.to_owned());
@@ -95,18 +99,18 @@ impl PodSeen {
         }
     }
 
-    /// Whether the scheduler has found no host for it.
+    /// Returns whether the scheduler found no host for the pod.
     pub fn is_unschedulable(&self) -> bool {
         let trouble = self.trouble.as_ref();
         trouble.is_some_and(|(reason, _)| reason == "Unschedulable")
     }
 }
 
-/// Seconds after the end of its grace period from which a pod counts as gone.
+/// How long after its grace period a pod counts as deleted, in seconds.
 const OVERDUE_SECONDS: i64 = 60;
 
-/// Whether a pod is over, although the API may list it for ever: it was evicted, or it was deleted and
-/// its host is down.
+/// Returns whether a pod has ended, although the API may list it forever: it was evicted, or it was
+/// deleted while its host is down.
 pub fn has_ended(pod: &DynamicObject, now: Timestamp) -> bool {
     let phase = pod.data["status"]["phase"].as_str();
     let deadline = pod.metadata.deletion_timestamp.as_ref();
@@ -131,29 +135,30 @@ fn trouble(pod: &DynamicObject) -> Option<(String, String)> {
 
 /// A condition in the status of an object.
 #[derive(Clone, Copy, Debug)]
+// RENAME Told ObservedCondition
 pub struct Told<'a> {
     /// `True`, `False` or `Unknown`.
     pub status: &'a str,
-    /// In one word.
+    /// The machine-readable reason.
     pub reason: &'a str,
-    /// In a sentence.
+    /// The human-readable message.
     pub message: &'a str,
-    /// When its status last changed.
+    /// The time of the last status change.
     pub since: Option<Timestamp>,
 }
 
 impl Told<'_> {
-    /// Whether it is so.
+    /// Returns whether the status is `True`.
     pub fn is_true(&self) -> bool {
         self.status == "True"
     }
 }
 
-/// What an object tells about one of its conditions.
+/// Returns the condition of type `name` in the status of `object`.
 pub fn condition<'a>(object: &'a DynamicObject, name: &str) -> Option<Told<'a>> {
     let conditions = object.data.pointer("/status/conditions")?.as_array()?;
-    let told = conditions.iter().find(|it| it["type"] == name)?;
-    let text = |field: &str| told[field].as_str().unwrap_or_default();
+    let found = conditions.iter().find(|it| it["type"] == name)?;
+    let text = |field: &str| found[field].as_str().unwrap_or_default();
     Some(Told {
         status: text("status"),
         reason: text("reason"),
@@ -162,24 +167,25 @@ pub fn condition<'a>(object: &'a DynamicObject, name: &str) -> Option<Told<'a>> 
     })
 }
 
-/// Whether a controller has seen the latest spec of an object.
+/// Returns whether the object's controller has observed its latest spec.
 pub fn is_observed(object: &DynamicObject) -> bool {
     let seen = object.data.pointer("/status/observedGeneration");
     seen.and_then(Value::as_i64) == object.metadata.generation
 }
 
 impl Observed {
-    /// Whether something is left of a cache that had the name before.
+    /// Returns whether objects or pods of a deleted cache with the same name still exist.
+    // RENAME has_remains has_leftovers
     pub fn has_remains(&self) -> bool {
         self.has_left_parts || !self.left_pods.is_empty()
     }
 
-    /// An object of the cache.
+    /// Returns the cache's object with this kind and name.
     pub fn part(&self, kind: Kind, name: &str) -> Option<&DynamicObject> {
         self.parts.get(&(kind, name.to_owned()))
     }
 
-    /// Its objects of one kind.
+    /// Returns the cache's objects of one kind.
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &DynamicObject> {
         let parts = self.parts.iter();
         parts
@@ -187,35 +193,36 @@ impl Observed {
             .map(|(_, object)| object)
     }
 
-    /// The pods of a node that are there to stay.
+    /// Returns the pods of a node, including terminating ones.
     pub fn pods_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a PodSeen> {
         let pods = self.pods.iter();
         pods.filter(move |pod| pod.node.as_deref() == Some(node))
     }
 
-    /// The pods of proxies.
+    /// Returns the proxy pods.
     pub fn proxies(&self) -> impl Iterator<Item = &PodSeen> {
         self.pods.iter().filter(|pod| pod.node.is_none())
     }
 
-    /// What the proxy tells, if it answers clients: what another says of nodes is not to be relied on.
+    /// Returns the report of a serving leader. Other proxies have no reliable view of the nodes.
     pub fn leader(&self) -> Option<&CacheReport> {
         self.report
             .as_ref()
             .filter(|report| report.closed.is_none())
     }
 
-    /// Whether a pod cannot be scheduled, or is refused by a quota or another admission check.
+    /// Returns whether a pod is unschedulable, or rejected by a quota or another admission check.
+    // RENAME lacks_room has_blocked_pods
     pub fn lacks_room(&self) -> bool {
         !self.refused_pods.is_empty() || self.pods.iter().any(PodSeen::is_unschedulable)
     }
 
-    /// For how many seconds an object has been there.
+    /// Returns the age of `object` in seconds.
     pub fn age(&self, object: &DynamicObject) -> i64 {
         self.seconds_since(object.creation_timestamp().map(|Time(time)| time))
     }
 
-    /// Returns the seconds from `time` until this observation; 0 without a time.
+    /// Returns the seconds from `time` until this observation, or 0 if `time` is `None`.
     pub fn seconds_since(&self, time: Option<Timestamp>) -> i64 {
         time.map_or(0, |time| self.at.as_second() - time.as_second())
     }

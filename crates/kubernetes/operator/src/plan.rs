@@ -1,7 +1,7 @@
-//! What is to be done next, out of what is to be and what there is: pure.
+//! Computes the next steps from the desired and the observed state, without I/O.
 //!
-//! Each plan begins with the newest spec and with what there is, and remembers nothing. So it does
-//! not matter after which step the operator ended, nor whether its last answer was heard.
+//! Planning is stateless. It does not matter after which step the operator stopped, or whether it
+//! received the response to its last request.
 
 mod content;
 pub mod hibernation;
@@ -30,19 +30,19 @@ use crate::{
     version::Version,
 };
 
-/// What is to be done, and what that is about.
+/// The steps of one reconcile, and the state that they belong to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReconcilePlan {
-    /// In this order.
+    /// The steps, in execution order.
     pub steps: Vec<PlanStep>,
-    /// What is under way with the nodes, if anything is.
+    /// The node operation in progress, if any.
     pub work: Option<Work>,
-    /// Whether its proxies are there.
+    /// The hibernation state.
     pub sleep: Sleep,
 }
 
 impl ReconcilePlan {
-    /// The next steps toward what is desired. What is made anew is made of `fresh`.
+    /// Plans the next steps toward the desired state. New Secrets take their values from `fresh`.
     pub fn new(
         desired: &Desired<'_>,
         version: &Version,
@@ -55,11 +55,11 @@ impl ReconcilePlan {
         let mut steps = secrets(desired, observed, fresh);
         steps.extend(rotation::rotate(desired, observed, fresh));
         let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
-        let around = desired.around_running(proxies, observed.store_keys.as_deref());
-        steps.extend(superfluous(&around, observed));
+        let parts = desired.around_running(proxies, observed.store_keys.as_deref());
+        steps.extend(superfluous(&parts, observed));
         let is_ours = |part: &CachePart| version.is_rendered() || part.kind != Kind::DEPLOYMENT;
-        let around = around.into_iter().filter(is_ours);
-        steps.extend(around.filter_map(|part| toward(part, observed)));
+        let parts = parts.into_iter().filter(is_ours);
+        steps.extend(parts.filter_map(|part| toward(part, observed)));
         let is_proxy =
             |step: &PlanStep| matches!(step, PlanStep::Apply(it, _) if it.kind == Kind::DEPLOYMENT);
         let are_proxies_changing = steps.iter().any(is_proxy) || !are_rolled_out(desired, observed);
@@ -80,8 +80,9 @@ impl ReconcilePlan {
 }
 
 impl ReconcilePlan {
-    /// A cache that is deleted and made anew begins empty: its nodes would hand what they hold to the next
-    /// one, for they have the same names. So they are ended before.
+    /// Plans the deletion of the pods of a deleted cache with the same name. A recreated cache must
+    /// start empty, but old nodes would hand their data over to new nodes with the same names.
+    // RENAME after delete_leftovers
     fn after(observed: &Observed) -> Self {
         let has_time = |pod: &&DynamicObject| {
             let grace = pod.metadata.deletion_grace_period_seconds;
@@ -98,7 +99,7 @@ impl ReconcilePlan {
     }
 }
 
-/// Whether all proxies are what their Deployment says now.
+/// Returns whether all proxies run the current template of their Deployment.
 fn are_rolled_out(desired: &Desired<'_>, observed: &Observed) -> bool {
     let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
     proxies.is_none_or(|proxies| {
@@ -115,7 +116,7 @@ fn are_rolled_out(desired: &Desired<'_>, observed: &Observed) -> bool {
     })
 }
 
-/// Secrets are made when they are missing. What was made up once is never written over.
+/// Returns the steps for the Secrets. Generated credentials are never overwritten.
 fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &Fresh) -> Vec<PlanStep> {
     let pool = desired.pool_secret(fresh);
     let is_there = observed.part(Kind::SECRET, &pool.name()).is_some();
@@ -131,10 +132,11 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &Fresh) -> Vec<Pla
     pool.into_iter().chain(toward(binding, observed)).collect()
 }
 
-/// Policies that are no longer wanted.
-fn superfluous(around: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
+/// Returns the steps that delete NetworkPolicies which are no longer desired.
+// RENAME superfluous delete_unwanted_policies
+fn superfluous(parts: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
     let is_wanted = |name: &str| {
-        let mut policies = around.iter().filter(|part| part.kind == Kind::POLICY);
+        let mut policies = parts.iter().filter(|part| part.kind == Kind::POLICY);
         policies.any(|part| part.name() == name)
     };
     let policies = observed.of_kind(Kind::POLICY);

@@ -1,4 +1,4 @@
-//! Proxies are asked how their cache is.
+//! Fetches cache reports and readiness from proxies over HTTP.
 
 use std::{future::Future, time::Duration};
 
@@ -13,19 +13,20 @@ use infinicache_wire::cache_report::CacheReport;
 use tokio::time;
 use tracing::debug;
 
-/// How long a proxy may take.
+/// The timeout of a request to a proxy.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Most bytes of a report: 500 nodes are some 150 KB.
+/// The maximum size of a report in bytes. A report of 500 nodes is about 150 KB.
+// RENAME LONGEST MAX_REPORT_BYTES
 const LONGEST: usize = 4 << 20;
 
-/// Who can be asked.
+/// A source of proxy reports.
 pub trait Proxies: Send + Sync + 'static {
-    /// What the proxy at an address tells; none, if it does not answer.
+    /// Returns the report of the proxy at `address`, or `None` if the request fails.
     fn report(&self, address: &str) -> impl Future<Output = Option<CacheReport>> + Send;
 }
 
-/// The proxies of a cluster, by the addresses of their pods.
+/// An HTTP client for the admin ports of proxy pods.
 #[derive(Clone, Debug)]
 pub struct ClusterProxies(Client<HttpConnector, Empty<Bytes>>);
 
@@ -43,11 +44,11 @@ impl Proxies for ClusterProxies {
         match time::timeout(DEADLINE, self.ask(address)).await {
             Ok(Ok(report)) => Some(report),
             Ok(Err(error)) => {
-                debug!(address, %error, "proxy does not tell how its cache is");
+                debug!(address, %error, "cannot fetch the proxy's report");
                 None
             }
             Err(_) => {
-                debug!(address, "proxy does not answer in time");
+                debug!(address, "proxy report timed out");
                 None
             }
         }
@@ -55,7 +56,7 @@ impl Proxies for ClusterProxies {
 }
 
 impl ClusterProxies {
-    /// Whether a proxy answers clients.
+    /// Returns whether the proxy at `address` is ready to serve clients.
     pub async fn is_ready(&self, address: &str) -> bool {
         matches!(
             time::timeout(DEADLINE, self.page(address, "readyz")).await,
@@ -63,6 +64,7 @@ impl ClusterProxies {
         )
     }
 
+    // RENAME ask fetch_report
     async fn ask(&self, address: &str) -> anyhow::Result<CacheReport> {
         Ok(serde_json::from_slice(
             &self.page(address, "report").await?,
@@ -78,7 +80,7 @@ impl ClusterProxies {
         let uri: Uri = format!("http://{host}:{ADMIN_PORT}/{name}").parse()?;
         let response = self.0.get(uri).await?;
         let status = response.status();
-        anyhow::ensure!(status == StatusCode::OK, "it answers {status}");
+        anyhow::ensure!(status == StatusCode::OK, "unexpected HTTP status {status}");
         let body = Limited::new(response.into_body(), LONGEST).collect().await;
         let body = body.map_err(|error| anyhow::anyhow!(error))?;
         Ok(body.to_bytes())

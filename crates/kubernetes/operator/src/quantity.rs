@@ -1,12 +1,12 @@
-//! Quantities as Kubernetes writes them, and memory in a `Cache`, which may also be any size.
+//! Parses Kubernetes quantities, and the memory fields of a `Cache`, which also accept any size.
 
 use infinicache_daemon::{ByteSize, ParseUnitError};
 use serde_json::Value;
 
-/// The least memory of any pod, in bytes.
+/// The minimum memory of any pod, in bytes.
 pub const MIN_MEMORY: u64 = 64 << 20;
 
-/// A quantity such as `1.5Gi`, `100m`, `1e9` or `2`, in thousandths.
+/// Parses a quantity such as `1.5Gi`, `100m`, `1e9` or `2`, and returns it in thousandths.
 pub fn thousandths(text: &str) -> Option<i128> {
     let text = text.strip_prefix('+').unwrap_or(text);
     let end = text
@@ -49,7 +49,7 @@ pub fn thousandths(text: &str) -> Option<i128> {
 ///
 /// # Errors
 ///
-/// If the text is neither.
+/// Fails if `text` is neither.
 pub fn memory(text: &str) -> Result<u64, ParseUnitError> {
     native_memory(text).map_or_else(|| text.parse().map(|ByteSize(bytes)| bytes), Ok)
 }
@@ -59,7 +59,7 @@ pub fn bytes(text: &str) -> Option<u64> {
     memory(text).ok()
 }
 
-/// Returns memory as a pod's resources must have it: unchanged, if Kubernetes reads it correctly.
+/// Formats memory for a pod's resources. Text that Kubernetes parses correctly is unchanged.
 pub fn for_pod(text: &str) -> String {
     match (native_memory(text), text.parse::<ByteSize>()) {
         (None, Ok(size)) => size.to_string().trim_end_matches('B').to_owned(),
@@ -76,8 +76,9 @@ fn native_memory(text: &str) -> Option<u64> {
     bytes.filter(|bytes| *bytes >= MIN_MEMORY)
 }
 
-/// Whether two values mean the same, though an API server may have written one of them anew: `0.1`
-/// is `100m`.
+/// Returns whether two values are equal, allowing for the API server's normalization of quantities:
+/// `0.1` equals `100m`.
+// RENAME means_the_same is_equivalent
 pub fn means_the_same(one: &Value, other: &Value) -> bool {
     let read = |value: &Value| match value {
         Value::String(text) => thousandths(text),
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_are_read_as_kubernetes_reads_them() {
+    fn quantities_parse_as_in_kubernetes() {
         for (text, expected) in [
             ("1", Some(1_000)),
             ("0.5", Some(500)),
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_api_server_writes_anew_means_the_same() {
+    fn normalized_quantities_are_equivalent() {
         assert!(means_the_same(&json!("0.1"), &json!("100m")));
         assert!(means_the_same(&json!(1), &json!("1000m")));
         assert!(!means_the_same(&json!("1Gi"), &json!("1G")));

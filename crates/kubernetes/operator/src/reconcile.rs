@@ -1,4 +1,4 @@
-//! Brings one cache closer to what its resource says, and tells how it is.
+//! Moves one cache toward its desired state, and updates its status.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,43 +30,43 @@ use crate::{
     version::Version,
 };
 
-/// How soon a cache is looked at again that something was done to.
+/// The requeue delay after a reconcile that changed something.
 const SOON: Duration = Duration::from_secs(2);
 
-/// How often one is looked at in which nothing seems to happen: its proxy knows more than the API.
+/// The requeue delay otherwise. Polling is needed because proxies know more than the API.
 const LATER: Duration = Duration::from_secs(10);
 
-/// How long a reconcile may take in all.
+/// The timeout of a whole reconcile.
 const DEADLINE: Duration = Duration::from_secs(45);
 
-/// How long its steps may take. The rest of the time is for the status, which must not wait for a
-/// webhook that hangs.
+/// The timeout of the steps. The remaining time is reserved for the status update, which a hanging
+/// webhook must not block.
 const STEPS_DEADLINE: Duration = Duration::from_secs(25);
 
 /// A reconcile did not finish in time.
 #[derive(Debug, thiserror::Error)]
-#[error("the Kubernetes API did not answer within {} s", DEADLINE.as_secs())]
+#[error("the Kubernetes API did not respond within {} s", DEADLINE.as_secs())]
 struct TimedOut;
 
-/// What the operator works with.
+/// The clients and settings that reconciles share.
 #[derive(Clone)]
 pub struct Context<P> {
-    /// The API of the cluster.
+    /// The Kubernetes client.
     pub client: Client,
-    /// How proxies are asked.
+    /// The source of proxy reports.
     pub proxies: P,
-    /// What the operator brings to each cache.
+    /// The settings that apply to every cache.
     pub settings: OperatorSettings,
-    /// What publishes what happens.
+    /// The event recorder.
     pub recorder: Recorder,
-    /// What it counts.
+    /// The operator's metrics.
     pub metrics: Arc<OperatorMetrics>,
     /// The leaders that are polled between reconciles.
     pub leaders: Arc<Leaders>,
 }
 
 impl<P> Context<P> {
-    /// All that it takes.
+    /// Creates a context with a new event recorder and empty metrics.
     pub fn new(client: Client, proxies: P, settings: OperatorSettings) -> Self {
         Self {
             recorder: events::recorder(&client),
@@ -79,26 +79,27 @@ impl<P> Context<P> {
     }
 }
 
-/// What came of it.
+/// The result of a reconcile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reconciled {
-    /// How many steps were taken.
+    /// The number of steps that succeeded.
     pub steps: usize,
-    /// When to look again; never, if the cache is gone.
+    /// The delay until the next reconcile, or `None` if the cache was deleted.
     pub again: Option<Duration>,
 }
 
-/// Does what can be done now for a cache, and tells how it is.
+/// Executes the steps that are currently possible for a cache, and updates its status.
 ///
 /// # Guarantees
 ///
-/// It may end after any request, run any number of times, and beside another: it begins with what
-/// there is, and each step holds only for what was seen. Once all is as it is to be, it writes only
-/// the timestamp of the status, twice a minute.
+/// It is safe to cancel after any request, to repeat, and to run concurrently, because it starts
+/// from the observed state and each step is conditional on that state. Once the cache has
+/// converged, it only writes the status timestamp, every 30 seconds.
 ///
 /// # Errors
 ///
-/// If the API fails, or takes more than 45 s. What it refuses for a reason goes into the status instead.
+/// Fails if the API fails or takes more than 45 s. Rejected steps are reported in the status
+/// instead.
 pub async fn reconcile(
     context: &Context<impl Proxies>,
     namespace: &str,
@@ -114,7 +115,7 @@ async fn attempt(
     name: &str,
 ) -> Result<Reconciled, Error> {
     let caches = Api::<Cache>::namespaced(context.client.clone(), namespace);
-    // What started this may be older than the deletion of the cache.
+    // The trigger of this reconcile may predate the deletion of the cache.
     let found = caches.get_opt(name).await?;
     let Some(cache) = found.filter(|cache| cache.metadata.deletion_timestamp.is_none()) else {
         context.metrics.tell(namespace, name, None);
@@ -124,8 +125,8 @@ async fn attempt(
     };
     let desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
-        Err(unusable) => {
-            let stalled = Verdict::so("Stalled", "InvalidSpec", unusable.to_string());
+        Err(error) => {
+            let stalled = Verdict::so("Stalled", "InvalidSpec", error.to_string());
             tell(&caches, context, &cache, invalid(&cache, stalled), false).await?;
             let again = Some(LATER);
             return Ok(Reconciled { steps: 0, again });
@@ -154,7 +155,8 @@ async fn attempt(
     })
 }
 
-/// Takes all steps that can be taken; one that cannot keeps none of the others from it.
+/// Executes the steps of `plan`. A rejected step does not block the following ones.
+// RENAME carry_out execute_plan
 async fn carry_out(
     context: &Context<impl Proxies>,
     namespace: &str,
@@ -175,17 +177,18 @@ async fn carry_out(
         };
         match outcome? {
             StepOutcome::Done => done += 1,
-            StepOutcome::Stale => debug!("what was to be changed has changed"),
+            StepOutcome::Stale => debug!("skipped a step because its object changed"),
             StepOutcome::Stalled(problem) => problems.push(problem),
         }
     }
     if done > 0 {
-        info!(namespace, done, "cache changed");
+        info!(namespace, done, "applied changes to cache");
     }
     Ok((done, problems))
 }
 
-/// Writes a status that is new, and what has happened by that.
+/// Writes the status if it changed, and publishes the resulting events.
+// RENAME tell update_status
 async fn tell(
     caches: &Api<Cache>,
     context: &Context<impl Proxies>,
@@ -216,7 +219,7 @@ async fn tell(
             events::publish(&context.recorder, cache, happened).await;
             Ok(())
         }
-        // Another client has changed it meanwhile, or it is gone: there will be a next time.
+        // The cache was changed or deleted concurrently. The next reconcile handles that.
         Err(Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
         Err(error) => Err(error),
     }
@@ -232,15 +235,15 @@ fn remove_missing(patch: &mut Value, before: &Value) {
     }
 }
 
-/// The status of a cache of which nothing can be made. What runs is left as it is, and is not observed:
-/// so the timestamp stays, and shows that the other conditions are stale.
+/// Returns the status for an invalid spec. Running objects are neither changed nor observed, so the
+/// timestamp is kept, which shows that the other conditions are stale.
 fn invalid(cache: &Cache, stalled: Verdict) -> CacheStatus {
     let before = cache.status.clone().unwrap_or_default();
     let generation = cache.metadata.generation;
     let now = k8s_openapi::jiff::Timestamp::now();
-    let is_other = |it: &&Condition| it.type_ != stalled.aspect;
-    let mut told: Vec<Condition> = before.conditions.iter().filter(is_other).cloned().collect();
-    told.extend(conditions(
+    let is_other = |it: &&Condition| it.type_ != stalled.type_;
+    let mut merged: Vec<Condition> = before.conditions.iter().filter(is_other).cloned().collect();
+    merged.extend(conditions(
         &before.conditions,
         vec![stalled],
         generation,
@@ -248,7 +251,7 @@ fn invalid(cache: &Cache, stalled: Verdict) -> CacheStatus {
     ));
     CacheStatus {
         observed_generation: generation,
-        conditions: told,
+        conditions: merged,
         ..before
     }
 }

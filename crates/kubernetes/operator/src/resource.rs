@@ -1,16 +1,17 @@
-//! The `Cache` resource: what its user writes, and what the operator answers.
+//! The `Cache` custom resource: the spec that users write and the status that the operator reports.
 //!
-//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: parts of the spec;
-//! - [`status`]: what the operator tells of a cache;
-//! - [`schema`]: what an API server checks before the operator sees a document;
+//! - [`nodes`], [`proxies`], [`access`], [`idle`], [`tiers`]: sections of the spec;
+//! - [`status`]: the status;
+//! - [`schema`]: validation rules that the API server enforces;
 //! - [`units`]: sizes, durations and dates;
-//! - [`crd`]: the definition that a cluster is given.
+//! - [`crd`]: the CustomResourceDefinition.
 //!
-//! A field is here once something follows it: one that was accepted and ignored would be a lie.
+//! Doc comments on these types become the descriptions that `kubectl explain` prints. Add a field
+//! only together with its implementation, so that no field is accepted and then ignored.
 
 #![allow(
     clippy::duplicated_attributes,
-    reason = "each printed column has a type and a priority of its own"
+    reason = "each printed column has its own type and priority"
 )]
 
 pub mod access;
@@ -37,7 +38,7 @@ use self::{
     tiers::{BackingStore, PrefixPolicy},
 };
 
-/// A cache for large objects, held in the memory of nodes that exist while they hold something.
+/// An erasure-coded in-memory cache for large objects, whose nodes scale to zero when empty.
 #[derive(CustomResource, JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "infinicache.io",
@@ -49,7 +50,7 @@ use self::{
     namespaced,
     status = "CacheStatus",
     derive = "PartialEq",
-    doc = "A cache for large objects, held in the memory of nodes that exist while they hold something.",
+    doc = "An erasure-coded in-memory cache for large objects, whose nodes scale to zero when empty.",
     scale(
         spec_replicas_path = ".spec.nodes.max",
         status_replicas_path = ".status.nodes.awake"
@@ -127,54 +128,54 @@ use self::{
     ),
     (
         "has(self.store) || !has(self.policies) || self.policies.all(it, !has(it.backupAfter) && !has(it.parkAfter))",
-        "policies: backupAfter and parkAfter take a store",
+        "policies: backupAfter and parkAfter require spec.store",
     ),
     (
         "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
-        "classes: max is more than code.parity",
+        "classes: max must be greater than code.parity",
     ),
 ])))]
 pub struct CacheSpec {
-    /// Which version of infinicache runs; that of the operator at the cache's creation, if not given
+    /// Version of infinicache to run. Defaults to the operator's version when the cache was created
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), regex(pattern = r"^[0-9A-Za-z._-]+$"))]
     pub version: Option<String>,
 
-    /// Into how many chunks a large value is cut
+    /// Erasure code for large values
     pub code: Code,
 
-    /// The nodes, which hold the values
+    /// Memory nodes, which store the values
     pub nodes: Nodes,
 
-    /// More nodes, to which cold values move
+    /// Additional node classes, to which cold values are moved
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub classes: Option<Vec<ClassNodes>>,
 
-    /// The proxies, which clients connect to
+    /// Proxies, which serve clients
     pub proxies: Proxies,
 
-    /// Images; those of the version, if not given
+    /// Container image overrides. Defaults to the images of the cache's version
     pub images: Images,
 
-    /// Which clients may connect, and how they prove who they are
+    /// Client authentication, TLS and allowed clients
     pub access: CacheAccess,
 
     /// The Service that clients connect to
     pub service: ClientService,
 
-    /// Where values outlive the nodes
+    /// Object storage that keeps values when nodes are lost or scaled down
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<BackingStore>,
 
-    /// Settings by key prefix
+    /// Per-prefix settings
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub policies: Option<Vec<PrefixPolicy>>,
 
-    /// What becomes of it while it is idle
+    /// Hibernation settings
     pub idle: Idle,
 
-    /// Which pods may talk to each other
+    /// NetworkPolicy settings
     pub network: Network,
 }

@@ -1,8 +1,8 @@
-//! Which doormen are alive, and the EndpointSlices that lead to them.
+//! Tracks which doormen are alive, and keeps the doorman EndpointSlices up to date.
 //!
 //! A pod on a dead host stays ready for about a minute, and the operator may be gone too. So the
 //! doormen watch each other. Each renews a Lease named after its pod, and clears the holder of a
-//! Lease that it has not seen change for `DEAD_AFTER`. A doorman counts if its pod is ready, and its
+//! Lease that it has not seen change for `DEAD_AFTER`. A doorman counts if its pod is ready and its
 //! Lease, if it has one, has a holder. One that was only slow counts again after its next renewal.
 //!
 //! The operator and the doormen write the endpoints by this one rule, so they do not undo each
@@ -39,12 +39,12 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// How long a Lease must stay unchanged for its doorman to count as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(6);
 
-/// Returns the live doormen of `namespace` and the ports of all caches, or `None` without the right
-/// to list EndpointSlices in the whole cluster.
+/// Returns the live doormen in `namespace` and the ports of all caches, or `None` without
+/// permission to list EndpointSlices cluster-wide.
 ///
 /// # Errors
 ///
-/// If the API fails.
+/// Fails if an API request fails.
 pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, Error> {
     let doors = match doors(client).await {
         Err(Error::Api(status)) if status.code == 403 => return Ok(None),
@@ -67,13 +67,14 @@ pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, E
     }))
 }
 
-/// Lists the EndpointSlices that lead to the doormen.
+/// Lists the doorman EndpointSlices of all caches.
 pub(crate) async fn doors(client: &Client) -> Result<Vec<DynamicObject>, Error> {
     let api = Api::<DynamicObject>::all_with(client.clone(), &Kind::SLICE.resource());
     let params = ListParams::default().labels(DOOR_LABEL);
     Ok(with_deadline(api.list(&params)).await?.items)
 }
 
+// RENAME of_doormen list_doorman_objects
 async fn of_doormen(
     client: &Client,
     kind: Kind,
@@ -113,8 +114,8 @@ fn alive(pods: &[DynamicObject], leases: &[DynamicObject]) -> Doormen {
     doormen
 }
 
-/// Renews the Lease of the doorman in `pod`, and keeps the endpoints of all caches to the live
-/// doormen. Never returns.
+/// Renews the Lease of the doorman in `pod`, and keeps the endpoints of all caches in sync with the
+/// live doormen. Never returns.
 pub async fn run(client: Client, namespace: String, pod: String) {
     let mut roster = Roster {
         client,
@@ -136,7 +137,7 @@ struct Roster {
     client: Client,
     namespace: String,
     pod: String,
-    /// When each version of a Lease was first read, by name and version.
+    /// The time each version of a Lease was first read, by name and version.
     seen: BTreeMap<(String, Option<String>), Instant>,
 }
 
@@ -200,7 +201,7 @@ impl Roster {
             let patch = json!({ "spec": { "holderIdentity": null } });
             if let Some(expired) = self.patch(Kind::LEASE, lease, patch).await? {
                 let pod = expired.name_any();
-                warn!(event = "doorman_dead", pod, "doorman is silent");
+                warn!(event = "doorman_dead", pod, "doorman is unresponsive");
                 *lease = expired;
             }
         }

@@ -1,9 +1,9 @@
-//! How an operator is configured: each flag is an environment variable too.
+//! The operator's command line. Every flag can also be set by an environment variable.
 
 use clap::{Args, Parser, Subcommand};
 use infinicache_manifests::proxy::ADMIN_PORT;
 
-/// Makes the Cache resources of a cluster true, and says what is wrong with them.
+/// Kubernetes operator that reconciles Cache resources and reports their status.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 pub struct Program {
@@ -11,7 +11,7 @@ pub struct Program {
     #[command(flatten)]
     pub settings: OperatorSettings,
 
-    /// Namespaces whose caches are looked after; all, if none is given
+    /// Namespaces to watch for caches; all namespaces if omitted
     #[arg(
         long,
         env = "INFINICACHE_NAMESPACES",
@@ -20,11 +20,11 @@ pub struct Program {
     )]
     pub namespaces: Vec<String>,
 
-    /// Port for metrics and health
+    /// Port for metrics and health checks
     #[arg(long, global = true, env = "INFINICACHE_ADMIN_PORT", default_value_t = ADMIN_PORT)]
     pub admin_port: u16,
 
-    /// Lease in the operator's namespace by which its replicas elect a leader, or "none"
+    /// Lease in the operator's namespace to use for leader election, or "none" to disable it
     #[arg(
         long,
         env = "INFINICACHE_OPERATOR_LEASE",
@@ -33,7 +33,7 @@ pub struct Program {
     )]
     pub lease: String,
 
-    /// Name of this pod; a doorman without it does not watch the other doormen
+    /// Name of this pod. A doorman needs it to monitor the other doormen
     #[arg(long, global = true, env = "POD_NAME", value_name = "NAME")]
     pub pod_name: Option<String>,
 
@@ -42,17 +42,18 @@ pub struct Program {
     pub other: Option<Other>,
 }
 
-/// What else the program can be.
+/// The subcommands of the operator binary.
 #[derive(Subcommand)]
+// RENAME Other OperatorCommand
 pub enum Other {
-    /// Answers for caches whose proxies are not there, and has them started
+    /// Accept connections for hibernated caches and start their proxies on demand
     Doorman,
 }
 
-/// What the operator brings to each cache.
+/// The settings that apply to every cache.
 #[derive(Args, Clone, Debug)]
 pub struct OperatorSettings {
-    /// Version of the caches that it makes
+    /// Version of the caches that this operator deploys
     #[arg(
         id = "cache-version",
         long,
@@ -62,7 +63,7 @@ pub struct OperatorSettings {
     )]
     pub version: String,
 
-    /// Image of proxies, unless a cache names another
+    /// Default proxy image
     #[arg(
         long,
         env = "INFINICACHE_PROXY_IMAGE",
@@ -70,7 +71,7 @@ pub struct OperatorSettings {
     )]
     pub proxy_image: String,
 
-    /// Image of nodes, unless a cache names another
+    /// Default node image
     #[arg(
         long,
         env = "INFINICACHE_NODE_IMAGE",
@@ -78,7 +79,7 @@ pub struct OperatorSettings {
     )]
     pub node_image: String,
 
-    /// Namespace of the operator itself: policies let it ask proxies how they are
+    /// Namespace of the operator, which NetworkPolicies allow to query the proxies
     #[arg(long, env = "POD_NAMESPACE", default_value = "infinicache-system")]
     pub namespace: String,
 }

@@ -1,13 +1,13 @@
-//! What the operator tells of a cache, out of what it saw: pure.
+//! Computes the status of a cache from an observation, without I/O.
 //!
-//! - [`ready`]: whether clients are served;
-//! - [`stalled`]: what the user has to do something about;
-//! - [`health`]: whether values are whole, and have room;
-//! - [`losses`]: which values were lost;
-//! - [`freshness`]: how old the status is;
-//! - [`figures`]: what changes all the time;
-//! - [`view`]: all that a status is made of;
-//! - [`conditions`]: verdicts become conditions, with the time of their last change.
+//! - [`ready`]: the `Ready` condition;
+//! - [`stalled`]: the `Stalled` condition, for problems that need user action;
+//! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
+//! - [`losses`]: loss totals and the `DataLost` condition;
+//! - [`freshness`]: the timestamp of the status;
+//! - [`figures`]: frequently changing statistics;
+//! - [`view`]: the inputs;
+//! - [`conditions`]: adds transition times to conditions.
 
 pub mod conditions;
 pub mod figures;
@@ -31,13 +31,13 @@ use crate::{
 };
 
 impl View<'_> {
-    /// What to tell.
+    /// Returns the status to write.
     pub fn status(&self) -> CacheStatus {
         let ready = ready::ready(self);
         let reconciling = self.reconciling(&ready);
         let (losses, now) = (losses::losses(self), self.observed.at);
         let lost = losses.as_ref().and_then(|it| losses::verdict(it, now));
-        let told: Vec<Verdict> = [Some(ready), reconciling, stalled::stalled(self)]
+        let verdicts: Vec<Verdict> = [Some(ready), reconciling, stalled::stalled(self)]
             .into_iter()
             .chain(health::health(self))
             .chain([lost, health::store(self), self.update()])
@@ -49,7 +49,7 @@ impl View<'_> {
         let status = CacheStatus {
             observed_generation: generation,
             observed_at: before.observed_at.clone(),
-            conditions: conditions::conditions(&before.conditions, told, generation, now),
+            conditions: conditions::conditions(&before.conditions, verdicts, generation, now),
             endpoint: Some(names.endpoint()),
             binding: Some(SecretName {
                 name: names.cache.clone(),
@@ -61,7 +61,7 @@ impl View<'_> {
             figures: figures::figures(self),
         };
         let status = match self.sleep {
-            // These are the figures that the cache shows for as long as it hibernates.
+            // The cache shows these statistics while it hibernates, so they must be current.
             Sleep::Drowsy => figures::current(status, &before),
             Sleep::Awake | Sleep::Asleep => figures::settled(status, &before, now),
         };
@@ -86,28 +86,26 @@ impl View<'_> {
         }
     }
 
-    /// What is under way; there is no such condition while nothing is, as kstatus has it.
+    /// Returns the `Reconciling` condition. Following kstatus, it is absent when there is no work.
     fn reconciling(&self, ready: &Verdict) -> Option<Verdict> {
         let (reason, message) = match self.work {
             _ if ready.reason == "Creating" => ("Creating", ready.message.clone()),
             _ if self.observed.has_remains() => ("Creating", REMAINS.into()),
             None if rotation::began(self.desired, self.observed).is_some() => (
                 "RotatingSecret",
-                "the secret of proxies and nodes is new: the one before is accepted for ten minutes"
-                    .into(),
+                "the pool secret was rotated; the previous one is accepted for 10 minutes".into(),
             ),
             None => return None,
             Some(Work::Growing { defined, max }) => (
                 "Growing",
-                format!("{defined} of at most {max} nodes are made"),
+                format!("scaling up to {defined} of at most {max} nodes"),
             ),
-            Some(Work::Upgrading { done, of }) => (
-                "Upgrading",
-                format!("{done} of {of} nodes are as the spec says"),
-            ),
+            Some(Work::Upgrading { done, of }) => {
+                ("Upgrading", format!("{done} of {of} nodes are up to date"))
+            }
             Some(Work::Shrinking { superfluous }) => (
                 "Shrinking",
-                format!("{superfluous} nodes are too many: they are emptied, then deleted"),
+                format!("draining and deleting {superfluous} surplus nodes"),
             ),
         };
         Some(Verdict::so("Reconciling", reason, message))
@@ -117,9 +115,8 @@ impl View<'_> {
         let Version::Kept { running, available } = self.version else {
             return None;
         };
-        let message = format!(
-            "{running} runs, and stays as it is: set spec.version to {available}, which this operator makes"
-        );
+        let message =
+            format!("version {running} is running; set spec.version to {available} to upgrade");
         Some(Verdict::so("UpdateAvailable", "OperatorNewer", message))
     }
 }

@@ -1,8 +1,8 @@
-//! Makes the pods of caches leave a dead host after seconds.
+//! Shortens pod tolerations, so that cache pods are evicted from a dead host within seconds.
 //!
 //! Kubernetes gives each pod tolerations that keep it on a dead host for 300 s. Knative refuses
-//! other ones in a Service unless a feature flag is set, but `tolerationSeconds` of a running pod may
-//! be changed. So the operator shortens the defaults. That restarts nothing, and also covers caches
+//! custom ones in a Service unless a feature flag is set, but `tolerationSeconds` of a running pod
+//! is mutable, so the operator shortens the defaults. That restarts nothing, and also covers caches
 //! of earlier versions, and proxies whose `podTemplate` replaces the tolerations.
 
 use std::{pin::pin, time::Duration};
@@ -25,7 +25,7 @@ use crate::{
     names::CACHE_LABEL,
 };
 
-/// What Kubernetes fills in. Any other value was chosen by someone, and stays.
+/// The Kubernetes default. Any other value was set on purpose and is left unchanged.
 const DEFAULT_SECONDS: i64 = 300;
 
 const LONGEST_WAIT: Duration = Duration::from_mins(2);
@@ -68,7 +68,7 @@ async fn follow(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> 
             // An admission rule for one namespace must not stop the others.
             Err(kube::Error::Api(status)) if [400, 403, 422].contains(&status.code) => {
                 let error = status.message;
-                warn!(pod = name, error, "shorter tolerations were refused");
+                warn!(pod = name, error, "toleration patch was rejected");
             }
             Err(error) => return Err(error.into()),
         }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_default_tolerations_of_a_dead_host_are_shortened() {
+    fn only_default_tolerations_are_shortened() {
         let tolerations = |unreachable: i64| {
             json!([
                 { "key": "spot", "tolerationSeconds": 300 },

@@ -1,7 +1,7 @@
-//! Which version of infinicache a cache is of.
+//! Determines which version of infinicache a cache runs.
 //!
-//! A newer operator leaves the pods of a cache alone until the cache asks for its version: an upgrade
-//! of the operator restarts nothing.
+//! A newer operator does not touch a cache's pods until the cache requests its version, so
+//! upgrading the operator restarts nothing.
 
 use kube::ResourceExt;
 
@@ -9,32 +9,32 @@ use crate::{
     desired::proxy::VERSION, kinds::Kind, names::Names, observed::Observed, resource::Cache,
 };
 
-/// What is to run, as far as this operator can make it.
+/// The version of a cache, relative to the one that this operator deploys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// The operator's own.
+    /// The cache uses the operator's version.
     Own(String),
-    /// What runs is of another one, and stays as it is.
+    /// The cache runs another version, which is left unchanged.
     Kept {
-        /// What runs.
+        /// The running version.
         running: String,
-        /// What the operator could make of it.
+        /// The operator's version.
         available: String,
     },
-    /// The cache asks for one that this operator does not know.
+    /// The cache requests a version that this operator cannot deploy.
     Unknown {
-        /// What is asked for.
+        /// The requested version.
         wanted: String,
-        /// What the operator knows.
+        /// The operator's version.
         available: String,
     },
 }
 
 impl Version {
-    /// The version of a cache, by an operator that can make `own`.
+    /// Determines the version of `cache`, for an operator that deploys version `own`.
     pub fn of(cache: &Cache, observed: &Observed, own: &str) -> Self {
         let proxy = observed.part(Kind::DEPLOYMENT, &Names::of(cache).proxy());
-        // Not from the status: a backup does not bring that back.
+        // Use the label rather than the status, which is not restored from a backup.
         let running = proxy.and_then(|proxy| proxy.labels().get(VERSION));
         let wanted = cache.spec.version.as_ref().or(running);
         match wanted {
@@ -51,7 +51,7 @@ impl Version {
         }
     }
 
-    /// Whether the operator may say what pods look like.
+    /// Returns whether this operator renders the cache's pod templates.
     pub fn is_rendered(&self) -> bool {
         matches!(self, Self::Own(_))
     }

@@ -1,5 +1,5 @@
-//! A namespace is an organisation. One that is made for it keeps to itself: other namespaces reach
-//! none of its pods, and it may have a quota.
+//! Creates the namespace of an organization. Pods in other namespaces cannot reach its pods, and it
+//! may have a quota.
 
 use kube::{
     Api, Client, Error,
@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 use super::quota::Quota;
 use crate::kinds::Kind;
 
-/// Makes the namespace of an organisation, unless it is there; whether it was made.
+/// Creates an isolated namespace, and returns whether it was created.
 ///
-/// One that is there is left as it is: it has an owner already.
+/// An existing namespace is left unchanged, because someone else manages it.
 ///
 /// # Errors
 ///
-/// If the API refuses any of it.
+/// Fails if the API server rejects the namespace, its NetworkPolicy or its quota.
+// RENAME found create_namespace
 pub async fn found(client: &Client, name: &str, quota: Option<Quota>) -> Result<bool, Error> {
     let namespaces = ApiResource {
         group: String::new(),
@@ -51,10 +52,10 @@ pub async fn found(client: &Client, name: &str, quota: Option<Quota>) -> Result<
 }
 
 fn object(document: Value) -> DynamicObject {
-    serde_json::from_value(document).expect("a document of ours is an object")
+    serde_json::from_value(document).expect("the manifest is a valid object")
 }
 
-/// Pods in it may do no more to their hosts than those of a cache have to.
+/// Returns a Namespace that enforces the `restricted` Pod Security Standard.
 fn namespace(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -69,7 +70,7 @@ fn namespace(name: &str) -> Value {
     })
 }
 
-/// Only pods of the namespace reach its pods, but for what the policies of a cache let in beside them.
+/// Returns a NetworkPolicy that allows ingress only from the namespace. Caches may allow more.
 fn own_pods_only() -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",

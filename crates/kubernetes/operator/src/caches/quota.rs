@@ -1,4 +1,4 @@
-//! The memory quota of a namespace, and how it follows the caches in it.
+//! Computes the memory quota of a namespace, and raises it as its caches grow.
 
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::{
@@ -10,31 +10,31 @@ use serde_json::{Value, json};
 use super::{CacheName, list};
 use crate::{quantity, resource::CacheSpec};
 
-/// What is requested for a node's sidecar, in bytes.
+/// The memory request of a node's sidecar, in bytes.
 const SIDECAR: u64 = 32 << 20;
 
-/// The name of the quota that `cache create` makes.
+/// The name of the quota that `cache create` creates.
 const NAME: &str = "organisation";
 
-/// Annotation of that quota: the limit that was computed from the caches, or [`FIXED`]. Once the limit
-/// differs from it, a person has chosen the limit.
+/// The annotation with the limit that was computed from the caches, or [`FIXED`]. If the actual
+/// limit differs, a user chose it.
 const COMPUTED: &str = "infinicache.io/computed-memory";
 
-/// The value of [`COMPUTED`] for a limit that a person chose from the start.
+/// The value of [`COMPUTED`] for a limit that a user chose at creation.
 const FIXED: &str = "none";
 
-/// What an organisation may have.
+/// The memory quota of a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// Memory that all its pods may request together, in bytes.
+    /// The limit on the total memory requests of all pods, in bytes.
     pub memory: u64,
-    /// Whether it was computed from the caches, and so may be raised with them.
+    /// True if the limit was computed from the caches, and so may be raised automatically.
     pub is_computed: bool,
 }
 
 impl Quota {
-    /// Returns what a cache takes at most: its proxies and the nodes of all classes, and those that are
-    /// being replaced, which have two pods for a while.
+    /// Returns the peak memory of a cache: its proxies, the nodes of all classes, and the extra
+    /// pods that exist during a rolling update.
     pub fn of(spec: &CacheSpec) -> Option<Self> {
         let class = |max: i32, memory: &str| {
             let pods = max.max(0) as u64 + spec.code.batch() as u64;
@@ -45,7 +45,7 @@ impl Quota {
             let each = other.memory.as_ref().unwrap_or(&spec.nodes.memory);
             memory = memory.checked_add(class(other.max, each)?)?;
         }
-        // They are replaced one by one.
+        // Proxies are replaced one at a time.
         let proxies = spec.proxies.replicas.max(0) as u64 + 1;
         let proxies = proxies.checked_mul(quantity::bytes(&spec.proxies.memory)?)?;
         Some(Self {
@@ -54,7 +54,7 @@ impl Quota {
         })
     }
 
-    /// Returns its ResourceQuota. It limits requests only: Knative's sidecars have no limits.
+    /// Returns the ResourceQuota. It limits only requests, as Knative's sidecars have no limits.
     pub(super) fn document(self) -> Value {
         let memory = self.memory.to_string();
         let computed = if self.is_computed { &memory } else { FIXED };
@@ -67,16 +67,16 @@ impl Quota {
     }
 }
 
-/// A quota that is too small for the caches of its namespace at their largest.
+/// A quota that is too small for the caches of its namespace at their maximum size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     /// The name of the ResourceQuota.
     pub quota: String,
-    /// The bytes that it allows.
+    /// The limit, in bytes.
     pub allowed: u64,
     /// The bytes that the caches may request.
     pub needed: u64,
-    /// Whether `cache create` computed the limit, and nobody has changed it since.
+    /// True if `cache create` computed the limit and nobody has changed it since.
     pub may_be_raised: bool,
     resource_version: Option<String>,
 }
@@ -85,7 +85,7 @@ pub struct Shortfall {
 ///
 /// # Errors
 ///
-/// If the API refuses to list the quotas or the caches of the namespace.
+/// Fails if the quotas or the caches of the namespace cannot be listed.
 pub async fn shortfalls(
     client: &Client,
     name: &CacheName,
@@ -122,7 +122,7 @@ pub async fn shortfalls(
 ///
 /// # Errors
 ///
-/// If the API refuses it, or the quota has changed since it was read.
+/// Fails if the API server rejects the change, or the quota changed since it was read.
 pub async fn raise(client: &Client, namespace: &str, shortfall: &Shortfall) -> Result<(), Error> {
     let memory = shortfall.needed.to_string();
     let patch = Patch::Merge(json!({
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_has_room_for_all_classes_and_for_pods_that_are_replaced() {
+    fn quota_covers_all_classes_and_surge_pods() {
         let node = (1 << 30) + SIDECAR;
         let default = 14 * node + 2 * node + 3 * (1 << 30);
         assert_eq!(Quota::of(&CacheSpec::default()).unwrap().memory, default);

@@ -13,12 +13,12 @@ use crate::{desired::POLICIES, names::Names, resource::tiers::PrefixPolicy};
 
 const POLL: Duration = Duration::from_millis(500);
 
-/// Waits until every proxy that runs or starts from now on has the policies that the cache has at this
-/// moment, or later ones. The caller sets the deadline.
+/// Waits until every running or future proxy has the cache's current policies, or newer ones.
+/// The caller is responsible for the timeout.
 ///
 /// # Errors
 ///
-/// If the API refuses to show the cache, its Deployment or its pods.
+/// Fails if the cache, its Deployment or its pods cannot be read.
 pub async fn until_policies_apply(client: &Client, name: &CacheName) -> Result<(), Error> {
     // Each text was in the spec after the caller's change. Other jobs may keep adding to them.
     let mut accepted = Vec::new();
@@ -69,7 +69,7 @@ async fn are_rolled_out(
         .collect();
     let selected = ListParams::default().labels(&selector.join(","));
     let pods = Api::<Pod>::namespaced(client.clone(), &names.namespace);
-    // A terminating pod counts: it may still lead.
+    // A terminating pod counts, because it may still be the leader.
     let has_exited = |pod: &Pod| {
         let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
         matches!(phase, Some("Succeeded" | "Failed"))

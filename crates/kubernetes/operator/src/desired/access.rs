@@ -1,4 +1,4 @@
-//! Which Secrets the proxy reads, and what that takes of its configuration.
+//! Renders the Secrets that proxies mount, and the environment variables that point to them.
 
 use infinicache_manifests::{
     Map, map,
@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 use super::Desired;
 use crate::resource::access::Authentication;
 
-/// Where the proxy listens under TLS; clients connect to the same port of the Service as ever.
+/// The proxy's TLS port. The port of the Service is the same with and without TLS.
 pub(crate) const TLS_PORT: u16 = 6390;
 
-/// Only the proxy's group may read them: 0440, in decimal.
+/// The file mode 0440 in decimal: readable only by the owner and the proxy's group.
 const MODE: u32 = 288;
 
-/// What the proxy is given.
+/// The secret volume of a proxy, and the matching environment variables.
 pub(super) struct ProxyAccess {
     pub(super) volume: Value,
     pub(super) variables: Map,
 }
 
 impl Desired<'_> {
-    /// The port of the proxy that clients are led to.
+    /// Returns the proxy port that the client Service targets.
     pub(super) fn client_port(&self) -> u16 {
         match self.cache.spec.access.tls {
             Some(_) => TLS_PORT,
@@ -84,7 +84,8 @@ impl Desired<'_> {
         }
     }
 
-    /// The Secrets of the user's that pods need.
+    /// Returns the names of the user-provided Secrets that pods need.
+    // RENAME secrets_of_user user_secrets
     pub fn secrets_of_user(&self) -> Vec<String> {
         let access = &self.cache.spec.access;
         let mut names = self.pull_secrets();

@@ -1,9 +1,9 @@
-//! How clients reach the doorman while no proxy is there.
+//! Renders the EndpointSlices that route clients to the doormen while no proxy is running.
 //!
-//! The Service that clients connect to keeps its selector, and so its own list of proxies. A second list
-//! has the doormen: they are ready while the cache sleeps, and about to go while it does not. So there
-//! is no moment without an endpoint, no connection is cut, and if all proxies fail at once clients are
-//! held rather than refused.
+//! The client Service keeps its selector, so Kubernetes maintains a slice of the proxies. A second
+//! slice lists the doormen, as ready while the cache hibernates and as terminating otherwise. The
+//! Service therefore always has an endpoint, no connection is dropped, and if all proxies fail
+//! together, clients are held instead of refused.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,24 @@ use infinicache_doorman::Login;
 use super::{CachePart, Desired};
 use crate::kinds::Kind;
 
-/// The label of all such lists, by which doormen and operators find them.
+/// The label by which doormen and operators find these EndpointSlices.
 pub const DOOR_LABEL: &str = "infinicache.io/door";
 
-/// What it takes to be let in, as [`Login`] writes it.
+/// The annotation with the cache's authentication mode, as formatted by [`Login`].
 pub const LOGIN: &str = "infinicache.io/login";
 
-/// The annotation that says how many proxies a doorman starts.
+/// The annotation with the number of proxies that a doorman starts.
 pub const REPLICAS: &str = "infinicache.io/replicas";
 
-/// The component of doormen's pods.
+/// The component label value of doorman pods.
 pub const DOORMAN: &str = "doorman";
 
-/// Shortest password that counts as drawn: a digest would tell which one a shorter one is.
+/// The minimum length of a password that counts as random. A digest could reveal a shorter one.
+// RENAME DRAWN MIN_RANDOM_LEN
 const DRAWN: usize = 64;
 
-/// Returns the endpoints of an EndpointSlice of the address `family` that leads to the doormen.
-/// `hosts` has the host of each address.
+/// Returns the doorman endpoints for an EndpointSlice of the address `family`. `hosts` maps each
+/// address to its host.
 pub fn endpoints(
     addresses: &[String],
     hosts: &BTreeMap<String, String>,
@@ -62,8 +63,8 @@ pub fn family_of(address: &str) -> &'static str {
 }
 
 impl Desired<'_> {
-    /// Returns the EndpointSlice for the Service's address family with this `index`. Its `endpoints`
-    /// are the doormen, at their `port` for this cache.
+    /// Returns the EndpointSlice for the Service's address family with this `index`. It lists the
+    /// doorman `endpoints` with this cache's `port`.
     pub fn door(
         &self,
         (index, family): (usize, &str),
@@ -105,7 +106,7 @@ impl Desired<'_> {
     }
 }
 
-/// What a client has to know for a doorman to let it in.
+/// Returns how a doorman authenticates the clients of this cache.
 fn login(it: &Desired<'_>, password: Option<&str>) -> Login {
     match password {
         _ if it.cache.spec.access.tls.is_some() => Login::Tls,

@@ -1,9 +1,9 @@
-//! Which pods may talk to each other, as network policies.
+//! Renders the NetworkPolicies of a cache.
 //!
-//! A proxy may connect to anything: it needs the API server, DNS, Knative's ingress, the store,
-//! origins and the cloud's identity service, which are elsewhere on every cluster, so a policy would
-//! protect nothing and break much. Nodes, which hold the values,
-//! reach each other, their proxies and DNS.
+//! Proxy egress is unrestricted. Proxies need the API server, DNS, Knative's ingress, the store,
+//! origins and the cloud's identity service. These differ between clusters, so a policy would add
+//! little protection and often break. Nodes, which store the values, can only reach each other,
+//! their proxies and DNS.
 
 use infinicache_manifests::proxy::{ADMIN_PORT, NODE_PORT, PEER_PORT, REDIS_PORT};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{CachePart, Desired, doorman::DOORMAN};
 use crate::kinds::Kind;
 
-/// Where nodes take units from each other and from clients.
+/// The port on which nodes transfer units to and from other nodes and smart clients.
 const DIRECT_PORT: u16 = 6382;
 
 impl Desired<'_> {
@@ -31,6 +31,7 @@ impl Desired<'_> {
     }
 }
 
+// RENAME around_proxy proxy_policy
 fn around_proxy(it: &Desired<'_>) -> Value {
     let prometheus = pods("monitoring", "app.kubernetes.io/name", "prometheus");
     let operator = pods(
@@ -49,20 +50,21 @@ fn around_proxy(it: &Desired<'_>) -> Value {
         "ingress": [
             { "from": clients(it), "ports": ports(&[it.client_port()]) },
             { "from": [own(it, "node")], "ports": ports(&[NODE_PORT]) },
-            // Proxies hear who leads, and pass their clients' commands on to it.
+            // Proxies discover the leader and forward their clients' commands to it.
             { "from": [own(it, "proxy")], "ports": ports(&[REDIS_PORT, PEER_PORT]) },
             { "from": [operator, prometheus], "ports": ports(&[ADMIN_PORT]) },
         ],
     });
     if it.hibernate_after.is_some() {
-        // It asks whether a proxy is ready, and passes on what its clients say.
+        // The doorman checks a proxy's readiness and forwards client connections.
         let rule = json!({ "from": [doorman], "ports": ports(&[it.client_port(), ADMIN_PORT]) });
-        let rules = spec["ingress"].as_array_mut().expect("it is a list");
+        let rules = spec["ingress"].as_array_mut().expect("ingress is an array");
         rules.push(rule);
     }
     spec
 }
 
+// RENAME around_nodes node_policy
 fn around_nodes(it: &Desired<'_>) -> Value {
     let mut peers = vec![own(it, "proxy"), own(it, "node")];
     // Clients outside the cluster come through the Service, and never reach a node.
@@ -72,28 +74,28 @@ fn around_nodes(it: &Desired<'_>) -> Value {
         "podSelector": { "matchLabels": it.names.selector("node") },
         "policyTypes": ["Ingress", "Egress"],
         "ingress": [
-            // Wakes come through the activator; the autoscaler probes and counts. With Knative's
-            // `system-internal-tls`, the activator uses 8112.
+            // Wakes arrive through the activator, and the autoscaler probes and scrapes. With
+            // Knative's `system-internal-tls`, the activator uses 8112.
             { "from": [serving("activator")], "ports": ports(&[8012, 8112]) },
             { "from": [serving("autoscaler")], "ports": ports(&[8012, 9090]) },
-            // Nodes that go hand over to others; proxies, and clients of the library, move units themselves.
+            // Draining nodes hand over to others. Proxies and smart clients connect directly.
             { "from": peers, "ports": ports(&[DIRECT_PORT]) },
         ],
         "egress": [
             { "to": [own(it, "proxy")], "ports": ports(&[NODE_PORT]) },
             { "to": [own(it, "node")], "ports": ports(&[DIRECT_PORT]) },
-            // The name of the proxy. Where DNS is differs from cluster to cluster.
+            // Nodes resolve the proxy's name. The location of DNS differs between clusters.
             { "ports": [{ "protocol": "UDP", "port": 53 }, { "protocol": "TCP", "port": 53 }] },
         ],
     })
 }
 
-/// Pods of the cache itself.
+/// Returns a peer that selects the cache's pods of `component`.
 fn own(it: &Desired<'_>, component: &str) -> Value {
     json!({ "podSelector": { "matchLabels": it.names.selector(component) } })
 }
 
-/// The clients: all pods of the namespace, if the spec names none.
+/// Returns the client peers, which default to all pods in the namespace.
 fn clients(it: &Desired<'_>) -> Vec<Value> {
     match &it.cache.spec.access.clients {
         None => vec![json!({ "podSelector": {} })],
@@ -106,7 +108,7 @@ fn ports(ports: &[u16]) -> Value {
     ports.iter().map(port).collect()
 }
 
-/// Pods with a label in a namespace.
+/// Returns a peer that selects pods by label in `namespace`.
 fn pods(namespace: &str, label: &str, value: &str) -> Value {
     json!({
         "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": namespace } },

@@ -1,4 +1,4 @@
-//! The Knative Service of a node.
+//! Renders the Knative Service of a node.
 
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{PoolManifest, node::service};
@@ -9,19 +9,19 @@ use serde_json::{Value, json};
 use super::{CachePart, Desired};
 use crate::{kinds::Kind, quantity, resource::nodes::ClassNodes};
 
-/// What is requested for Knative's sidecar in a node's pod.
+/// The CPU and memory requests of Knative's sidecar in a node's pod.
 const SIDECAR: (&str, ByteSize) = ("25m", ByteSize(32 << 20));
 
-/// The annotation by which a template keeps its node awake.
+/// The template annotation that keeps a node awake.
 const MIN_SCALE: &str = "autoscaling.knative.dev/min-scale";
 
 impl Desired<'_> {
-    /// The node of a class with this number.
+    /// Returns the Knative Service of node `number` in `class`.
     pub fn node(&self, class: NodeClass, number: usize) -> CachePart {
         self.part(Kind::NODE, self.node_document(class, number))
     }
 
-    /// Returns a node with the template of `model`, for a cache whose version this operator cannot render.
+    /// Returns a node with the template of `model`, for a version that this operator cannot render.
     pub fn node_like(&self, class: NodeClass, number: usize, model: &DynamicObject) -> CachePart {
         let mut document = self.node_document(class, number);
         let template = &mut document["spec"]["template"];
@@ -48,26 +48,28 @@ impl Desired<'_> {
     }
 
     /// Returns how many nodes of a class exist even while the cache is empty.
+    // RENAME fewest_nodes min_nodes
     pub fn fewest_nodes(&self, class: NodeClass) -> usize {
         let pool = self.pool(class);
         let copies = self.cache.spec.code.parity.max(0) as usize + 1;
         pool.warm.max(copies).min(pool.nodes)
     }
 
-    /// Returns the bytes that a class holds with its maximum of nodes.
+    /// Returns the capacity of a class at its maximum number of nodes, in bytes.
+    // RENAME most_bytes max_bytes
     pub fn most_bytes(&self, class: NodeClass) -> u64 {
         let pool = self.pool(class);
         pool.capacity().0.saturating_mul(pool.nodes as u64)
     }
 
-    /// Whether a policy sends values directly to a class.
+    /// Returns whether a policy writes values directly to `class`.
     pub fn has_policy_for(&self, class: NodeClass) -> bool {
         let policies = self.cache.spec.policies.iter().flatten();
         let mut named = policies.filter_map(|it| it.class.as_ref());
         named.any(|name| name.parse() == Ok(class))
     }
 
-    /// The classes that it is to have, memory too.
+    /// Returns the classes in the spec, including memory.
     pub fn classes(&self) -> impl Iterator<Item = NodeClass> {
         let others = self.cache.spec.classes.iter().flatten();
         others
@@ -84,7 +86,7 @@ impl Desired<'_> {
             .find(|it| it.name.parse() == Ok(class))
     }
 
-    /// The nodes that a class may have: none, if the spec does not name it.
+    /// Returns the pool of a class. It has no nodes if the spec does not list the class.
     pub fn pool(&self, class: NodeClass) -> PoolManifest {
         let own = self.class(class);
         let size = |text: &Option<String>| quantity::bytes(text.as_ref()?).map(ByteSize);

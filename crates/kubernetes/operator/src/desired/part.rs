@@ -1,4 +1,4 @@
-//! One object of a cache, marked as its own and with what it was made of.
+//! A desired object of a cache, and its comparison with the live object.
 
 use std::collections::BTreeMap;
 
@@ -9,38 +9,38 @@ use twox_hash::XxHash3_64;
 
 use crate::{kinds::Kind, quantity};
 
-/// What an object was when it was applied last: two fingerprints, of its metadata and of the rest.
-/// They tell what has left a document since, which the object itself cannot.
+/// The annotation with two fingerprints of the last applied object: its metadata, and the rest.
+/// They reveal removed fields, which a comparison with the live object cannot.
 pub const APPLIED: &str = "infinicache.io/applied";
 
-/// An object that a cache consists of.
+/// A desired Kubernetes object that belongs to a cache.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CachePart {
-    /// Its kind.
+    /// The kind of the object.
     pub kind: Kind,
-    /// The object, as far as it is ours to say.
+    /// The object, with only the fields that the operator manages.
     pub object: DynamicObject,
 }
 
-/// How an object differs from what it is to be.
+/// The extent to which a live object differs from the desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
-    /// In nothing that matters.
+    /// No relevant difference.
     None,
-    /// In its labels or annotations, which restart nothing.
+    /// Only labels or annotations differ. Updating them restarts nothing.
     Metadata,
-    /// In more than that.
+    /// Other fields differ.
     Content,
 }
 
 impl CachePart {
-    /// The object of `document`, which belongs to `owner`.
+    /// Creates a part from `document`, adding the `owner` reference and the fingerprints.
     pub fn new(kind: Kind, mut document: Value, owner: &OwnerReference) -> Self {
         document["apiVersion"] = json!(kind.api_version());
         document["kind"] = json!(kind.kind);
         document["metadata"]["ownerReferences"] = json!([owner]);
         let mut object: DynamicObject =
-            serde_json::from_value(document).expect("a document of ours is an object");
+            serde_json::from_value(document).expect("the manifest is a valid object");
         let metadata = fingerprint(&json!(object.metadata));
         let content = fingerprint(&object.data);
         let mark = format!("{metadata:016x}.{content:016x}");
@@ -48,17 +48,18 @@ impl CachePart {
         Self { kind, object }
     }
 
-    /// Its name.
+    /// Returns the name of the object.
     pub fn name(&self) -> String {
         self.object.name_any()
     }
 
-    /// Whether its content has changed since `live` was applied, whatever others have done to that.
+    /// Returns whether the desired content changed since `live` was applied, ignoring other edits.
+    // RENAME has_other_content_than_applied changed_since_applied
     pub fn has_other_content_than_applied(&self, live: &DynamicObject) -> bool {
         marks(&self.object).map(|it| it.1) != marks(live).map(|it| it.1)
     }
 
-    /// How `live` differs from it.
+    /// Compares `live` with the desired object.
     pub fn difference(&self, live: &DynamicObject) -> Difference {
         let (ours, theirs) = (marks(&self.object), marks(live));
         let is_same = |part: fn(&(String, String)) -> &String| {
@@ -82,6 +83,7 @@ impl CachePart {
 }
 
 /// Returns the two fingerprints of [`APPLIED`].
+// RENAME marks fingerprints
 fn marks(object: &DynamicObject) -> Option<(String, String)> {
     let (metadata, content) = object.annotations().get(APPLIED)?.split_once('.')?;
     Some((metadata.to_owned(), content.to_owned()))
@@ -91,7 +93,7 @@ fn fingerprint(value: &Value) -> u64 {
     XxHash3_64::oneshot(value.to_string().as_bytes())
 }
 
-/// Whether all that `ours` says is so in `live`, which says more: what an API server fills in.
+/// Returns whether `live` contains all of `ours`. It may have more, such as server-side defaults.
 fn covers(live: &Value, ours: &Value) -> bool {
     match (live, ours) {
         (Value::Object(live), Value::Object(ours)) => ours.iter().all(|(key, ours)| {
@@ -109,7 +111,7 @@ fn covers(live: &Value, ours: &Value) -> bool {
         (Value::Array(live), Value::Array(ours)) => {
             live.len() == ours.len() && live.iter().zip(ours).all(|(live, ours)| covers(live, ours))
         }
-        // An API server keeps nothing that is empty.
+        // The API server drops empty values.
         (Value::Null, Value::Object(ours)) => ours.values().all(|it| covers(&Value::Null, it)),
         (Value::Null, Value::Array(ours)) => ours.is_empty(),
         (Value::Null, Value::String(ours)) => ours.is_empty(),
@@ -142,7 +144,7 @@ mod tests {
         })
     }
 
-    /// What an API server makes of a part.
+    /// Returns `part` as the API server would store it.
     fn live(part: &CachePart) -> Value {
         let mut live = json!(part.object);
         live["metadata"]["resourceVersion"] = json!("7");
@@ -155,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn what_an_api_server_adds_or_writes_otherwise_is_no_difference() {
+    fn defaults_and_normalization_are_ignored() {
         let part = part(deployment());
         let live = serde_json::from_value(live(&part)).unwrap();
         assert_eq!(part.difference(&live), Difference::None);
     }
 
     #[test]
-    fn what_others_change_is_one_and_so_is_what_has_left_the_document() {
+    fn edits_and_removed_fields_are_detected() {
         let part = part(deployment());
         let differs = |change: fn(&mut Value)| {
             let mut live = live(&part);

@@ -1,4 +1,4 @@
-//! The Deployment of the proxies, and the Services that lead to them.
+//! Renders the proxy Deployment and its Services.
 
 use infinicache_daemon::ByteSize;
 use infinicache_manifests::{
@@ -11,11 +11,11 @@ use serde_json::json;
 use super::{CachePart, Desired, IDLE_WINDOW, tiers};
 use crate::{kinds::Kind, quantity, resource::access::ServiceKind};
 
-/// The label that tells with which version a proxy was made.
+/// The label with the version that the proxy Deployment was rendered for.
 pub const VERSION: &str = "app.kubernetes.io/version";
 
 impl Desired<'_> {
-    /// How many proxies there are to be.
+    /// Returns the desired number of proxies.
     pub fn replicas(&self) -> u32 {
         u32::try_from(self.cache.spec.proxies.replicas).unwrap_or(1)
     }
@@ -31,7 +31,7 @@ impl Desired<'_> {
             buffers: ByteSize(self.proxy_memory / 2),
         };
         let mut variables = settings.variables();
-        // Also if it is 0: without the variable, a proxy writes at full width from the start.
+        // Set this even if it is 0. Without it, a proxy writes at full width from the start.
         variables.insert("INFINICACHE_MIN_NODES".into(), spec.nodes.min.to_string());
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
@@ -60,8 +60,8 @@ impl Desired<'_> {
         let mut document = proxy.deployment();
         document["metadata"]["labels"][VERSION] = json!(self.settings.version);
         let spec = &mut document["spec"];
-        // Never applied: an autoscaler's word would be overwritten again and again.
-        let fields = spec.as_object_mut().expect("it has fields");
+        // Replicas are set through the scale subresource. Applying them would undo other scaling.
+        let fields = spec.as_object_mut().expect("spec is an object");
         fields.remove("replicas");
         spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
             json!(self.client_port());

@@ -1,6 +1,6 @@
-//! What proxies may do with the API: look at nodes and pods, and say which one of them leads.
+//! Renders the RBAC objects that let proxies watch nodes and pods, and record their leader.
 //!
-//! All of it is in a Role that belongs to the cache, so that it outlives the operator's installation.
+//! The Role belongs to the cache, so it still exists after the operator is uninstalled.
 
 use serde_json::{Value, json};
 
@@ -10,14 +10,14 @@ use crate::kinds::Kind;
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 impl Desired<'_> {
-    /// The account of proxies, what it may do, and the Lease that says which proxy leads while no node is
-    /// awake. That is made here, so that it goes with the cache: one that was left would begin with a
-    /// wrong idea.
+    /// Returns the proxies' ServiceAccount, Role and RoleBinding, and the Lease that records the
+    /// leader while no node is awake. The operator creates the Lease so that it is deleted with the
+    /// cache: a leftover one would mislead a new cache with the same name.
     pub(super) fn rights(&self) -> Vec<CachePart> {
         let (name, role) = (self.names.proxy(), self.names.leader());
         let account = json!({
             "metadata": metadata(self, &name),
-            // The pods of proxies ask for its token; no other gets one.
+            // Proxy pods request the token explicitly. No other pod gets one.
             "automountServiceAccountToken": false,
         });
         let watch = |kind: Kind| {
@@ -46,7 +46,7 @@ impl Desired<'_> {
     }
 }
 
-/// What gives a role to the proxies of a cache.
+/// Returns the RoleBinding that grants `role` to the proxies of a cache.
 fn binding(it: &Desired<'_>, role: &str) -> CachePart {
     let document = json!({
         "metadata": metadata(it, role),

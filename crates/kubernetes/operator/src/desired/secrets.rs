@@ -1,4 +1,4 @@
-//! The Secrets of a cache: each is made once, and keeps what is in it.
+//! Renders the Secrets of a cache. Credentials are generated once and then preserved.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,26 @@ use crate::{kinds::Kind, resource::access::Authentication};
 /// The key of the secret that proxies and nodes share.
 pub const POOL_SECRET: &str = "pool-secret";
 
-/// The key of the one before, while both are accepted.
+/// The key of the previous pool secret, which is still accepted during a rotation.
 pub const PREVIOUS: &str = "pool-secret-previous";
 
-/// What new Secrets are made of: 256 random bits each, in hexadecimal.
+/// Random values for new Secrets: 256 bits each, in hexadecimal.
 #[derive(Clone)]
+// RENAME Fresh NewSecrets
 pub struct Fresh {
-    /// For what proxy and nodes share.
+    /// The secret that proxies and nodes share.
     pub pool_secret: String,
-    /// For what clients give.
+    /// The client password.
     pub password: String,
 }
 
 impl Fresh {
-    /// Draws both.
+    /// Generates both values.
     ///
     /// # Errors
     ///
-    /// If the system has no random numbers.
+    /// Fails if the system's random number generator fails.
+    // RENAME draw generate
     pub fn draw() -> Result<Self, getrandom::Error> {
         let text = || {
             let mut bytes = [0; 32];
@@ -46,7 +48,7 @@ impl Fresh {
     }
 }
 
-/// What is in a Secret under a key.
+/// Returns the decoded value of `key` in a Secret, if it is valid UTF-8.
 pub fn entry(secret: &DynamicObject, key: &str) -> Option<String> {
     String::from_utf8(entry_bytes(secret, key)?).ok()
 }
@@ -64,13 +66,13 @@ fn entry_bytes(secret: &DynamicObject, key: &str) -> Option<Vec<u8>> {
 }
 
 impl Desired<'_> {
-    /// The Secret that proxy and nodes share.
+    /// Returns the Secret that proxies and nodes share.
     pub fn pool_secret(&self, fresh: &Fresh) -> CachePart {
         let name = self.names.pool_secret();
         self.secret(&name, "Opaque", [(POOL_SECRET, fresh.pool_secret.clone())])
     }
 
-    /// Whether the operator makes up what clients have to give.
+    /// Returns whether the operator generates the client password.
     pub fn has_generated_password(&self) -> bool {
         let access = &self.cache.spec.access;
         access.authentication == Authentication::Password
@@ -78,19 +80,19 @@ impl Desired<'_> {
             && access.password_secret_ref.is_none()
     }
 
-    /// The Secret that tells applications how to connect, as of the Service Binding specification.
+    /// Returns the Secret with the connection details, following the Service Binding specification.
     pub fn binding(&self, password: Option<&str>) -> CachePart {
         let scheme = match self.cache.spec.access.tls {
             Some(_) => "rediss",
             None => "redis",
         };
         let host = format!("{}.{}.svc", self.names.cache, self.names.namespace);
-        // redis-cli sends an empty user name as it is, and the server refuses that.
-        let proof = password.map_or(String::new(), |it| format!("default:{}@", escaped(it)));
+        // redis-cli sends an empty user name literally, which the server rejects.
+        let userinfo = password.map_or(String::new(), |it| format!("default:{}@", escaped(it)));
         let mut entries = vec![
             ("type", "redis".to_owned()),
             ("provider", "infinicache".to_owned()),
-            ("uri", format!("{scheme}://{proof}{host}:{REDIS_PORT}")),
+            ("uri", format!("{scheme}://{userinfo}{host}:{REDIS_PORT}")),
             ("host", host),
             ("port", REDIS_PORT.to_string()),
         ];
@@ -109,7 +111,7 @@ impl Desired<'_> {
         }
         let entries = secret.data["data"].as_object().into_iter().flatten();
         let entries: BTreeMap<_, _> = entries.collect();
-        // With the uid, equal keys of two caches have different digests.
+        // Salting with the UID gives two caches with the same keys different digests.
         let digest = Sha256::digest(json!([self.owner.uid, entries]).to_string());
         Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
@@ -117,7 +119,7 @@ impl Desired<'_> {
     fn secret(
         &self,
         name: &str,
-        sort: &str,
+        secret_type: &str,
         entries: impl IntoIterator<Item = (&'static str, String)>,
     ) -> CachePart {
         let entries = entries.into_iter();
@@ -130,14 +132,14 @@ impl Desired<'_> {
                 "namespace": self.names.namespace,
                 "labels": self.names.labels("access"),
             },
-            "type": sort,
+            "type": secret_type,
             "data": data,
         });
         self.part(Kind::SECRET, document)
     }
 }
 
-/// A text as it may stand in a URI.
+/// Percent-encodes `text` for use in a URI.
 fn escaped(text: &str) -> String {
     let escape = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {

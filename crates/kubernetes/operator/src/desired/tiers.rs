@@ -1,7 +1,7 @@
-//! What the proxies hear of the backing store, and of policies.
+//! Renders the proxy configuration for the backing store and the policies.
 //!
-//! The policies are an annotation of their pods, which the kubelet gives them as a file. So a change
-//! is a rolling update, and one that a proxy refuses ends none that runs.
+//! The policies are a pod annotation that the kubelet projects into a file. A change is therefore a
+//! rolling update, and if new proxies reject it, the old ones keep running.
 
 use infinicache_manifests::proxy::SECRETS;
 use kube::api::DynamicObject;
@@ -11,8 +11,8 @@ use crate::resource::{CacheSpec, tiers::PrefixPolicy, units::InvalidField};
 
 pub(crate) const POLICIES: &str = "infinicache.io/policies";
 
-/// The annotation of the proxies' pods with a digest of the store's Secret. Variables are fixed when
-/// a container starts, so new keys need a rolling update.
+/// The proxy pod annotation with a digest of the store's Secret. Environment variables are fixed
+/// when a container starts, so new keys need a rolling update.
 const STORE_KEYS: &str = "infinicache.io/store-keys";
 
 /// Returns the digest of the store's Secret in the pod template of the Deployment `proxies`.
@@ -47,7 +47,8 @@ impl TierSettings {
     }
 }
 
-/// Adds credentials and policies to the template of the proxies' pods.
+/// Adds the store's credentials and the policies to the proxy pod template.
+// RENAME equip add_to_template
 pub(super) fn equip(
     spec: &CacheSpec,
     settings: &TierSettings,
@@ -68,5 +69,5 @@ pub(super) fn equip(
         json!({ "apiVersion": "v1", "fieldPath": format!("metadata.annotations['{POLICIES}']") });
     let file = json!({ "downwardAPI": { "items": [{ "path": "policies", "fieldRef": field }] } });
     let sources = pod["spec"]["volumes"][0]["projected"]["sources"].as_array_mut();
-    sources.expect("it is a list").push(file);
+    sources.expect("sources is an array").push(file);
 }

@@ -1,25 +1,26 @@
-//! The same for Helm: some texts are what Helm fills in.
+//! Generates the Helm chart, in which configurable values are template expressions.
 //!
-//! Helm never upgrades what is in a chart's `crds/`, so the definition is a template too, and stays
-//! when the chart goes: with it, all caches would go. So does what those caches need in order to
-//! serve, above all the doormen.
+//! Helm never upgrades a chart's `crds/`, so the CRD is a template too. It is kept on uninstall,
+//! because deleting it would delete all caches. Everything that those caches need in order to
+//! serve, especially the doormen, is also kept.
 
 use infinicache_manifests::hosts;
 use serde_json::{Value, json};
 
 use super::{Installation, definition, documents, needed_by_caches};
 
-/// A value of the chart, as a text.
+/// Returns the expression that inserts a chart value as a string.
 fn text(name: &str) -> Value {
     json!(format!("{{{{ .Values.{name} }}}}"))
 }
 
-/// A value of the chart, whatever it is.
+/// Returns the expression that inserts a chart value of any type as JSON.
+// RENAME whole json_value
 fn whole(name: &str) -> Value {
-    json!(format!("{WHOLE}{name} }}}}"))
+    json!(format!("{TO_JSON}{name} }}}}"))
 }
 
-const WHOLE: &str = "{{ toJson .Values.";
+const TO_JSON: &str = "{{ toJson .Values.";
 
 /// A placeholder for the expression that joins the user's tolerations and ours.
 const TOLERATIONS: &str = "TOLERATIONS";
@@ -29,24 +30,24 @@ fn keep(document: &mut Value) {
     document["metadata"]["annotations"] = json!({ "helm.sh/resource-policy": "keep" });
 }
 
-/// `templates/crd.yaml`.
+/// Returns the contents of `templates/crd.yaml`.
 ///
 /// # Errors
 ///
-/// If it cannot be written as YAML.
+/// Fails if YAML serialization fails.
 pub fn crd() -> anyhow::Result<String> {
     let mut definition = definition();
     keep(&mut definition);
     template(&[definition])
 }
 
-/// `templates/operator.yaml`.
+/// Returns the contents of `templates/operator.yaml`.
 ///
 /// # Errors
 ///
-/// If it cannot be written as YAML.
+/// Fails if YAML serialization fails.
 pub fn operator() -> anyhow::Result<String> {
-    let place = Installation {
+    let installation = Installation {
         namespace: "{{ .Release.Namespace }}".into(),
         image: text("image"),
         cache_images: ["proxyImage", "nodeImage"].map(text),
@@ -58,7 +59,7 @@ pub fn operator() -> anyhow::Result<String> {
             "affinity": whole("affinity"),
         }),
     };
-    let (mut documents, needed) = (documents(&place), needed_by_caches(&place));
+    let (mut documents, needed) = (documents(&installation), needed_by_caches(&installation));
     let kept = documents.iter_mut().filter(|it| needed.contains(it));
     kept.for_each(keep);
     // The user's come first: for each taint, Kubernetes uses the first toleration that matches.
@@ -69,7 +70,7 @@ pub fn operator() -> anyhow::Result<String> {
     Ok(template(&documents)?.replace(TOLERATIONS, &both))
 }
 
-/// `values.yaml`: what holds unless the user overrides it.
+/// Returns the default values, for `values.yaml`.
 pub fn values() -> Value {
     let Installation {
         image,
@@ -91,23 +92,23 @@ pub fn values() -> Value {
 
 fn template(documents: &[Value]) -> anyhow::Result<String> {
     let text = yaml(documents)?;
-    // A text of Helm's stays in its quotes; anything else is JSON, which is YAML as it is.
-    let line = |line: &str| match line.split_once(WHOLE) {
+    // String expressions keep their quotes. JSON is valid YAML, so those expressions lose them.
+    let line = |line: &str| match line.split_once(TO_JSON) {
         None => format!("{line}\n"),
         Some((before, after)) => {
             let before = before.trim_end_matches(['"', '\'']);
             let after = after.trim_end_matches(['"', '\'']);
-            format!("{before}{WHOLE}{after}\n")
+            format!("{before}{TO_JSON}{after}\n")
         }
     };
     Ok(text.lines().map(line).collect())
 }
 
-/// Documents, one after another.
+/// Serializes `documents` as a multi-document YAML stream.
 ///
 /// # Errors
 ///
-/// If one cannot be written.
+/// Fails if YAML serialization fails.
 pub fn yaml(documents: &[Value]) -> anyhow::Result<String> {
     let mut text = String::new();
     for document in documents {

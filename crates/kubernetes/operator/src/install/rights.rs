@@ -1,18 +1,18 @@
-//! What the operator and the proxies may do: what they do, and no more. A test sees to it that each
-//! right is used, and that none is missing.
+//! Defines least-privilege RBAC rules for the operator, the doorman and the proxies. A test checks
+//! that the operator uses each of its permissions and needs no others.
 
 use serde_json::{Value, json};
 
 use crate::{desired::doorman::DOOR_LABEL, kinds::Kind};
 
-/// Verbs on one resource.
+/// An RBAC rule for one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The group of the resource.
+    /// The API group.
     pub group: &'static str,
-    /// The resource, and what of it: `caches/status`.
+    /// The resource and an optional subresource, such as `caches/status`.
     pub resource: String,
-    /// What may be done.
+    /// The allowed verbs.
     pub verbs: &'static [&'static str],
 }
 
@@ -28,12 +28,12 @@ fn of_group(group: &'static str, resource: &str, verbs: &'static [&'static str])
     }
 }
 
-/// What the operator may do.
+/// Returns the operator's rules.
 ///
-/// It reads Secrets by name and never lists them. An account that may create pods in a namespace can
-/// read all of its Secrets anyway, and an operator has to create pods.
+/// It reads Secrets by name and never lists them. An account that can create pods in a namespace
+/// can read all of its Secrets anyway, and the operator must create pods.
 pub fn operator() -> Vec<Rule> {
-    const MADE: &[&str] = &["list", "create", "patch"];
+    const MANAGE: &[&str] = &["list", "create", "patch"];
     vec![
         of_group("infinicache.io", "caches", &["get", "list", "watch"]),
         of_group("infinicache.io", "caches/status", &["patch"]),
@@ -41,39 +41,39 @@ pub fn operator() -> Vec<Rule> {
         rule(Kind::REVISION, &["list", "delete"]),
         rule(Kind::DEPLOYMENT, &["list", "watch", "create", "patch"]),
         of_group("apps", "deployments/scale", &["patch"]),
-        rule(Kind::SERVICE, MADE),
-        rule(Kind::SERVICE_ACCOUNT, MADE),
+        rule(Kind::SERVICE, MANAGE),
+        rule(Kind::SERVICE_ACCOUNT, MANAGE),
         rule(Kind::POD, &["list", "watch", "patch", "delete"]),
         rule(Kind::SECRET, &["get", "create", "patch"]),
-        rule(Kind::ROLE, MADE),
-        rule(Kind::ROLE_BINDING, MADE),
-        rule(Kind::LEASE, MADE),
-        // Only an account that has a right may grant it, and the operator grants these to proxies.
+        rule(Kind::ROLE, MANAGE),
+        rule(Kind::ROLE_BINDING, MANAGE),
+        rule(Kind::LEASE, MANAGE),
+        // An account can only grant permissions that it has, and proxies need these.
         rule(Kind::LEASE, &["get", "update"]),
         rule(Kind::NODE, &["get"]),
         rule(Kind::POD, &["get"]),
         rule(Kind::SLICE, &["list", "create", "patch", "delete"]),
-        rule(Kind::BUDGET, MADE),
+        rule(Kind::BUDGET, MANAGE),
         rule(Kind::POLICY, &["list", "create", "patch", "delete"]),
         of_group("events.k8s.io", "events", &["create", "patch"]),
     ]
 }
 
-/// What the operator may do in its own namespace: elect a leader. These are separate, because the
-/// others may be bound in the namespaces of caches only.
+/// Returns the operator's rules for leader election in its own namespace. They are separate because
+/// the other rules may be bound only in the namespaces of caches.
 pub fn election() -> Vec<Rule> {
     vec![rule(Kind::LEASE, &["get", "create", "patch"])]
 }
 
-/// What the proxies of a cache need from the ClusterRole that an operator of version 0.1 bound to
-/// them, until this operator has added it to the cache's own Role.
+/// Returns the rules of the ClusterRole that version 0.1 bound to proxies. They need it until this
+/// operator has added the rules to the cache's own Role.
 pub fn proxy() -> Vec<Rule> {
-    const LOOK: &[&str] = &["get", "list", "watch"];
-    vec![rule(Kind::NODE, LOOK), rule(Kind::POD, LOOK)]
+    const READ: &[&str] = &["get", "list", "watch"];
+    vec![rule(Kind::NODE, READ), rule(Kind::POD, READ)]
 }
 
-/// What a doorman may do: find the caches that may sleep, update their endpoints, and start their
-/// proxies. [`door_policy`] limits which endpoints.
+/// Returns the doorman's rules: find caches that can hibernate, update their endpoints, and start
+/// their proxies. [`door_policy`] restricts which endpoints it can update.
 pub fn doorman() -> Vec<Rule> {
     vec![
         rule(Kind::SLICE, &["list", "patch"]),
@@ -81,7 +81,7 @@ pub fn doorman() -> Vec<Rule> {
     ]
 }
 
-/// What a doorman may do in its own namespace: find out which doormen are alive.
+/// Returns the doorman's rules in its own namespace, which it needs to find the live doormen.
 pub fn roster() -> Vec<Rule> {
     vec![
         rule(Kind::POD, &["list"]),
@@ -130,7 +130,7 @@ pub fn door_policy(name: &str, labels: &Value) -> [Value; 2] {
     ]
 }
 
-/// A ClusterRole with these rights.
+/// Returns a ClusterRole with `rules`.
 pub fn role(name: &str, rules: &[Rule], labels: &Value) -> Value {
     let rule = |rule: &Rule| {
         json!({

@@ -1,31 +1,32 @@
-//! The doormen of a cluster, and which cache has which port there.
+//! The observed doormen, and the allocation of their ports to caches.
 
 use std::collections::BTreeMap;
 
 use kube::api::DynamicObject;
 
-/// The first port of doormen.
+/// The lowest port that is allocated to a cache.
 const FIRST_PORT: u16 = 20_000;
 
-/// The doormen of a cluster, and the ports that are taken there.
+/// The live doormen of a cluster, and their allocated ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Doormen {
-    /// The addresses of those that are alive, in all families.
+    /// The addresses of the live doormen, in all address families.
     pub addresses: Vec<String>,
     /// The host of each address.
     pub hosts: BTreeMap<String, String>,
-    /// Which cache has which port, by namespace and name of its list of doormen.
+    /// The port of each cache, by namespace and name of its doorman EndpointSlice.
     pub ports: BTreeMap<(String, String), u16>,
 }
 
 impl Doormen {
-    /// Reads the port of one such list.
+    /// Returns the port of a doorman EndpointSlice.
     pub fn port(slice: &DynamicObject) -> Option<u16> {
         let port = slice.data.pointer("/ports/0/port")?.as_u64()?;
         u16::try_from(port).ok()
     }
 
-    /// The port of a cache: the one that it has, unless another had it before.
+    /// Returns a cache's current port, or the lowest free one if it has none or a cache that sorts
+    /// before it has the same port.
     pub fn port_of(&self, own: &(String, String)) -> Option<u16> {
         let is_free = |port: &u16| {
             let mut others = self.ports.iter().filter(|(other, _)| *other != own);
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_caches_that_chose_the_same_port_at_once_one_takes_another() {
+    fn port_conflict_moves_the_later_cache() {
         let name = |name: &str| ("acme".to_owned(), name.to_owned());
         let mut doormen = Doormen::default();
         assert_eq!(doormen.port_of(&name("a")), Some(20_000));

@@ -17,26 +17,27 @@ const UNREADY_SECONDS: i64 = 30;
 
 /// A node whose Service exists and is not being deleted.
 #[derive(Clone)]
+// RENAME NodeSeen ObservedNode
 pub struct NodeSeen<'a> {
-    /// Its class.
+    /// The node class.
     pub class: NodeClass,
-    /// Its number within the class.
+    /// The node's number within its class.
     pub number: usize,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Its Knative Service.
+    /// The node's Knative Service.
     pub live: &'a DynamicObject,
-    /// Its pods, including terminating ones.
+    /// The node's pods, including terminating ones.
     pub pods: Vec<&'a PodSeen>,
     observed: &'a Observed,
 }
 
-/// Why a node cannot take chunks.
+/// The reason why a node cannot store chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
-    /// Its pod does not start. A new node would probably have the same problem.
+    /// The pod does not start. A new node would probably have the same problem.
     CannotStart,
-    /// Its pod ran, and is no longer ready: its host is probably down.
+    /// The pod ran but is no longer ready, so its host is probably down.
     Unreachable,
 }
 
@@ -66,47 +67,47 @@ impl Observed {
 }
 
 impl<'a> NodeSeen<'a> {
-    /// Returns the seconds since its Service was created.
+    /// Returns the age of the node's Service in seconds.
     pub fn age(&self) -> i64 {
         self.observed.age(self.live)
     }
 
-    /// Whether it has the label by which the proxies find it.
+    /// Returns whether the node has the label by which proxies discover it.
     pub fn is_in_pool(&self) -> bool {
         is_in_pool(self.live.labels())
     }
 
-    /// Whether it has a pod that is ready and not terminating.
+    /// Returns whether the node has a pod that is ready and not terminating.
     pub fn is_awake(&self) -> bool {
         self.staying_pods().any(|pod| pod.ready)
     }
 
-    /// Whether it has pods that are not terminating, and none of them is ready.
+    /// Returns whether the node has non-terminating pods, none of which is ready.
     pub fn is_pending(&self) -> bool {
         self.staying_pods().next().is_some() && !self.is_awake()
     }
 
-    /// Whether any of its revisions has been ready. If none has, it cannot hold chunks.
+    /// Returns whether any revision has ever been ready. If not, the node cannot hold chunks.
     pub fn was_ready(&self) -> bool {
         self.ready_name().is_some()
     }
 
-    /// Whether its current template has not been ready yet.
+    /// Returns whether the current template has not become ready yet.
     pub fn has_pending_revision(&self) -> bool {
         !is_observed(self.live) || !self.was_ready() || self.latest_name() != self.ready_name()
     }
 
-    /// Whether a pod of an earlier revision is being replaced.
+    /// Returns whether a pod of an earlier revision is being replaced.
     pub fn is_being_replaced(&self) -> bool {
         self.was_ready() && (self.has_pending_revision() || self.has_old_pod())
     }
 
-    /// Whether its current template is ready, and no pod of an earlier one is left.
+    /// Returns whether the current template is ready and no pod of an earlier one remains.
     pub fn is_settled(&self) -> bool {
         self.has_condition("Ready", "True") && is_observed(self.live) && !self.has_old_pod()
     }
 
-    /// Whether Knative has marked its latest revision as failed.
+    /// Returns whether Knative has marked the latest revision as failed.
     pub fn has_failed(&self) -> bool {
         is_observed(self.live) && self.has_condition("ConfigurationsReady", "False")
     }
@@ -127,7 +128,7 @@ impl<'a> NodeSeen<'a> {
         pods.filter(|pod| Some(&*pod.revision) == self.latest_name())
     }
 
-    /// Returns why it cannot take chunks, if that has lasted too long to be a normal start.
+    /// Returns why the node cannot store chunks, if that has lasted too long for a normal start.
     pub fn outage(&self) -> Option<Outage> {
         if self.is_awake() {
             return None;
@@ -151,7 +152,7 @@ impl<'a> NodeSeen<'a> {
         }
     }
 
-    /// A pod that was never scheduled holds nothing, so it does not count.
+    /// Returns whether a pod of an earlier revision exists. Unscheduled pods hold no data.
     fn has_old_pod(&self) -> bool {
         let mut pods = self.pods.iter();
         pods.any(|pod| Some(&*pod.revision) != self.latest_name() && !pod.is_unschedulable())

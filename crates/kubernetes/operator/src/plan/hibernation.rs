@@ -1,14 +1,14 @@
-//! When the proxies of a cache go, and when they come back: pure.
+//! Decides when the proxies of a cache are stopped and restarted, without I/O.
 //!
 //! ```text
-//! awake ── it is idle, and holds nothing ─▶ doormen are ready ─▶ no proxies
-//!   ▲                                                                     │
-//!   └── proxies are ready, doormen are about to go ◀── a doorman scales up ┘
+//! awake ── idle and empty ──▶ doormen are ready ──▶ no proxies ────────────┐
+//!   ▲                                                                      │
+//!   └── proxies are ready, doormen are terminating ◀── a doorman scales up ┘
 //! ```
 //!
-//! A cache without proxies stays so only while its Lease says that no node holds anything. So neither a
-//! value that was written in the last moment is lost, nor one of a cache whose proxies were stopped by
-//! hand.
+//! A cache stays at zero proxies only while its Lease records that all nodes are empty. This
+//! protects values that were written at the last moment, and those of a cache whose proxies were
+//! stopped manually.
 
 use kube::ResourceExt;
 
@@ -29,18 +29,18 @@ use crate::{
     observed::Observed,
 };
 
-/// How a cache sleeps.
+/// The hibernation state of a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sleep {
-    /// It does not.
+    /// The proxies should be running.
     Awake,
-    /// It may: its doormen answer from now on, and then its proxies go.
+    /// The cache is idle. Clients are routed to the doormen, and then the proxies are stopped.
     Drowsy,
-    /// It does.
+    /// The proxies are stopped.
     Asleep,
 }
 
-/// Whether a cache sleeps, or is about to.
+/// Returns the hibernation state of a cache.
 pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> Sleep {
     let (Some(after), Some(doormen)) = (desired.hibernate_after, &observed.doormen) else {
         return Sleep::Awake;
@@ -64,7 +64,7 @@ pub fn sleep(desired: &Desired<'_>, observed: &Observed, work: Option<Work>) -> 
     if is_idle { Sleep::Drowsy } else { Sleep::Awake }
 }
 
-/// How many proxies there are to be now. They go only once clients are led to the doormen.
+/// Returns the number of proxies to run now. It is 0 only once clients are routed to the doormen.
 pub(super) fn replicas(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> u32 {
     match sleep {
         Sleep::Asleep => 0,
@@ -85,11 +85,11 @@ fn is_door_open(desired: &Desired<'_>, observed: &Observed) -> bool {
     endpoints.any(|it| it["conditions"]["ready"] == true && is_there(&it["addresses"][0]))
 }
 
-/// Returns the steps for the lists of doormen: one list for each address family of the Service.
+/// Returns the steps for the doorman EndpointSlices, one per address family of the Service.
 pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> Vec<PlanStep> {
     let has_proxy = observed.proxies().any(|pod| pod.ready && !pod.leaving);
     let doors = match desired.hibernate_after {
-        // Clients that are led there are served until there is a proxy.
+        // Keep routing to the doormen until a proxy is ready.
         None => has_proxy.then(Vec::new),
         Some(_) => doors(desired, observed, sleep != Sleep::Awake || !has_proxy),
     };
@@ -112,7 +112,7 @@ pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> 
     steps
 }
 
-/// Returns the lists of doormen that a cache should have, if that is known.
+/// Returns the desired doorman EndpointSlices, or `None` if they cannot be determined yet.
 fn doors(desired: &Desired<'_>, observed: &Observed, is_open: bool) -> Option<Vec<CachePart>> {
     let (names, doormen) = (&desired.names, observed.doormen.as_ref()?);
     let port = doormen.port_of(&(names.namespace.clone(), names.door()))?;

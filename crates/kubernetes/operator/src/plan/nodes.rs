@@ -1,9 +1,9 @@
-//! Which nodes come, change and go, and when: pure.
+//! Decides when nodes are created, updated and deleted, without I/O.
 //!
 //! - [`supply`] decides which are created, and `replacement` which get a new template.
-//! - Each class goes by itself: no value is on two.
-//! - A node that is one too many leaves the pool first: its proxy empties it, and does not wake it
-//!   any more. It is deleted once the proxy says that it holds nothing.
+//! - Each class is planned separately, because no value spans two classes.
+//! - A surplus node first leaves the pool, so the leader drains it and stops waking it. It is
+//!   deleted once the leader reports it as empty.
 
 use std::collections::BTreeSet;
 
@@ -24,31 +24,31 @@ use crate::{
     },
 };
 
-/// What is under way with the nodes.
+/// A node operation in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Nodes are made.
+    /// Nodes are being created.
     Growing {
-        /// How many there are.
+        /// The number of nodes, including those being created.
         defined: usize,
-        /// How many there may be.
+        /// The maximum number of nodes.
         max: usize,
     },
-    /// Nodes are made what the spec says now.
+    /// Nodes are being updated to the current spec.
     Upgrading {
-        /// How many are that already.
+        /// The number of up-to-date nodes.
         done: usize,
-        /// How many there are.
+        /// The total number of nodes.
         of: usize,
     },
-    /// Nodes are emptied, and deleted.
+    /// Nodes are being drained and deleted.
     Shrinking {
-        /// How many are too many.
+        /// The number of surplus nodes.
         superfluous: usize,
     },
 }
 
-/// What is to be done with the nodes.
+/// The part of a plan that concerns nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodePlan {
     pub(super) steps: Vec<PlanStep>,
@@ -75,8 +75,8 @@ pub(super) fn plan(
     all
 }
 
-/// Plans for a cache of a version that this operator cannot render. Its nodes stay as they are, but
-/// it still gets those that its leader asks for, as copies of an existing one.
+/// Plans for a cache whose version this operator cannot render. Existing nodes are not updated, but
+/// nodes that the leader requests are created as copies of an existing one.
 pub(super) fn grow_only(desired: &Desired<'_>, observed: &Observed) -> NodePlan {
     let mut plan = NodePlan::default();
     if observed.leader().is_none_or(|it| it.wanted_nodes.is_none()) {
@@ -99,6 +99,7 @@ pub(super) fn grow_only(desired: &Desired<'_>, observed: &Observed) -> NodePlan 
     plan
 }
 
+// RENAME of_class plan_class
 fn of_class(
     desired: &Desired<'_>,
     observed: &Observed,
@@ -150,37 +151,37 @@ fn growth(
     })
 }
 
-/// Empties nodes that are too many, and deletes those that are empty.
+/// Returns the steps that drain surplus nodes and delete the empty ones.
 fn remove(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> Vec<PlanStep> {
     let seen = |node: &NodeSeen<'_>| SeenObject::of(Kind::NODE, node.live);
     let is_unused = is_unused(desired, observed);
     let (unused, used): (Vec<&NodeSeen<'_>>, Vec<_>) =
         nodes.iter().partition(|it| is_unused || !it.was_ready());
     let mut steps: Vec<_> = unused.iter().map(|it| PlanStep::Delete(seen(it))).collect();
-    // Only a proxy that leads can empty the others, or say that they are empty.
+    // Only a leader can drain the others, or confirm that they are empty.
     if observed.leader().is_none() {
         return steps;
     }
     let (staying, out): (Vec<&NodeSeen<'_>>, Vec<_>) =
         used.iter().partition(|node| node.is_in_pool());
-    let room = desired.batch().saturating_sub(out.len());
-    let next = staying.iter().rev().take(room);
+    let slots = desired.batch().saturating_sub(out.len());
+    let next = staying.iter().rev().take(slots);
     steps.extend(next.map(|node| PlanStep::Unlist(seen(node))));
     let empty = out.iter().filter(|node| is_released(observed, &node.name));
     steps.extend(empty.map(|node| PlanStep::Delete(seen(node))));
     steps
 }
 
-/// Whether a node that has left the pool holds nothing, and will not.
+/// Returns whether a node that has left the pool is empty and will stay empty.
 fn is_released(observed: &Observed, name: &str) -> bool {
     let Some(report) = observed.leader() else {
         return false;
     };
     if let Some(node) = report.nodes.iter().find(|node| node.name == name) {
-        // Its pod need not fall asleep first, which takes minutes: on SIGTERM a node takes leave.
+        // No need to wait minutes for its pod to scale to zero: a node leaves cleanly on SIGTERM.
         return node.state == NodeState::Draining && node.used == 0 && node.chunks == 0;
     }
-    // A proxy that started since has never heard of it: then it has to be without a running pod.
+    // A leader that started later does not know the node, so require that it has no running pod.
     report.released.iter().any(|released| released == name)
         || observed.pods_of(name).all(|pod| pod.is_unschedulable())
 }

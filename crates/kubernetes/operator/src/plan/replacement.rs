@@ -1,9 +1,9 @@
-//! Decides when nodes get a new template: pure.
+//! Decides when nodes get a new template, without I/O.
 //!
-//! - A node that changes has two pods for a while. So as many change at a time as may be lost, and
-//!   the next when the pods before them are gone.
-//! - Proxies change first, and nodes wait for a leader, which moves their chunks.
-//! - No such wait may keep a corrected spec from taking effect.
+//! - A node briefly has two pods while it is updated. A batch is as large as the number of
+//!   tolerated failures, and the next one starts when the old pods are gone.
+//! - Proxies are updated first, and nodes wait for a leader, which moves their chunks.
+//! - None of these waits may prevent a corrected spec from taking effect.
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -51,7 +51,7 @@ pub(super) fn replace(
         PlanStep::Apply(desired.node(node.class, node.number), uid)
     };
     let delete = |node: &NodeSeen<'_>| PlanStep::Delete(SeenObject::of(Kind::NODE, node.live));
-    // The old pods take the room that the new ones need, and nothing is lost with them.
+    // The old pods occupy resources that the new ones need, and hold no data.
     let starts_over = is_unused(desired, observed) && observed.lacks_room();
     let (mut steps, mut waiting) = (Vec::new(), Vec::new());
     let (mut in_flight, mut unfinished) = (0, 0);
@@ -60,9 +60,9 @@ pub(super) fn replace(
         let difference = part.difference(node.live);
         let is_outdated = difference == Difference::Content;
         unfinished += usize::from(is_outdated || node.is_being_replaced());
-        // A node that never started holds nothing, so others need not wait for it for ever.
-        let is_given_up = !node.was_ready() && node.outage().is_some();
-        let mut takes_place = !node.is_settled() && !is_given_up;
+        // A node that never started holds no data, so the others need not wait for it forever.
+        let is_abandoned = !node.was_ready() && node.outage().is_some();
+        let mut occupies_slot = !node.is_settled() && !is_abandoned;
         if let Some(owned) = own(Kind::NODE, node.live) {
             steps.push(owned);
         } else if !is_outdated && blocks_own_successor(observed, node) {
@@ -76,12 +76,12 @@ pub(super) fn replace(
             steps.push(apply(node));
         } else {
             waiting.push(*node);
-            takes_place = false;
+            occupies_slot = false;
         }
-        in_flight += usize::from(takes_place);
+        in_flight += usize::from(occupies_slot);
     }
-    // What failed comes first, as it may be what is corrected; what sleeps comes last, as it takes a
-    // pod to change it. Empty nodes can make room for their own successors.
+    // Failed nodes come first, because the change may fix them. Sleeping nodes come last, because
+    // updating one starts a pod. Empty nodes can free resources for their own replacements.
     waiting.sort_by_key(|node| {
         let is_empty = is_empty(observed, node);
         (
@@ -92,13 +92,13 @@ pub(super) fn replace(
         )
     });
     if !must_wait(desired, observed, nodes, are_proxies_changing) {
-        let room = desired.batch().saturating_sub(in_flight);
-        steps.extend(waiting.iter().take(room).map(|node| apply(node)));
+        let slots = desired.batch().saturating_sub(in_flight);
+        steps.extend(waiting.iter().take(slots).map(|node| apply(node)));
     }
     (steps, unfinished)
 }
 
-/// Whether working nodes have to wait for the proxies before they change.
+/// Returns whether working nodes must wait for the proxies before they are updated.
 fn must_wait(
     desired: &Desired<'_>,
     observed: &Observed,
@@ -106,10 +106,10 @@ fn must_wait(
     are_proxies_changing: bool,
 ) -> bool {
     if observed.leader().is_some() {
-        // The new template of the nodes may be what makes room for the proxies.
+        // The new node template may be what frees resources for the proxies.
         return are_proxies_changing && !do_proxies_lack_room(desired, observed);
     }
-    // Proxies cannot open a cache in which no node works.
+    // Proxies cannot start serving if no node works.
     if is_unused(desired, observed) || !nodes.iter().any(|node| node.is_settled()) {
         return false;
     }
@@ -123,19 +123,20 @@ fn must_wait(
     observed.seconds_since(observed.unready_since) < longest
 }
 
+// RENAME do_proxies_lack_room are_proxies_blocked
 fn do_proxies_lack_room(desired: &Desired<'_>, observed: &Observed) -> bool {
     let deployment = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
     let refusal = deployment.and_then(|it| condition(it, "ReplicaFailure"));
     refusal.is_some_and(|it| it.is_true()) || observed.proxies().any(PodSeen::is_unschedulable)
 }
 
-/// Whether the leader reports that a node holds no chunk.
+/// Returns whether the leader reports that a node holds no chunks.
 fn is_empty(observed: &Observed, node: &NodeSeen<'_>) -> bool {
     let mut reported = observed.leader().into_iter().flat_map(|it| &it.nodes);
     reported.any(|it| it.name == node.name && it.used == 0 && it.chunks == 0)
 }
 
-/// Whether the new pod of an empty node has no room, and would fit in place of its old one.
+/// Returns whether the new pod of an empty node is blocked, but would fit in place of the old one.
 fn blocks_own_successor(observed: &Observed, node: &NodeSeen<'_>) -> bool {
     if !node.is_being_replaced() || !node.is_awake() {
         return false;
@@ -143,15 +144,15 @@ fn blocks_own_successor(observed: &Observed, node: &NodeSeen<'_>) -> bool {
     let (Some(old), Some(new)) = (node.ready_revision(), node.latest_revision()) else {
         return false;
     };
-    let lacks_room = match node.latest_pods().next() {
+    let is_blocked = match node.latest_pods().next() {
         Some(pod) => pod.is_unschedulable(),
         None => !observed.refused_pods.is_empty(),
     };
     let is_stuck = node.has_pending_revision() && observed.age(new) >= START_SECONDS;
-    is_stuck && lacks_room && fits_in_place(old, new) && is_empty(observed, node)
+    is_stuck && is_blocked && fits_in_place(old, new) && is_empty(observed, node)
 }
 
-/// Whether a pod of the revision `new` can run wherever one of `old` does.
+/// Returns whether a pod of revision `new` can run wherever a pod of `old` does.
 fn fits_in_place(old: &DynamicObject, new: &DynamicObject) -> bool {
     let (old, new) = (&old.data["spec"], &new.data["spec"]);
     let requests = |spec: &Value| spec["containers"][0]["resources"]["requests"].clone();

@@ -1,7 +1,7 @@
-//! Decides which revisions of nodes are deleted: pure.
+//! Decides which Knative revisions of nodes are deleted, without I/O.
 //!
-//! - Knative keeps twenty of each Service that nothing is routed to, each with two Services of
-//!   Kubernetes and a Deployment. Sixty nodes would take thousands of addresses after some upgrades.
+//! - Knative keeps 20 inactive revisions per Service, each with two Kubernetes Services and a
+//!   Deployment. After a few upgrades, 60 nodes would use thousands of IP addresses.
 //! - Knative never starts a failed revision again, but recreates the latest one if it is deleted.
 
 use kube::{ResourceExt, api::DynamicObject};
@@ -13,10 +13,10 @@ use crate::{
     observed::{Observed, is_observed, nodes::NodeSeen},
 };
 
-/// The label by which a revision tells whose it is.
+/// The label with the name of a revision's Service.
 const SERVICE: &str = "serving.knative.dev/service";
 
-/// The label by which Knative says that nothing is routed to a revision.
+/// The label and value with which Knative marks a revision that receives no traffic.
 const ROUTING: (&str, &str) = ("serving.knative.dev/routingState", "reserve");
 
 /// The shortest and the longest time between two attempts to start a revision, in seconds.
@@ -38,8 +38,8 @@ pub(super) fn delete(names: &Names, observed: &Observed) -> Vec<PlanStep> {
         .collect()
 }
 
-/// A pod that cannot start does not keep its revision: it would take the next free room, and keep the
-/// cache `Stalled` after its spec was corrected.
+/// Returns whether a revision is obsolete. A pod that cannot start does not keep it alive: the pod
+/// would take the next free resources, and keep the cache `Stalled` after the spec was corrected.
 fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
     let name = revision.name_any();
     let is_idle = revision
@@ -54,7 +54,7 @@ fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
         && pods.all(|pod| pod.trouble.is_some() && !pod.ready)
 }
 
-/// While the revision has a pod, Kubernetes keeps trying by itself.
+/// Returns whether a failed revision is due for a retry. Kubernetes retries while it has a pod.
 fn is_retried(observed: &Observed, node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
     let is_latest = node.latest_name() == revision.metadata.name.as_deref();
     let age = observed.age(revision);

@@ -1,7 +1,7 @@
-//! How the secret that proxies and nodes share becomes another, on request: pure.
+//! Plans the rotation of the secret that proxies and nodes share, without I/O.
 //!
-//! Kubernetes tells pods of it one after the other, within some minutes. So the one before stays beside
-//! the new one, and is accepted, until all have heard: no wake is refused, and no link breaks.
+//! Kubernetes takes a few minutes to update the mounted Secret in all pods. The previous secret is
+//! still accepted until then, so that no wake is rejected and no link breaks.
 
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,23 +16,24 @@ use crate::{
     observed::Observed,
 };
 
-/// The annotation of the Secret that says which value was the last, and when that was.
+/// The Secret's annotation with the time and the request value of the last rotation.
 pub const ROTATED: &str = "infinicache.io/rotated";
 
-/// For how long both are accepted, in seconds: kubelet takes two minutes at most, unless its host is
-/// overloaded.
+/// How long both secrets are accepted, in seconds. The kubelet takes at most two minutes, unless
+/// its host is overloaded.
 const OVERLAP: i64 = 600;
 
-/// When the rotation that is under way began.
+/// Returns the start time of the rotation in progress, if any.
+// RENAME began started_at
 pub fn began(desired: &Desired<'_>, observed: &Observed) -> Option<Timestamp> {
     let secret = observed.part(Kind::SECRET, &desired.names.pool_secret())?;
     entry(secret, PREVIOUS)?;
-    // One that was begun by hand is ended by hand.
+    // A rotation that was started manually has no annotation, and must be finished manually.
     let (time, _) = secret.annotations().get(ROTATED)?.split_once(' ')?;
     time.parse().ok()
 }
 
-/// The next step of a rotation, if there is one to be taken.
+/// Returns the next step of a rotation, if one is due.
 pub(super) fn rotate(
     desired: &Desired<'_>,
     observed: &Observed,
@@ -43,22 +44,22 @@ pub(super) fn rotate(
     let rekey = |keys| Some(PlanStep::Rekey(SeenObject::of(Kind::SECRET, secret), keys));
     if let Some(began) = began(desired, observed) {
         let is_over = observed.at.as_second() - began.as_second() >= OVERLAP;
-        let is_heard = observed.leader().is_none_or(|it| it.uses(&current));
-        return if is_over && is_heard {
+        let is_adopted = observed.leader().is_none_or(|it| it.uses(&current));
+        return if is_over && is_adopted {
             rekey(PoolKeys::End)
         } else {
             None
         };
     }
-    let asked = desired.rotation?;
+    let requested = desired.rotation?;
     let last = secret.annotations().get(ROTATED);
     let last = last.and_then(|text| text.split_once(' '));
-    if last.is_some_and(|(_, last)| last == asked) || entry(secret, PREVIOUS).is_some() {
+    if last.is_some_and(|(_, last)| last == requested) || entry(secret, PREVIOUS).is_some() {
         return None;
     }
     rekey(PoolKeys::Begin {
         current: fresh.pool_secret.clone(),
         previous: current,
-        note: format!("{} {asked}", observed.at),
+        note: format!("{} {requested}", observed.at),
     })
 }

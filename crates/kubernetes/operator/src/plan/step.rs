@@ -1,4 +1,4 @@
-//! One change of the cluster, which holds only for what was seen.
+//! A single change to the cluster, conditional on the observed state.
 
 use std::fmt;
 
@@ -12,53 +12,53 @@ use crate::{
     observed::Observed,
 };
 
-/// One change of the cluster.
+/// A single change to the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PlanStep {
-    /// An object that is missing is made.
+    /// Creates a missing object.
     Create(CachePart),
-    /// An object of the cache, with this uid, is made what it is to be.
+    /// Updates the object with this UID by server-side apply.
     Apply(CachePart, String),
-    /// The fields that an object was made with count as applied from now on. To an API server the
-    /// maker of an object and the one that applies it are two managers, though they have one name: a
-    /// field would stay for the first when the second drops it.
+    /// Converts the fields that an object was created with to applied fields. The API server treats
+    /// create and apply as different managers even if they have the same name, so a field that a
+    /// later apply omits would otherwise stay.
     Own(SeenObject, Vec<ManagedFieldsEntry>),
-    /// A Deployment gets as many pods as it is to have.
+    /// Sets the number of replicas of a Deployment.
     Scale {
-        /// Its name.
+        /// The name of the Deployment.
         name: String,
-        /// How many.
+        /// The new number of replicas.
         replicas: u32,
-        /// What it was when that was decided.
+        /// The observed resource version, used as a precondition.
         resource_version: String,
     },
-    /// A node leaves the pool. It loses the label by which its proxy finds it: so the proxy empties
-    /// it, and does not wake it any more. Nothing restarts for that.
+    /// Removes the pool label from a node, so that the leader drains it and stops waking it. This
+    /// restarts nothing.
     Unlist(SeenObject),
-    /// The secret that proxies and nodes share changes.
+    /// Changes the secret that proxies and nodes share.
     Rekey(SeenObject, PoolKeys),
-    /// An object goes.
+    /// Deletes an object.
     Delete(SeenObject),
 }
 
-/// How the secret that proxies and nodes share changes.
+/// A phase of the rotation of the pool secret.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PoolKeys {
-    /// There is a new one, and the one before is accepted beside it.
+    /// Adds a new secret, and keeps accepting the previous one.
     Begin {
-        /// The new one.
+        /// The new secret.
         current: String,
-        /// The one before.
+        /// The previous secret.
         previous: String,
-        /// What is noted of it.
+        /// The value of the annotation that records the rotation.
         note: String,
     },
-    /// The one before is accepted no longer.
+    /// Removes the previous secret.
     End,
 }
 
 impl fmt::Debug for PoolKeys {
-    /// Without the secrets.
+    /// Formats only the variant name, to keep secrets out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Begin { .. } => "Begin",
@@ -67,21 +67,22 @@ impl fmt::Debug for PoolKeys {
     }
 }
 
-/// An object, which is touched only if it is still what it was when that was decided.
+/// A reference to an observed object. A step on it fails if the object has changed since.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME SeenObject ObservedRef
 pub struct SeenObject {
-    /// Its kind.
+    /// The kind of the object.
     pub kind: Kind,
-    /// Its name.
+    /// The name of the object.
     pub name: String,
-    /// Its uid.
+    /// The observed UID.
     pub uid: String,
-    /// Its version.
+    /// The observed resource version.
     pub resource_version: String,
 }
 
 impl SeenObject {
-    /// An object as it was seen.
+    /// Creates a reference to the observed version of `object`.
     pub(super) fn of(kind: Kind, object: &DynamicObject) -> Self {
         Self {
             kind,
@@ -92,13 +93,14 @@ impl SeenObject {
     }
 }
 
-/// The step that makes one object what it is to be.
+/// Returns the next step that brings one object to its desired state, if any.
+// RENAME toward step_toward
 pub(super) fn toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
     let Some(live) = observed.part(part.kind, &part.name()) else {
         return Some(PlanStep::Create(part));
     };
     if live.metadata.deletion_timestamp.is_some() {
-        // It is made anew once it is gone.
+        // It is recreated once the deletion completes.
         return None;
     }
     if let Some(owned) = own(part.kind, live) {
@@ -108,7 +110,8 @@ pub(super) fn toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
     (!is_done).then(|| PlanStep::Apply(part, live.uid().unwrap_or_default()))
 }
 
-/// The step by which the fields that an object was made with count as applied, if they do not yet.
+/// Returns the [`PlanStep::Own`] step for `live`, if it still needs one.
+// RENAME own adopt_fields
 pub(super) fn own(kind: Kind, live: &DynamicObject) -> Option<PlanStep> {
     let mut fields = live.managed_fields().to_vec();
     let mut made = fields.iter_mut().filter(|entry| {

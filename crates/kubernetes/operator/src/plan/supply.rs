@@ -1,11 +1,11 @@
-//! Decides which nodes are created, and which unusable ones are given up: pure.
+//! Decides which nodes are created, and which failed ones are deleted, without I/O.
 //!
-//! A new Knative Service starts a pod once, which stays for the window and the retention. So a class
-//! starts with the fewest nodes that give the fault tolerance, and more are created on demand:
+//! A new Knative Service starts a pod once, which runs for the window plus the retention. A class
+//! therefore starts with the minimum needed for fault tolerance, and grows on demand:
 //!
-//! - for the class `memory`, as many as the leader reports in `wanted_nodes`;
-//! - for other classes once they are about to be used, and for proxies of 0.1.0, which report no
-//!   demand: enough for the full code at once, and the others a few at a time.
+//! - for the `memory` class, as many as the leader reports in `wanted_nodes`;
+//! - for other classes once they are about to be used, and for 0.1.0 proxies, which report no
+//!   demand: enough for the full code immediately, and the rest a few at a time.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +21,14 @@ use crate::{
     },
 };
 
-/// Nodes beyond the width of a value, so that values are written at full width while two are gone.
+/// Extra nodes beyond the code width, so that writes keep full width while two nodes are down.
 const SPARE: usize = 2;
 
-/// How many nodes that the cache does not need yet may have their first pod at a time.
+/// The maximum number of not yet needed nodes that run their first pod concurrently.
 const FIRST_PODS: usize = 4;
 
-/// How much longer than window and retention the first pod of a node may take to be gone, in seconds.
+/// The time beyond window and retention that a node's first pod may take to exit, in seconds.
+// RENAME ENDING TERMINATION_SECONDS
 const ENDING: i64 = 90;
 
 /// Returns how many usable memory nodes the cache needs now, within the limits of its spec.
@@ -39,7 +40,7 @@ pub fn wanted_nodes(desired: &Desired<'_>, report: Option<&CacheReport>) -> usiz
     wanted.max(desired.fewest_nodes(NodeClass::Memory))
 }
 
-/// Returns the numbers of the nodes to create now. `nodes` are those of the class within its maximum.
+/// Returns the numbers of the nodes to create now. `nodes` excludes the class's surplus nodes.
 pub(super) fn missing(
     desired: &Desired<'_>,
     observed: &Observed,
@@ -48,7 +49,7 @@ pub(super) fn missing(
 ) -> Vec<usize> {
     let pool = desired.pool(class);
     let existing: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
-    // One that is being deleted has to be gone before it can be created again.
+    // A node that is being deleted cannot be recreated until the deletion completes.
     let is_free = |number: &usize| {
         !existing.contains(number) && observed.part(Kind::NODE, &pool.name(*number)).is_none()
     };
@@ -100,13 +101,13 @@ fn substitutes(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_
             .filter(|it| it.outage() == Some(outage))
             .count()
     };
-    // In a full cluster each substitute would get a substitute, up to `nodes.max`. And a proxy that is
-    // starting waits for every node that exists.
+    // In a full cluster each substitute would get a substitute, up to `nodes.max`. Also, a
+    // starting proxy waits for every node that exists.
     let attempts = observed.leader().map_or(0, |_| desired.batch());
     count(Outage::Unreachable) + count(Outage::CannotStart).min(attempts)
 }
 
-/// Whether the nodes of a class are created without the leader asking for them.
+/// Returns whether the nodes of a class are created without a request from the leader.
 fn is_filled_ahead(desired: &Desired<'_>, report: &CacheReport, class: NodeClass) -> bool {
     if report.wanted_nodes.is_none() {
         return true;
@@ -138,7 +139,7 @@ fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) ->
         used.count() >= nodes.len()
     };
     if observed.leader().is_some_and(are_all_used) {
-        // The next will be needed too.
+        // More nodes will be needed soon.
         return FIRST_PODS.saturating_sub(starting.count());
     }
     let life = desired.life.window + desired.life.retention;

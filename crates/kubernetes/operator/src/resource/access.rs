@@ -1,4 +1,4 @@
-//! Which clients may connect to a cache, and how they prove who they are.
+//! The `access`, `service` and `network` sections of the spec.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::schema::rules;
 
-/// Which clients may connect, and how they prove who they are.
+/// Client authentication, TLS and allowed clients.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
@@ -21,79 +21,79 @@ use super::schema::rules;
     ),
 ])))]
 pub struct CacheAccess {
-    /// What clients have to give
+    /// Authentication that clients must provide
     pub authentication: Authentication,
 
-    /// A password of yours; one is generated, if not given
+    /// Secret that contains the password. By default, a password is generated
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_secret_ref: Option<PasswordKey>,
 
-    /// Users with rules of their own, as of Redis's aclfile
+    /// Secret that contains users and their permissions, in the Redis ACL file format
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users_secret_ref: Option<UsersKey>,
 
-    /// TLS for clients
+    /// TLS for client connections
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
-    /// Pods and address ranges that may connect; pods of the cache's own namespace, if not given
+    /// Pods and address ranges that may connect. Defaults to all pods in the cache's namespace
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), extend("x-kubernetes-list-type" = "atomic"))]
     pub clients: Option<Vec<ClientPods>>,
 }
 
-/// What clients have to give.
+/// Client authentication mode.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Authentication {
-    /// A password, or the name and the password of a user
+    /// Require a password, or a user name and password
     #[default]
     Password,
-    /// Nothing
+    /// Require no authentication
     None,
 }
 
-/// A Secret.
+/// A reference to a Secret.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct SecretName {
-    /// The name of the Secret
+    /// Name of the Secret
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 }
 
-/// A password in a Secret.
+/// A reference to a password in a Secret.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct PasswordKey {
-    /// The name of the Secret
+    /// Name of the Secret
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 
-    /// The key in it
+    /// Key in the Secret that contains the password
     #[serde(default = "password")]
     #[schemars(length(max = 253))]
     pub key: String,
 }
 
-/// Users in a Secret.
+/// A reference to an ACL file in a Secret.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct UsersKey {
-    /// The name of the Secret
+    /// Name of the Secret
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 
-    /// The key in it
+    /// Key in the Secret that contains the ACL file
     #[serde(default = "users")]
     #[schemars(length(max = 253))]
     pub key: String,
 }
 
-/// A certificate authority in a Secret.
+/// A reference to a CA certificate in a Secret.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct AuthorityKey {
-    /// The name of the Secret
+    /// Name of the Secret
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 
-    /// The key in it
+    /// Key in the Secret that contains the CA certificate
     #[serde(default = "authority")]
     #[schemars(length(max = 253))]
     pub key: String,
@@ -111,14 +111,14 @@ fn authority() -> String {
     "ca.crt".into()
 }
 
-/// TLS for clients.
+/// TLS settings for client connections.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// A Secret of type kubernetes.io/tls
+    /// Secret of type kubernetes.io/tls that contains the server certificate and key
     pub secret_ref: SecretName,
 
-    /// Who signs the certificates that clients have to show; none is asked for, if not given
+    /// CA that signs client certificates. If unset, client certificates are not requested
     #[serde(
         rename = "clientCASecretRef",
         default,
@@ -127,7 +127,7 @@ pub struct Tls {
     pub client_ca_secret_ref: Option<AuthorityKey>,
 }
 
-/// Pods or addresses that may connect, as a NetworkPolicy names them.
+/// Pods or addresses that may connect, in the format of a NetworkPolicy peer.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
@@ -141,11 +141,11 @@ pub struct Tls {
     ),
 ])))]
 pub struct ClientPods {
-    /// Their namespaces; the cache's own, if not given
+    /// Selects namespaces. Defaults to the cache's namespace
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace_selector: Option<LabelSelector>,
 
-    /// The pods; all of these namespaces, if not given
+    /// Selects pods. Defaults to all pods in the selected namespaces
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_selector: Option<LabelSelector>,
 
@@ -154,8 +154,8 @@ pub struct ClientPods {
     pub ip_block: Option<IpBlock>,
 }
 
-/// A range of addresses.
-// The API server would refuse the whole NetworkPolicy for an invalid one, and leave the cache open.
+/// An IP address range.
+// One invalid range would make the API server reject the NetworkPolicy, leaving the cache exposed.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     (
@@ -170,50 +170,50 @@ pub struct ClientPods {
     ),
 ])))]
 pub struct IpBlock {
-    /// The range, such as 192.0.2.0/24 or 2001:db8::/32
+    /// Range in CIDR notation, such as 192.0.2.0/24 or 2001:db8::/32
     #[schemars(length(max = 49))]
     pub cidr: String,
 
-    /// Ranges within it that may not connect
+    /// Subranges that may not connect
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(max = 49)))]
     pub except: Vec<String>,
 }
 
-/// Labels that something has to have.
+/// A Kubernetes label selector.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LabelSelector {
-    /// With these values
+    /// Labels that must have exactly these values
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub match_labels: BTreeMap<String, String>,
 
-    /// By these expressions
+    /// Requirements that must all be met
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub match_expressions: Vec<LabelExpression>,
 }
 
-/// What has to hold of one label.
+/// A requirement on one label.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct LabelExpression {
-    /// The label
+    /// Label key
     #[schemars(length(max = 316))]
     pub key: String,
 
-    /// How it is to be held against the values
+    /// Relationship between the label and the values
     pub operator: LabelOperator,
 
-    /// The values
+    /// Values for the In and NotIn operators
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub values: Vec<String>,
 }
 
-/// How a label is held against values.
+/// The operator of a label requirement.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "they mean what they do in Kubernetes")]
+#[allow(missing_docs, reason = "documented by Kubernetes")]
 pub enum LabelOperator {
     In,
     NotIn,
@@ -225,54 +225,57 @@ pub enum LabelOperator {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(default)]
 pub struct ClientService {
-    /// Whether it is for the cluster alone
+    /// Service type. Use LoadBalancer to expose the cache outside the cluster
     #[serde(rename = "type")]
     pub kind: ServiceKind,
 
-    /// What the cluster's load balancers go by
+    /// Annotations of the Service, for example to configure a load balancer
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
 
-    /// Whether it has addresses of both families on a dual-stack cluster; SingleStack, if not given
+    /// IP family policy on a dual-stack cluster. Defaults to SingleStack
     #[serde(rename = "ipFamilyPolicy", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "IpFamilyPolicy")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
 }
 
-/// Whether a Service has addresses of one family or of both.
+/// The IP family policy of a Service.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "they mean what they do in Kubernetes")]
-#[allow(clippy::enum_variant_names, reason = "Kubernetes names them")]
+#[allow(missing_docs, reason = "documented by Kubernetes")]
+#[allow(
+    clippy::enum_variant_names,
+    reason = "the names are defined by Kubernetes"
+)]
 pub enum IpFamilyPolicy {
     SingleStack,
     PreferDualStack,
     RequireDualStack,
 }
 
-/// Whether the cache is for the cluster alone.
+/// The type of a Service.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "they mean what they do in Kubernetes")]
+#[allow(missing_docs, reason = "documented by Kubernetes")]
 pub enum ServiceKind {
     #[default]
     ClusterIP,
     LoadBalancer,
 }
 
-/// Which pods may talk to each other.
+/// NetworkPolicy settings.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(default)]
 pub struct Network {
-    /// Whether the operator makes network policies
+    /// Controls whether the operator creates NetworkPolicies
     pub policies: Policies,
 }
 
-/// Whether the operator makes network policies.
+/// The management mode for NetworkPolicies.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policies {
-    /// It does
+    /// The operator creates and updates NetworkPolicies
     #[default]
     Managed,
-    /// It makes none; yours hold
+    /// The operator creates no NetworkPolicies, so only your own apply
     None,
 }

@@ -1,16 +1,16 @@
-//! The definition of the resource, as a cluster is given it.
+//! Generates the CustomResourceDefinition.
 
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
 use super::{Cache, schema::rules};
 
-/// The CustomResourceDefinition.
+/// Returns the CustomResourceDefinition of `Cache`.
 pub fn definition() -> Value {
-    let mut definition = serde_json::to_value(Cache::crd()).expect("it is JSON");
+    let mut definition = serde_json::to_value(Cache::crd()).expect("a CRD serializes to JSON");
     let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     tidy(schema);
-    // What rules are about has to be in the schema.
+    // CEL rules can only refer to fields that the schema declares.
     for (name, kind) in [
         ("apiVersion", "string"),
         ("kind", "string"),
@@ -31,19 +31,19 @@ pub fn definition() -> Value {
     definition
 }
 
-/// Takes out what says nothing here, and what an API server may refuse.
+/// Removes schema keywords that are redundant, or that the API server may reject.
 fn tidy(schema: &mut Value) {
     match schema {
         Value::Object(fields) => {
-            // To rules and defaults, a field that is null would be one that is there.
+            // Rules and defaulting would treat a null field as present.
             if fields.get("nullable") == Some(&json!(true)) {
                 fields.remove("nullable");
             }
-            // It says the same as that unknown fields are kept, which is how Kubernetes says it.
+            // Kubernetes expresses this with `x-kubernetes-preserve-unknown-fields`.
             if fields.get("additionalProperties") == Some(&json!(true)) {
                 fields.remove("additionalProperties");
             }
-            // A quantity is of two types, `cpu: 1` is one: then none may be named.
+            // A quantity is a string or an integer (`cpu: 1`), so it must not declare a type.
             if fields.get("x-kubernetes-int-or-string") == Some(&json!(true)) {
                 fields.remove("type");
             }

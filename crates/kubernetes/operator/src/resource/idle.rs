@@ -1,16 +1,16 @@
-//! What becomes of an idle cache.
+//! The `idle` section of the spec.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::schema::duration;
 
-/// What becomes of an idle cache.
+/// Hibernation settings.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Idle {
-    /// Ends the proxies of a cache that has nothing on nodes and got no command for so long: the first
-    /// command starts them again. Never, if not given
+    /// Stop the proxies after this long without a command, if the nodes store nothing. The next
+    /// command starts them again. By default, the cache never hibernates
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-validations" =

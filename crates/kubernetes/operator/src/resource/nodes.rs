@@ -1,4 +1,4 @@
-//! What is asked of the nodes.
+//! The `code`, `nodes` and `classes` sections of the spec.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,18 +6,18 @@ use serde_json::{Map, Value};
 
 use super::schema::{at_least, duration, memory, quantity, rules, size};
 
-/// Into how many chunks a large value is cut.
+/// The erasure code for large values.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     ("self.data + self.parity <= 255", "code: at most 255 chunks"),
 ])))]
 pub struct Code {
-    /// Chunks that it takes to read a value
+    /// Number of data chunks, which is the number of chunks needed to read a value
     #[schemars(range(min = 1, max = 255))]
     pub data: i32,
 
-    /// Chunks beside them: how many nodes may be lost at once
+    /// Number of parity chunks, which is the number of simultaneous node failures tolerated
     #[schemars(range(min = 0, max = 255))]
     pub parity: i32,
 }
@@ -32,33 +32,34 @@ impl Default for Code {
 }
 
 impl Code {
-    /// Nodes that one value is spread over.
+    /// Returns the number of nodes that a full-width value is spread over.
     pub fn width(&self) -> usize {
         (self.data.max(0) + self.parity.max(0)) as usize
     }
 
-    /// How many nodes may be on their way out at once.
+    /// Returns how many nodes may be replaced or removed concurrently.
     pub fn batch(&self) -> usize {
         self.parity.max(1) as usize
     }
 }
 
-/// The nodes of a cache.
+/// The memory nodes of a cache.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     ("self.min <= self.max", "nodes.min: at most nodes.max"),
 ])))]
 pub struct Nodes {
-    /// Nodes that always have a pod; values are spread over at least so many, up to the full code
+    /// Number of nodes that always have a pod. Values are spread over at least this many nodes, up
+    /// to code.data + code.parity
     #[schemars(range(min = 0, max = 500))]
     pub min: i32,
 
-    /// Most nodes that the cache may grow to; `kubectl scale` sets this
+    /// Maximum number of nodes. `kubectl scale` sets this field
     #[schemars(range(min = 1, max = 500))]
     pub max: i32,
 
-    /// Memory of a node, of which about 85 % holds values
+    /// Memory per node, of which about 85% stores values
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
@@ -66,7 +67,7 @@ pub struct Nodes {
     ))]
     pub memory: String,
 
-    /// CPU that is requested for a node
+    /// CPU request per node
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
@@ -74,14 +75,16 @@ pub struct Nodes {
     ))]
     pub cpu: String,
 
-    /// How long nodes that hold something outlive their proxy; empty ones cost a pod for as long
+    /// How long nodes keep their data without a proxy. Empty nodes also keep their pod for this
+    /// long
     #[schemars(length(max = 20), extend(
         "x-kubernetes-validations" =
             duration("nodes.surviveOutage", "duration(self) <= duration('1h')", "at most 1h"),
     ))]
     pub survive_outage: String,
 
-    /// Merged into the template of the nodes' Knative Services (RFC 7386): null removes a field
+    /// JSON merge patch (RFC 7386) for the template of the nodes' Knative Services. null removes a
+    /// field
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,
@@ -100,33 +103,33 @@ impl Default for Nodes {
     }
 }
 
-/// More nodes, to which cold values move.
+/// An additional node class, to which cold values are moved.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
-    ("self.name != 'memory'", "classes: spec.nodes is about the class memory"),
-    ("self.name != 'disk' || has(self.disk)", "classes: the class disk needs the size of its disks"),
+    ("self.name != 'memory'", "classes: configure the memory class in spec.nodes"),
+    ("self.name != 'disk' || has(self.disk)", "classes: the disk class requires a disk size"),
 ])))]
 pub struct ClassNodes {
-    /// Their class: disk comes after memory, then the others in the order of their names
+    /// Class name. Values move from memory to disk, then to other classes in alphabetical order
     #[schemars(length(max = 10), regex(pattern = r"^[a-z0-9]+$"))]
     pub name: String,
 
-    /// Most nodes of the class
+    /// Maximum number of nodes in this class
     #[schemars(range(min = 1, max = 500))]
     pub max: i32,
 
-    /// What a node holds on its host's disk instead of in memory, such as 100Gi
+    /// Disk space per node, such as 100Gi. If set, values are stored on the host's disk
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("disk")))]
     pub disk: Option<String>,
 
-    /// In the place of nodes.memory; 1Gi is enough for a disk of 200Gi
+    /// Overrides nodes.memory. 1Gi is enough for a 200Gi disk
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("memory")))]
     pub memory: Option<String>,
 
-    /// Merged into the template after nodes.podTemplate
+    /// JSON merge patch that is applied after nodes.podTemplate
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,

@@ -1,4 +1,4 @@
-//! What is asked of the proxy, and from which images all is made.
+//! The `proxies` and `images` sections of the spec.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,15 +9,15 @@ use super::{
     schema::{at_least, memory, quantity},
 };
 
-/// The proxies of a cache: one leads, the others serve clients as well and take over.
+/// The proxies of a cache. All serve clients, and a follower takes over if the leader fails.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Proxies {
-    /// How many there are
+    /// Number of proxies
     #[schemars(range(min = 1, max = 16))]
     pub replicas: i32,
 
-    /// CPU that is requested for a proxy
+    /// CPU request per proxy
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
@@ -25,7 +25,7 @@ pub struct Proxies {
     ))]
     pub cpu: String,
 
-    /// Memory of a proxy, of which half is for values that pass through it
+    /// Memory per proxy, of which half buffers values in transit
     #[serde(deserialize_with = "quantity")]
     #[schemars(length(max = 20), extend(
         "x-kubernetes-int-or-string" = true,
@@ -33,13 +33,14 @@ pub struct Proxies {
     ))]
     pub memory: String,
 
-    /// Merged into the pod template of the proxy's Deployment (RFC 7386): null removes a field
+    /// JSON merge patch (RFC 7386) for the pod template of the proxy Deployment. null removes a
+    /// field
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub pod_template: Option<Map<String, Value>>,
 
-    /// A collector of OpenTelemetry that takes traces by OTLP over plain HTTP, as a URL. None are sent
-    /// if it is not given.
+    /// URL of an OpenTelemetry collector that accepts OTLP traces over plain HTTP. If unset, no
+    /// traces are sent
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 2048), regex(pattern = "^http://[^ ]+$"))]
     pub otlp_endpoint: Option<String>,
@@ -57,21 +58,21 @@ impl Default for Proxies {
     }
 }
 
-/// Images that are not those of the version.
+/// Container image overrides.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Images {
-    /// The proxy's
+    /// Proxy image
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub proxy: Option<String>,
 
-    /// The nodes'
+    /// Node image
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub node: Option<String>,
 
-    /// Secrets that it takes to pull them
+    /// Secrets for pulling the images
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), extend(
         "x-kubernetes-list-type" = "map",

@@ -1,4 +1,4 @@
-//! What the operator tells of a cache.
+//! The status of a `Cache`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::SecretName;
 
-/// Conditions as Kubernetes has them, merged by their type.
+/// Returns the schema of a standard list of conditions, keyed by type.
 fn conditions(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
@@ -27,108 +27,109 @@ fn conditions(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// How a cache is.
+/// The observed state of a cache.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheStatus {
-    /// Which generation of the spec this is about
+    /// Generation of the spec that this status reflects
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// When the operator last confirmed this status; it is stale if that is more than 90 s ago
+    /// Time the operator last confirmed this status. The status is stale after 90 seconds
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub observed_at: Option<String>,
 
-    /// Ready, and what else there is to say: Reconciling, Stalled, Degraded, DataLost, Full, UpdateAvailable
+    /// Conditions: Ready, Reconciling, Stalled, Degraded, DataLost, Full, StoreReachable and
+    /// UpdateAvailable
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
 
-    /// Where clients connect
+    /// Host and port that clients connect to
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
 
-    /// The Secret that tells applications how to connect, as of the Service Binding specification
+    /// Secret with the connection details, following the Service Binding specification
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binding: Option<SecretName>,
 
-    /// Which version of infinicache runs
+    /// Running version of infinicache
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 
-    /// The nodes of the class memory
+    /// Node counts of the memory class
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCounts>,
 
-    /// The proxies
+    /// Proxy counts and the current leader
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyCounts>,
 
-    /// The values that the cache has lost since its creation
+    /// Data loss since the cache was created
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses: Option<Losses>,
 
-    /// The figures, as the proxy told them last
+    /// Statistics from the leader's latest report
     #[serde(flatten)]
     pub figures: CacheFigures,
 }
 
-/// How many nodes there are.
+/// Node counts by state.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(default)]
 pub struct NodeCounts {
-    /// Nodes that can be woken
+    /// Nodes in the pool, awake or not
     pub defined: i32,
     /// Nodes that have a ready pod
     pub awake: i32,
-    /// Nodes that have a pod which is not ready
+    /// Nodes whose pod is not ready
     pub pending: i32,
-    /// Nodes that are being emptied, to be deleted
+    /// Nodes that are being drained before deletion
     pub draining: i32,
 }
 
-/// The nodes of a class other than memory.
+/// The status of a node class other than memory.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(default)]
 pub struct ClassStatus {
-    /// The name of the class
+    /// Class name
     pub name: String,
-    /// Its nodes
+    /// Node counts
     pub nodes: NodeCounts,
-    /// What those that are awake can hold
+    /// Total capacity of the awake nodes
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
-    /// What values and their parity take of that
+    /// Capacity used by values, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
 }
 
-/// The losses of a cache, added up across its leaders.
+/// The data loss of a cache, summed across leaders.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Losses {
-    /// Values that lost more chunks than their parity
+    /// Number of values that lost more chunks than parity can repair
     pub objects: i64,
 
-    /// How often a leader could not recover the content, and started empty
+    /// Number of times a leader could not recover the data and started empty
     pub empty_restarts: i64,
 
-    /// When a value was last lost, unless that was acknowledged
+    /// Time of the last lost value. Cleared when the loss is acknowledged
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub last_loss_at: Option<String>,
 
-    /// When the cache last restarted empty, unless that was acknowledged
+    /// Time of the last empty restart. Cleared when the loss is acknowledged
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub last_empty_restart_at: Option<String>,
 
-    /// The last value of the annotation infinicache.io/losses-seen
+    /// Last processed value of the infinicache.io/losses-seen annotation
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<String>,
 
-    /// What the totals already include of the current leader
+    /// Losses of the current leader that the totals already include
     #[serde(skip_serializing_if = "Option::is_none")]
     pub term: Option<CountedTerm>,
 }
@@ -137,68 +138,68 @@ pub struct Losses {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CountedTerm {
-    /// Its pod and its epoch
+    /// Pod name and epoch of the leader
     pub leader: String,
-    /// Lost values
+    /// Number of lost values
     pub objects: i64,
-    /// Whether it started empty
+    /// True if the leader started empty
     pub restarted_empty: bool,
 }
 
-/// How many proxies there are, and which one leads.
+/// Proxy counts and the current leader.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(default)]
 pub struct ProxyCounts {
-    /// Proxies that there are to be
+    /// Desired number of proxies
     pub replicas: i32,
-    /// Proxies that serve clients
+    /// Number of ready proxies
     pub ready: i32,
-    /// The pod of the one that leads
+    /// Pod name of the leader
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 }
 
-/// What changes all the time: rounded, and written twice a minute at most.
+/// Frequently changing statistics, rounded and normally updated at most every 30 seconds.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheFigures {
-    /// What the nodes that are awake can hold
+    /// Total capacity of the awake nodes
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
 
-    /// What values and their parity take of that
+    /// Capacity used by values, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
 
-    /// How many values there are
+    /// Number of values
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<i64>,
 
-    /// How many of them are only in the backing store
+    /// Number of values that are only in the backing store
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked_objects: Option<i64>,
 
-    /// The size of those
+    /// Total size of the values that are only in the backing store
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<String>,
 
-    /// The nodes of other classes than memory, and what they hold
+    /// Node counts and usage of the classes other than memory
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub classes: Vec<ClassStatus>,
 
-    /// Values that lack chunks
+    /// Number of values that are missing chunks
     #[serde(skip_serializing_if = "Option::is_none")]
     pub degraded_objects: Option<i64>,
 
-    /// How many nodes may be lost at once without any value being lost
+    /// Number of simultaneous node failures that the cache tolerates without data loss
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses_survivable: Option<i32>,
 
-    /// Of reads, how many found a value
+    /// Fraction of reads that found a value
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_ratio: Option<String>,
 
-    /// When the proxy told all this
+    /// Time the leader reported these statistics
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub figures_at: Option<String>,

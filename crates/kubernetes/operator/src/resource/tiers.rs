@@ -1,4 +1,4 @@
-//! What is behind the nodes: a backing store, and policies.
+//! The `store` and `policies` sections of the spec.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,40 +9,40 @@ use super::{
     units::{FieldKind, InvalidField},
 };
 
-/// Where values outlive the nodes.
+/// Object storage that keeps values when nodes are lost or scaled down.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BackingStore {
-    /// A folder that no other cache uses: s3://BUCKET/FOLDER, gs:// or az://
+    /// Location used only by this cache: s3://BUCKET/PREFIX, gs://... or az://...
     #[schemars(length(max = 1024), regex(pattern = r"^(s3|gs|az)://[^\s@]+$"))]
     pub url: String,
 
-    /// A Secret whose keys become variables of the proxies, such as AWS_ACCESS_KEY_ID
+    /// Secret whose keys become environment variables of the proxies, such as AWS_ACCESS_KEY_ID
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretName>,
 
-    /// A value of this age is copied to the store; 60s, if not given
+    /// Age at which a value is copied to the store. Defaults to 60s
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("store.backupAfter")))]
     pub backup_after: Option<String>,
 
-    /// A value that was not read for so long leaves the nodes; never, if not given
+    /// Time without a read after which a value is kept only in the store. Defaults to never
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("store.parkAfter")))]
     pub park_after: Option<String>,
 
-    /// Most bytes of values in the store, such as 500Gi; 1Ti, if not given
+    /// Maximum total size of the values in the store, such as 500Gi. Defaults to 1Ti
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("store.capacity")))]
     pub capacity: Option<String>,
 }
 
 impl BackingStore {
-    /// Returns the variables that configure a proxy for this store.
+    /// Returns the environment variables that configure a proxy for this store.
     ///
     /// # Errors
     ///
-    /// If a field is invalid.
+    /// Fails if a field is invalid.
     pub fn variables(&self) -> Result<Vec<(String, String)>, InvalidField> {
         use FieldKind::{Delay, Size};
         let mut variables = vec![("INFINICACHE_STORE".to_owned(), self.url.clone())];
@@ -74,30 +74,30 @@ impl BackingStore {
     }
 }
 
-/// What becomes of the values of some keys.
+/// Settings for the keys with a given prefix.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct PrefixPolicy {
-    /// What the keys begin with; the longest prefix counts
+    /// Key prefix. The longest matching prefix applies
     #[schemars(length(max = 256), regex(pattern = r"^([!$-~][!-~]*)?$"))]
     pub prefix: String,
 
-    /// The time to live of a value that is stored without one
+    /// Time to live of values that are stored without one
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = lifetime("ttl")))]
     pub ttl: Option<String>,
 
-    /// In the place of store.backupAfter
+    /// Overrides store.backupAfter
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("backupAfter")))]
     pub backup_after: Option<String>,
 
-    /// In the place of store.parkAfter
+    /// Overrides store.parkAfter
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("parkAfter")))]
     pub park_after: Option<String>,
 
-    /// Where a key that misses is fetched, such as s3://BUCKET/{key}: {key} is what follows the prefix
+    /// URL to fetch on a miss, such as s3://BUCKET/{key}, where {key} is the key without the prefix
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 1024),
@@ -105,43 +105,45 @@ pub struct PrefixPolicy {
     )]
     pub origin: Option<String>,
 
-    /// The class of nodes that values go to first
+    /// Node class that new values are written to
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[a-z0-9]{1,10}$"))]
     pub class: Option<String>,
 
-    /// Their code, such as 4+2, or copies: no less parity and no more chunks than spec.code
+    /// Erasure code, such as 4+2, or copies. It must have at least the parity of spec.code, and at
+    /// most as many chunks
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^(copies|[1-9][0-9]{0,2}\+[0-9]{1,3})$"))]
     pub code: Option<String>,
 
-    /// A value gets a data chunk for each so many bytes, from 16Ki to 256Ki: more takes less CPU and more memory
+    /// Minimum bytes per data chunk, from 16Ki to 256Ki. A larger size uses less CPU and more
+    /// memory
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("unitMin")))]
     pub unit_min: Option<String>,
 
-    /// Bytes of values that all keys with the prefix may have on nodes, such as 10Gi
+    /// Maximum total size of the values with this prefix on nodes, such as 10Gi
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("quota")))]
     pub quota: Option<String>,
 
-    /// For so many bytes of values nodes are woken ahead, once
+    /// Total size of values for which nodes are woken in advance, once
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = size("warm")))]
     pub warm: Option<String>,
 
-    /// When all values with the prefix are dropped, such as 2027-01-31T12:00:00Z
+    /// Time at which all values with this prefix are deleted, such as 2027-01-31T12:00:00Z
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = date("until")))]
     pub until: Option<String>,
 }
 
 impl PrefixPolicy {
-    /// Returns its line in a policy file, in a form that every proxy reads.
+    /// Returns this policy as a line of a policy file, in a form that every proxy version accepts.
     ///
     /// # Errors
     ///
-    /// If a setting is invalid.
+    /// Fails if a setting is invalid.
     pub fn line(&self) -> Result<String, InvalidField> {
         let mut line = format!("{}*", self.prefix);
         for (name, kind, value) in self.clone().settings() {
@@ -153,7 +155,8 @@ impl PrefixPolicy {
         Ok(line + "\n")
     }
 
-    /// The policy of such a line.
+    /// Parses a line of a policy file.
+    // RENAME of_line from_line
     pub fn of_line(line: &str) -> Self {
         let mut words = line.split_whitespace();
         let prefix = words

@@ -1,7 +1,8 @@
-//! Sizes, durations and dates in a `Cache`: their validation, and their form for proxies.
+//! Validates the sizes, durations and dates in a `Cache`, and formats them for proxies.
 //!
-//! Proxies may be older than the operator, so they get only spellings that version 0.1 reads. One that
-//! its schema accepted is passed on unchanged: otherwise upgrading the operator would restart them.
+//! Proxies may be older than the operator, so they only get formats that version 0.1 accepts. A
+//! value that the 0.1 schema accepted is passed on unchanged, because otherwise upgrading the
+//! operator would restart the proxies.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub struct InvalidField {
     reason: String,
 }
 
-/// What a field holds.
+/// The type of a field's value.
 #[derive(Clone, Copy, Debug)]
 pub enum FieldKind {
     /// Text that is passed on unchanged.
@@ -30,7 +31,7 @@ pub enum FieldKind {
     Size,
     /// A size from 16KiB to 256KiB.
     UnitSize,
-    /// A duration that is not 0.
+    /// A nonzero duration.
     Lifetime,
     /// A duration, or `never`.
     Delay,
@@ -49,11 +50,11 @@ impl InvalidField {
 }
 
 impl FieldKind {
-    /// Returns `value` in a form that every proxy reads.
+    /// Returns `value` in a form that every proxy version accepts.
     ///
     /// # Errors
     ///
-    /// If a proxy would reject it. The error names `field`.
+    /// Fails if a proxy would reject the value. The error names `field`.
     pub fn for_proxy(self, field: &str, value: &str) -> Result<String, InvalidField> {
         let unreadable = |error: ParseUnitError| InvalidField::new(field, value, error);
         let out_of_range = |reason| Err(InvalidField::new(field, value, reason));
@@ -109,7 +110,7 @@ mod tests {
     use super::FieldKind::*;
 
     #[test]
-    fn proxies_get_spellings_of_version_0_1() {
+    fn values_are_formatted_for_version_0_1() {
         for (kind, value, expected) in [
             (Size, "1024Mi", "1024Mi"),
             (Size, "2048", "2048"),
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_a_proxy_would_reject_are_errors() {
+    fn invalid_values_are_rejected() {
         for (kind, value) in [
             (Size, "much"),
             (UnitSize, "16K"),

@@ -1,67 +1,70 @@
-//! Verdicts become conditions, with the time of their last change.
+//! Turns verdicts into Kubernetes conditions by adding transition times.
 
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
     jiff::Timestamp,
 };
 
-/// What is said of one aspect of a cache.
+/// A condition without its transition time and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Which aspect.
-    pub aspect: &'static str,
+    /// The condition type.
+    pub type_: &'static str,
     /// `True`, `False` or `Unknown`.
     pub status: &'static str,
-    /// Why, in one word.
+    /// The machine-readable reason.
     pub reason: &'static str,
-    /// Why, in a sentence.
+    /// The human-readable message.
     pub message: String,
 }
 
 impl Verdict {
-    /// It is so.
-    pub fn so(aspect: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    /// Creates a verdict with status `True`.
+    // RENAME so yes
+    pub fn so(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
-            aspect,
+            type_,
             status: "True",
             reason,
             message: message.into(),
         }
     }
 
-    /// It is not so.
-    pub fn not(aspect: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    /// Creates a verdict with status `False`.
+    // RENAME not no
+    pub fn not(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             status: "False",
-            ..Self::so(aspect, reason, message)
+            ..Self::so(type_, reason, message)
         }
     }
 
-    /// It is not known.
-    pub fn unknown(aspect: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    /// Creates a verdict with status `Unknown`.
+    pub fn unknown(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             status: "Unknown",
-            ..Self::so(aspect, reason, message)
+            ..Self::so(type_, reason, message)
         }
     }
 }
 
-/// The longest message that the schema of conditions takes.
+/// The maximum message length in characters, within the limit of the schema.
+// RENAME LONGEST MAX_MESSAGE_LEN
 const LONGEST: usize = 32_000;
 
-/// The conditions for these verdicts. What stays as it is keeps the time at which it began.
+/// Converts verdicts to conditions. An unchanged status keeps its transition time.
 pub fn conditions(
     before: &[Condition],
-    told: Vec<Verdict>,
+    verdicts: Vec<Verdict>,
     generation: Option<i64>,
     now: Timestamp,
 ) -> Vec<Condition> {
     let condition = |verdict: Verdict| {
-        let before = before.iter().find(|it| it.type_ == verdict.aspect);
+        let before = before.iter().find(|it| it.type_ == verdict.type_);
         let since = before.filter(|it| it.status == verdict.status);
         let since = since.map_or(Time(seconds(now)), |it| it.last_transition_time.clone());
         Condition {
-            type_: verdict.aspect.into(),
+            type_: verdict.type_.into(),
             status: verdict.status.into(),
             reason: verdict.reason.into(),
             message: verdict.message.chars().take(LONGEST).collect(),
@@ -69,10 +72,10 @@ pub fn conditions(
             observed_generation: generation,
         }
     };
-    told.into_iter().map(condition).collect()
+    verdicts.into_iter().map(condition).collect()
 }
 
-/// An API server keeps whole seconds only.
+/// Truncates `time` to whole seconds, as the API server does.
 pub(super) fn seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

@@ -1,6 +1,6 @@
-//! What changes all the time: rounded, and written twice a minute at most.
+//! Computes the statistics in the status, which are rounded and written at most every 30 seconds.
 //!
-//! Each write reaches all who watch caches, so one a second for each cache would be a load of its own.
+//! Every write is sent to all watchers of caches, so frequent writes would load the API server.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::{
     resource::status::{CacheFigures, CacheStatus, ClassStatus, NodeCounts},
 };
 
-/// How long figures stand, in seconds.
+/// The minimum interval between writes that only change statistics, in seconds.
+// RENAME STAND MIN_UPDATE_SECONDS
 const STAND: i64 = 30;
 
 pub(super) fn figures(view: &View<'_>) -> CacheFigures {
@@ -54,7 +55,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     }
 }
 
-/// Returns how many values lack chunks, without those that only wait to leave a draining node.
+/// Returns how many values are missing chunks, excluding those that only await evacuation.
 pub(super) fn damaged_objects(report: &CacheReport) -> u64 {
     report
         .degraded_objects
@@ -107,7 +108,7 @@ fn unstamped(figures: &CacheFigures) -> CacheFigures {
     }
 }
 
-/// Returns the status with its own figures, and with the timestamp of the last ones if they are equal.
+/// Returns `status` with its new statistics, keeping the previous timestamp if they are unchanged.
 pub(super) fn current(mut status: CacheStatus, before: &CacheStatus) -> CacheStatus {
     if unstamped(&status.figures) == unstamped(&before.figures) {
         status.figures = before.figures.clone();
@@ -115,20 +116,22 @@ pub(super) fn current(mut status: CacheStatus, before: &CacheStatus) -> CacheSta
     status
 }
 
-/// The status to write: the one from before, if nothing is new but figures that are to stand a while.
+/// Returns the status to write, which is `before` if only statistics changed and it is too early.
+// RENAME settled throttled
 pub(super) fn settled(
     mut status: CacheStatus,
     before: &CacheStatus,
     now: Timestamp,
 ) -> CacheStatus {
-    let told = before.figures.figures_at.as_deref();
-    let told = told.and_then(|text| text.parse::<Timestamp>().ok());
-    let stands = told.is_some_and(|told| now.as_second() - told.as_second() < STAND);
+    let reported_at = before.figures.figures_at.as_deref();
+    let reported_at = reported_at.and_then(|text| text.parse::<Timestamp>().ok());
+    let is_recent =
+        reported_at.is_some_and(|reported_at| now.as_second() - reported_at.as_second() < STAND);
     let is_same = unstamped(&status.figures) == unstamped(&before.figures);
     let figures = std::mem::replace(&mut status.figures, before.figures.clone());
-    // What a proxy that is gone has told says nothing of now.
+    // Statistics of a leader that is gone are stale, so they are cleared immediately.
     let is_known = figures.figures_at.is_some() || before.figures.figures_at.is_none();
-    if status == *before && is_known && (stands || is_same) {
+    if status == *before && is_known && (is_recent || is_same) {
         return status;
     }
     if !is_same {
@@ -137,7 +140,7 @@ pub(super) fn settled(
     status
 }
 
-/// Two digits that matter: `8.2Gi`, `120Mi`.
+/// Formats a size with one decimal below 10 and none above, such as `8.2Gi` or `120Mi`.
 fn size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
     let unit = UNITS.into_iter().find(|(_, shift)| bytes >> shift > 0);
@@ -151,7 +154,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Two digits that matter, of what is more than a hundred.
+/// Rounds `count` down to two significant digits.
 fn rounded(count: u64) -> i64 {
     let mut scale = 1;
     while count / scale >= 100 {
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_two_digits_that_matter() {
+    fn statistics_are_rounded() {
         assert_eq!(size(0), "0");
         assert_eq!(size(900), "900");
         assert_eq!(size(8_800_000_000), "8.1Gi");
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_stand_for_half_a_minute_unless_something_else_is_new() {
+    fn statistics_updates_are_throttled() {
         let figures = |used: &str, at: i64| CacheFigures {
             used: Some(used.into()),
             figures_at: Some(Timestamp::from_second(at).unwrap().to_string()),
@@ -200,7 +203,7 @@ mod tests {
             )
         };
         assert_eq!(at("2Gi", 1010), before);
-        assert_eq!(at("1Gi", 1100), before, "nothing is new");
+        assert_eq!(at("1Gi", 1100), before, "nothing changed");
         assert_eq!(at("2Gi", 1030), status("2Gi", 1030));
         let mut other = status("2Gi", 1010);
         other.version = Some("1".into());

@@ -1,4 +1,4 @@
-//! The timestamp by which readers can tell that no operator refreshes a status.
+//! Maintains `observedAt`, from which readers can detect that no operator refreshes the status.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::conditions::seconds;
 use crate::resource::status::CacheStatus;
 
-/// After how many seconds an unchanged status is written again.
+/// The interval at which an unchanged status is rewritten, in seconds.
 const REFRESH_SECONDS: u64 = 30;
 
 /// The age from which a status is stale: two refreshes have been missed.
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_status_is_written_twice_a_minute() {
+    fn unchanged_status_is_refreshed_every_30s() {
         let before = CacheStatus {
             observed_at: Some(at(1000).to_string()),
             ..CacheStatus::default()
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_stale_after_ninety_seconds() {
+    fn status_is_stale_after_90s() {
         let age = |now| stale_age(&at(1000).to_string(), at(now));
         assert_eq!([900, 1089, 1090].map(age), [None, None, Some(STALE_AFTER)]);
     }

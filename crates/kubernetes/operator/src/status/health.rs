@@ -1,4 +1,4 @@
-//! Whether values are whole, and have room.
+//! Computes the `Degraded`, `Full` and `StoreReachable` conditions.
 
 use infinicache_wire::{
     NodeClass,
@@ -15,30 +15,29 @@ use crate::{
 const DEGRADED: &str = "Degraded";
 const FULL: &str = "Full";
 
-/// The condition of a cache that has a backing store.
+/// The condition type that reports on the backing store, if the cache has one.
 pub const STORE_REACHABLE: &str = "StoreReachable";
 
-/// For how many seconds after an eviction a cache is full. Evictions come in bursts.
+/// How long a cache counts as full after an eviction, in seconds. Evictions come in bursts.
 const FULL_SECONDS: u64 = 600;
 
-/// For proxies of 0.1.0, which report no evictions:
-/// percent of what all nodes could hold at which a cache is full, and below which it is not any more:
-/// values go by how nodes are filled, which is never quite even.
+/// The usage percentages at which `Full` is set and cleared for 0.1.0 proxies, which do not report
+/// evictions. Eviction starts below 100% because nodes never fill evenly.
 const FULL_AT: (u64, u64) = (85, 75);
 
 pub(super) fn health(view: &View<'_>) -> [Option<Verdict>; 2] {
     if view.sleep == Sleep::Asleep {
         return [(DEGRADED, "AllWhole"), (FULL, "Fits")]
-            .map(|(aspect, reason)| Some(Verdict::not(aspect, reason, "it has nothing on nodes")));
+            .map(|(type_, reason)| Some(Verdict::not(type_, reason, "the nodes store no values")));
     }
     let Some(report) = view.observed.leader() else {
-        let unknown = |aspect| Verdict::unknown(aspect, "Unobserved", "no proxy tells");
+        let unknown = |type_| Verdict::unknown(type_, "Unobserved", "no report from a leader");
         return [Some(unknown(DEGRADED)), Some(unknown(FULL))];
     };
     [Some(degraded(view, report)), Some(full(view, report))]
 }
 
-/// Whether the backing store answers, if there is one.
+/// Returns the `StoreReachable` condition, if the cache has a backing store.
 pub(super) fn store(view: &View<'_>) -> Option<Verdict> {
     let url = &view.cache.spec.store.as_ref()?.url;
     let Some(store) = view
@@ -50,23 +49,23 @@ pub(super) fn store(view: &View<'_>) -> Option<Verdict> {
         return Some(Verdict::unknown(
             STORE_REACHABLE,
             "Unobserved",
-            "no proxy tells",
+            "no report from a proxy",
         ));
     };
     let Some(failure) = &store.failure else {
         return Some(Verdict::so(
             STORE_REACHABLE,
             "StoreAnswers",
-            format!("no request to {url} fails"),
+            format!("no requests to {url} are failing"),
         ));
     };
-    // Each failure has a text of its own: the first one stays, or the status would never settle.
-    let mut told = view
+    // Failure messages vary. Keep the first one, or the status would change on every reconcile.
+    let mut conditions = view
         .cache
         .status
         .iter()
         .flat_map(|status| &status.conditions);
-    let first = told.find(|it| {
+    let first = conditions.find(|it| {
         it.type_ == STORE_REACHABLE
             && it.status == "False"
             && it.observed_generation == view.cache.metadata.generation
@@ -85,26 +84,26 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
     let is_only_evacuating = report.evacuating_objects > 0 && damaged_objects(report) == 0;
     let has_no_margin = spec.code.parity > 0 && report.losses_survivable == 0;
     if report.objects > 0 && has_no_margin && !is_only_evacuating {
-        let message = "the next node that is lost takes values with it: they are being repaired";
+        let message = "another node failure would lose data; repair is in progress";
         return Verdict::so(DEGRADED, "Endangered", message);
     }
     // A proxy without members does not retry failed wakes, so their state may be long outdated.
     if !lost.is_empty() && report.nodes.iter().any(|node| node.member.is_some()) {
-        let message = format!("lost: {}", lost.join(", "));
+        let message = format!("lost nodes: {}", lost.join(", "));
         return Verdict::so(DEGRADED, "NodesLost", message);
     }
     if usable < needed {
-        let message = format!("{usable} nodes can be used, a large value takes {needed}");
+        let message = format!("only {usable} nodes are usable, but a large value needs {needed}");
         return Verdict::so(DEGRADED, "BelowWidth", message);
     }
     if damaged_objects(report) > 0 {
-        let message = "values lack chunks: they are being repaired";
+        let message = "some values are missing chunks; repair is in progress";
         return Verdict::so(DEGRADED, "ObjectsDegraded", message);
     }
-    Verdict::not(DEGRADED, "AllWhole", "every value has all its chunks")
+    Verdict::not(DEGRADED, "AllWhole", "all values are fully redundant")
 }
 
-/// Returns how many memory nodes can take chunks, counting those that are on their way.
+/// Returns how many memory nodes can store chunks, including those that are still starting.
 fn usable_nodes(view: &View<'_>, report: &CacheReport) -> usize {
     let mut nodes = view.observed.nodes(&view.desired.names);
     nodes.retain(|it| it.class.is_memory() && it.is_in_pool());
@@ -112,7 +111,7 @@ fn usable_nodes(view: &View<'_>, report: &CacheReport) -> usize {
         let cannot_wake = |it: &NodeStatus| {
             it.name == node.name && it.wake_failure.is_some() && it.member.is_none()
         };
-        // The first wakes of a new node may come before its route.
+        // The first wakes of a new node may fail because its route does not exist yet.
         let is_new = node.age() < START_SECONDS;
         node.outage().is_some() || !is_new && report.nodes.iter().any(cannot_wake)
     };
@@ -124,32 +123,32 @@ fn usable_nodes(view: &View<'_>, report: &CacheReport) -> usize {
 }
 
 fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
-    // Nearer classes evict nothing: their cold values move on.
+    // Only the last class evicts. The others move cold values to the next class.
     let class = view.desired.classes().max().unwrap_or_default();
     let is_evicting = match report.last_eviction_seconds {
         Some(seconds) => seconds < FULL_SECONDS,
         None => report.wanted_nodes.is_none() && is_nearly_filled(view, report, class),
     };
     if !is_evicting {
-        return Verdict::not(FULL, "Fits", "no values are being evicted for lack of room");
+        return Verdict::not(FULL, "Fits", "no values are being evicted to free space");
     }
     let max = view.desired.pool(NodeClass::Memory).nodes;
     let has_spare_nodes = report.wanted_nodes.is_some_and(|wanted| wanted < max);
     let advice = match class {
         _ if view.observed.lacks_room() => {
-            "more nodes cannot start, see the condition Stalled".into()
+            "more nodes cannot start; see the Stalled condition".into()
         }
         NodeClass::Memory if has_spare_nodes => {
-            "more nodes were not ready in time; raise spec.nodes.min if that happens again".into()
+            "more nodes were not ready in time; raise spec.nodes.min if this recurs".into()
         }
-        NodeClass::Memory => "raise spec.nodes.max to keep more".into(),
-        class => format!("raise max of the class {class} to keep more"),
+        NodeClass::Memory => "raise spec.nodes.max to add capacity".into(),
+        class => format!("raise max of class {class} to add capacity"),
     };
-    let message = format!("values were evicted for lack of room in the last 10 minutes: {advice}");
+    let message = format!("values were evicted to free space in the last 10 minutes: {advice}");
     Verdict::so(FULL, "Evicting", message)
 }
 
-/// Estimates from the fill level whether a proxy of 0.1.0 evicts.
+/// Estimates from usage whether a 0.1.0 proxy is evicting.
 fn is_nearly_filled(view: &View<'_>, report: &CacheReport, class: NodeClass) -> bool {
     let on_class = report.nodes.iter().filter(|it| it.class == class);
     let used = match class {

@@ -12,22 +12,22 @@ use super::{
 };
 use crate::resource::status::{CountedTerm, Losses};
 
-/// The condition of a cache that lost values recently.
+/// The condition type that reports recent data loss.
 pub const DATA_LOST: &str = "DataLost";
 
-/// The reason for values that lost more chunks than their parity.
+/// The reason for values that lost more chunks than parity can repair.
 pub const OBJECTS_LOST: &str = "ObjectsLost";
 
-/// The reason for a leader that could not recover the content.
+/// The reason for a leader that could not recover the data.
 pub const RESTARTED_EMPTY: &str = "RestartedEmpty";
 
-/// The annotation of a cache that acknowledges its losses so far: each new value does.
+/// The annotation that acknowledges all losses so far whenever its value changes.
 pub const LOSSES_SEEN: &str = "infinicache.io/losses-seen";
 
-/// For how many seconds a loss is reported in the condition.
+/// How long the condition reports a loss, in seconds.
 const REPORTED_SECONDS: i64 = 24 * 3600;
 
-/// Returns the losses in the status with those that the leader has reported since.
+/// Returns the losses in the status plus those that the leader has reported since.
 pub(super) fn losses(view: &View<'_>) -> Option<Losses> {
     let before = view.cache.status.as_ref().and_then(|it| it.losses.clone());
     let mut losses = before.clone().unwrap_or_default();
@@ -45,7 +45,7 @@ fn count(view: &View<'_>, losses: &mut Losses) {
     let (Some(report), Some(pod)) = (&observed.report, &observed.reporting) else {
         return;
     };
-    // A proxy that is out of touch may have been deposed, and its term counted already.
+    // A proxy without a quorum may have been deposed, and its term may already be counted.
     if !matches!(report.closed, None | Some(ClosedReason::NoNode)) {
         return;
     }
@@ -54,7 +54,7 @@ fn count(view: &View<'_>, losses: &mut Losses) {
         objects: i64::try_from(report.lost_objects).unwrap_or(i64::MAX),
         restarted_empty: report.restarted_empty,
     };
-    // Proxies of 0.1.0 report no epoch: a smaller count is the only sign of a new term in the same pod.
+    // 0.1.0 proxies report no epoch, so only a lower count reveals a new term in the same pod.
     let counted = losses.term.take();
     let counted = counted.filter(|it| it.leader == term.leader && it.objects <= term.objects);
     let counted = counted.unwrap_or_default();
@@ -73,7 +73,7 @@ fn count(view: &View<'_>, losses: &mut Losses) {
     losses.term = (term.objects > 0 || term.restarted_empty).then_some(term);
 }
 
-/// Returns the condition `DataLost`, if there was a recent loss that nobody has acknowledged.
+/// Returns the `DataLost` condition if there is a recent, unacknowledged loss.
 pub(super) fn verdict(losses: &Losses, now: Timestamp) -> Option<Verdict> {
     let is_recent = |time: &&String| {
         let time = time.parse::<Timestamp>();

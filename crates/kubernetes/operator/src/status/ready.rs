@@ -1,4 +1,4 @@
-//! Whether clients are served.
+//! Computes the `Ready` condition.
 
 use infinicache_wire::cache_report::ClosedReason;
 
@@ -7,58 +7,61 @@ use crate::plan::hibernation::Sleep;
 
 const READY: &str = "Ready";
 
-/// The reason of a cache that slept, and is not ready yet.
+/// The reason for a cache that is waking from hibernation and is not ready yet.
 pub const WAKING: &str = "Waking";
 
-/// What is said while something is left of a cache that had the name before.
-pub(super) const REMAINS: &str = "what is left of a cache that had this name is being deleted";
+/// The message shown while objects of a deleted cache with the same name still exist.
+pub(super) const REMAINS: &str = "deleting the objects of a previous cache with this name";
 
 pub(super) fn ready(view: &View<'_>) -> Verdict {
     let observed = view.observed;
-    let told = view.cache.status.as_ref().map(|status| &status.conditions);
-    let before = told.and_then(|told| told.iter().find(|it| it.type_ == READY));
+    let conditions = view.cache.status.as_ref().map(|status| &status.conditions);
+    let before = conditions.and_then(|conditions| conditions.iter().find(|it| it.type_ == READY));
     let is_waking = before.is_some_and(|it| ["Hibernated", WAKING].contains(&&*it.reason));
     let closed = observed.report.as_ref().map(|report| report.closed);
     let serves = observed.proxies().any(|pod| pod.ready && !pod.leaving);
     match closed {
         _ if view.sleep == Sleep::Asleep => {
             let message =
-                "it is idle and has nothing on nodes: the first command starts its proxies";
+                "the cache is idle and its nodes are empty; the next command starts the proxies";
             Verdict::so(READY, "Hibernated", message)
         }
-        // The Service leads to a proxy only once its pod is ready.
+        // The Service routes to a proxy only once its pod is ready.
         Some(None) if serves => {
-            let message = format!("clients connect to {}", view.desired.names.endpoint());
+            let message = format!("serving clients at {}", view.desired.names.endpoint());
             Verdict::so(READY, "Serving", message)
         }
         None if serves => {
-            let message = "no proxy answers the operator, although a pod is marked ready: its host \
+            let message = "no proxy responds to the operator, although a pod is marked ready: its host \
                 may be down, or a network policy blocks port 6380";
             Verdict::unknown(READY, "Unobserved", message)
         }
         _ if is_waking => {
-            let message = "a command came: its proxies are being started, and clients are held";
+            let message =
+                "starting the proxies after a command; clients are held until one is ready";
             Verdict::not(READY, WAKING, message)
         }
         _ if observed.has_remains() => Verdict::not(READY, "Creating", REMAINS),
-        _ if !observed.has_served => {
-            Verdict::not(READY, "Creating", "proxy and nodes are being started")
-        }
+        _ if !observed.has_served => Verdict::not(READY, "Creating", "starting proxies and nodes"),
         Some(Some(ClosedReason::Loading)) => Verdict::not(
             READY,
             "Loading",
-            "the proxy asks its nodes, and its store if it has one, what they hold",
+            "the leader is loading the catalog from the nodes and the backing store, if any",
         ),
-        Some(Some(ClosedReason::OutOfTouch)) => {
-            Verdict::not(READY, "NoLeader", "too few nodes answer the proxy")
-        }
+        Some(Some(ClosedReason::OutOfTouch)) => Verdict::not(
+            READY,
+            "NoLeader",
+            "the proxy cannot reach a quorum of nodes",
+        ),
         Some(Some(ClosedReason::NoNode)) => {
-            Verdict::not(READY, "NoNode", "the proxy knows no node that can be used")
+            Verdict::not(READY, "NoNode", "the proxy has no usable node")
         }
-        Some(Some(ClosedReason::Following)) => {
-            Verdict::not(READY, "NoLeader", "no proxy leads: another takes over")
-        }
+        Some(Some(ClosedReason::Following)) => Verdict::not(
+            READY,
+            "NoLeader",
+            "no proxy is the leader; failover is in progress",
+        ),
         Some(None) => Verdict::not(READY, "ProxiesDown", "no proxy pod is ready"),
-        None => Verdict::not(READY, "ProxiesDown", "no proxy runs"),
+        None => Verdict::not(READY, "ProxiesDown", "no proxy is running"),
     }
 }

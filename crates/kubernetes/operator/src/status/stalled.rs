@@ -1,4 +1,4 @@
-//! What does not get better by waiting: the user has to do something about it.
+//! Computes the `Stalled` condition, which reports problems that need user action.
 
 use super::{conditions::Verdict, view::View};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     version::Version,
 };
 
-/// Reasons, the one that explains others first.
+/// Reasons by priority. Causes come before their consequences.
 const ORDER: [&str; 13] = [
     "InvalidSpec",
     "VersionUnknown",
@@ -25,7 +25,7 @@ const ORDER: [&str; 13] = [
     "PodFailed",
 ];
 
-/// The first problem, and how many more there are; there is no such condition while there is none.
+/// Returns a condition with the first problem and the number of others, or `None` if all is well.
 pub(super) fn stalled(view: &View<'_>) -> Option<Verdict> {
     let mut problems = problems(view);
     problems.sort_by_key(|it| {
@@ -49,21 +49,21 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut problems = view.problems.to_vec();
     let mut add = |reason, message| problems.push(Problem { reason, message });
     if let Version::Unknown { wanted, available } = view.version {
-        let message = format!("version {wanted} is asked for, this operator makes {available}");
+        let message =
+            format!("version {wanted} is not supported; this operator deploys {available}");
         add("VersionUnknown", message);
     }
     if !observed.has_knative {
         add("KnativeMissing", KNATIVE_MISSING.into());
     }
     if view.desired.hibernate_after.is_some() && observed.doormen.is_none() {
-        let message =
-            "idle.hibernateAfter: it takes an operator that looks after the whole cluster";
+        let message = "idle.hibernateAfter requires an operator with cluster-wide permissions";
         add("Forbidden", message.into());
     }
     for name in &observed.missing_secrets {
         add(
             "SecretMissing",
-            format!("there is no Secret {name}, which the spec names"),
+            format!("Secret {name} is referenced by the spec but does not exist"),
         );
     }
     for message in &observed.refused_pods {
@@ -91,19 +91,23 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
         .of_kind(Kind::NODE)
         .filter(|node| is_observed(node))
     {
-        // Of a node that has never been ready, only the first says why.
-        let told = ["ConfigurationsReady", "Ready"].map(|name| condition(node, name));
-        let Some(told) = told.into_iter().flatten().find(|it| it.status == "False") else {
+        // For a node that has never been ready, only `ConfigurationsReady` has the cause.
+        let conditions = ["ConfigurationsReady", "Ready"].map(|name| condition(node, name));
+        let Some(failure) = conditions
+            .into_iter()
+            .flatten()
+            .find(|it| it.status == "False")
+        else {
             continue;
         };
-        // Knative looks up images itself, before there is a pod.
-        let reason = if told.message.contains("image") {
+        // Knative resolves images itself, before it creates a pod.
+        let reason = if failure.message.contains("image") {
             "ImagePull"
         } else {
             "NodeFailed"
         };
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        add(reason, format!("node {name}: {}", told.message));
+        add(reason, format!("node {name}: {}", failure.message));
     }
     problems
 }

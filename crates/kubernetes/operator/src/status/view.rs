@@ -1,4 +1,4 @@
-//! All that a status is made of.
+//! The inputs from which a status is computed.
 
 use crate::{
     act::Problem,
@@ -9,20 +9,20 @@ use crate::{
     version::Version,
 };
 
-/// All that a status is made of.
+/// The inputs from which a status is computed.
 pub struct View<'a> {
     /// The resource, with the status that the operator wrote last.
     pub cache: &'a Cache,
-    /// What it asks for.
+    /// The desired state.
     pub desired: &'a Desired<'a>,
-    /// Which version it is of.
+    /// The version of the cache.
     pub version: &'a Version,
-    /// What there is.
+    /// The observed state.
     pub observed: &'a Observed,
-    /// What is under way with the nodes.
+    /// The node operation in progress.
     pub work: Option<Work>,
-    /// Whether its proxies are there.
+    /// The hibernation state.
     pub sleep: Sleep,
-    /// What could not be done.
+    /// The steps that failed in this reconcile.
     pub problems: &'a [Problem],
 }

@@ -1,15 +1,15 @@
-//! An API server in memory: as much of one as an operator can tell.
+//! An in-memory Kubernetes API server with the features that the operator relies on.
 //!
-//! It knows resource versions, uids and generations, who manages which field, the subresources
-//! `status` and `scale`, preconditions and watches. Rights
-//! are those that `deploy/operator` gives: anything else is refused, and what was used is remembered.
+//! It supports resource versions, UIDs, generations, field managers, the `status` and `scale`
+//! subresources, preconditions and watches. It can enforce RBAC rules, and records which
+//! permissions were used.
 //!
-//! - [`store`]: the objects, and what became of them;
-//! - [`fields`]: who manages what, and what it means to apply a document;
-//! - [`admission`]: what is filled in before an object is kept, of caches by their [`schema`];
-//! - [`request`]: what is asked of which object;
-//! - [`answer`]: what is done, and said to it; [`refusal`]: what is said if it is not;
-//! - [`faults`]: what goes wrong on the way.
+//! - [`store`]: the objects and their change history;
+//! - [`fields`]: field management and server-side apply;
+//! - [`admission`]: defaulting, and validation of caches against their [`schema`];
+//! - [`request`]: request parsing;
+//! - [`answer`]: request handling; [`refusal`]: error responses;
+//! - [`faults`]: fault injection.
 
 pub(crate) mod admission;
 pub(crate) mod answer;
@@ -35,7 +35,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use self::{faults::Faults, request::Right, store::Store};
 
-/// An API server, and all that it knows. Clones are handles to the same.
+/// A handle to an in-memory API server. Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct Api(Arc<Shared>);
 
@@ -45,23 +45,23 @@ struct Shared {
     changed: watch::Sender<()>,
 }
 
-/// What an API server knows.
+/// The state of the API server.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) store: Store,
-    /// What may be done; anything, unless the test restricts it.
+    /// The granted permissions, or `None` to allow everything.
     pub(crate) granted: Option<BTreeSet<Right>>,
-    /// What was done.
+    /// The permissions that were used.
     pub(crate) used: BTreeSet<Right>,
-    /// How many requests would have changed something.
+    /// A log of the mutating requests.
     pub(crate) writes: Vec<String>,
     pub(crate) faults: Faults,
-    /// Requests of these kinds are never answered.
+    /// Requests that need one of these permissions never get a response.
     pub(crate) hung: BTreeSet<Right>,
 }
 
 impl Api {
-    /// A client, each request of which is answered here.
+    /// Returns a client that sends its requests to this server in-process.
     pub(crate) fn client(&self) -> Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<KubeBody>| {
@@ -76,7 +76,7 @@ impl Api {
         Client::new(service, "default")
     }
 
-    /// Serves the same over HTTP, for programs, until the test ends; where that is.
+    /// Serves the API over HTTP until the test ends, and returns the address.
     pub(crate) async fn serve(&self) -> SocketAddr {
         let api = self.clone();
         let answer = async move |request: Request<Body>| {
@@ -92,12 +92,13 @@ impl Api {
         address
     }
 
-    /// What is known, to look at or to change without a request.
+    /// Locks the state, to read or change it without a request.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap()
     }
 
-    /// Tells watches that something has changed.
+    /// Wakes all watches.
+    // RENAME tell notify_watches
     pub(crate) fn tell(&self) {
         self.0.changed.send_replace(());
     }
@@ -107,5 +108,5 @@ impl Api {
     }
 }
 
-/// What an infallible stream of bytes is made of.
+/// One line of a watch response.
 pub(crate) type Line = Result<bytes::Bytes, Infallible>;

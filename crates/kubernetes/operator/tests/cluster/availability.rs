@@ -1,4 +1,4 @@
-//! Leader election, dead doormen, dead hosts and an API server that stops answering.
+//! Tests leader election, dead doormen, dead hosts and an unresponsive API server.
 
 use std::{
     future::pending,
@@ -59,7 +59,7 @@ impl Leaders {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_standby_takes_over_from_a_dead_leader_and_sooner_from_one_that_stops() {
+async fn standby_takes_over_from_dead_or_stopped_leader() {
     let (world, leaders) = (World::new(), Leaders::default());
     let (_, first) = leaders.join(&world, "first");
     pass(1).await;
@@ -80,7 +80,7 @@ async fn a_standby_takes_over_from_a_dead_leader_and_sooner_from_one_that_stops(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_renew_stops_and_leads_again_later() {
+async fn leader_steps_down_while_it_cannot_renew() {
     let (world, leaders) = (World::new(), Leaders::default());
     leaders.join(&world, "only");
     pass(1).await;
@@ -127,7 +127,7 @@ fn ready(world: &World, slice: &str) -> Vec<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_doorman_leaves_the_endpoints_without_the_operator_while_its_pod_is_ready() {
+async fn dead_doorman_is_removed_without_the_operator() {
     let world = hibernated().await;
     let [first, _second] = [0, 1].map(|number| start_doorman(&world, number));
     pass(61).await;
@@ -149,7 +149,7 @@ async fn a_dead_doorman_leaves_the_endpoints_without_the_operator_while_its_pod_
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_of_the_api_removes_no_doorman() {
+async fn api_outage_removes_no_doorman() {
     let world = hibernated().await;
     start_doorman(&world, 0);
     pass(1).await;
@@ -165,7 +165,7 @@ async fn an_outage_of_the_api_removes_no_doorman() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hibernated_cache_has_a_slice_for_each_family_of_its_service() {
+async fn hibernated_cache_has_a_slice_per_ip_family() {
     let world = hibernated().await;
     {
         let (mut state, at) = (world.api.state(), in_system(Kind::POD, "doorman-0"));
@@ -197,7 +197,7 @@ async fn a_hibernated_cache_has_a_slice_for_each_family_of_its_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_the_api_server_never_answers_fails() {
+async fn unanswered_api_request_times_out() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let client = client::with_timeouts(Config::new(url.parse().unwrap())).unwrap();

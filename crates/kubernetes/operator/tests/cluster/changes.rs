@@ -1,11 +1,11 @@
-//! A cache is changed: grown, shrunk, upgraded, edited by others.
+//! Tests changes to a cache: scaling, upgrades and external edits.
 
 use infinicache_operator::{caches, desired::secrets::entry, kinds::Kind};
 use serde_json::{Value, json};
 
 use crate::world::{World, key};
 
-/// The smallest cache that survives a loss.
+/// Returns the spec of a small cache that tolerates one node failure.
 fn small(max: i32) -> Value {
     json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": max } })
 }
@@ -30,7 +30,7 @@ fn rest(world: &World) {
     world.pools().of("media").rest("media", &mut state.store);
 }
 
-/// How many nodes there are that the proxy uses.
+/// Returns the number of nodes in the pool.
 fn in_pool(world: &World) -> usize {
     let nodes = world.names(Kind::NODE).into_iter();
     let nodes = nodes.filter_map(|name| world.object(Kind::NODE, &name));
@@ -40,14 +40,14 @@ fn in_pool(world: &World) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_the_cache_does_not_need_yet_are_made_a_few_at_a_time() {
+async fn unneeded_nodes_are_created_in_small_batches() {
     let world = World::new();
     world.write("media", small(20));
     // The report of this proxy has no `wanted_nodes`.
     world.run("media", 1, 0).await;
     world.act();
     world.reconcile("media").await.unwrap();
-    assert_eq!(in_pool(&world), 5, "a value takes 3, and 2 are spare");
+    assert_eq!(in_pool(&world), 5, "a value needs 3, and 2 are spare");
     world.reconcile("media").await.unwrap();
     assert_eq!(in_pool(&world), 5, "Knative has not started their pods yet");
     for _ in 0..5 {
@@ -64,7 +64,7 @@ async fn nodes_that_the_cache_does_not_need_yet_are_made_a_few_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_in_which_all_are_needed_grows_without_waiting() {
+async fn fully_used_pool_grows_without_waiting() {
     let world = served(small(5)).await;
     fill(&world, 100);
     world.write("media", small(12));
@@ -77,7 +77,7 @@ async fn a_pool_in_which_all_are_needed_grows_without_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pool_that_shrinks_is_emptied_node_by_node_and_loses_nothing() {
+async fn shrinking_drains_one_node_at_a_time_without_loss() {
     let world = served(small(9)).await;
     fill(&world, 100);
     world.write("media", small(4));
@@ -87,7 +87,7 @@ async fn a_pool_that_shrinks_is_emptied_node_by_node_and_loses_nothing() {
         let defined = world.names(Kind::NODE).len();
         assert!(
             defined - in_pool(&world) <= 1,
-            "no more go at once than may be lost"
+            "at most `parity` nodes drain concurrently"
         );
         assert_eq!(world.pools().lost(&world.api.state().store), [""; 0]);
         fewest = fewest.min(in_pool(&world));
@@ -99,7 +99,7 @@ async fn a_pool_that_shrinks_is_emptied_node_by_node_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_leave_are_taken_back_when_they_are_wanted_again() {
+async fn draining_nodes_rejoin_when_scaled_up_again() {
     let world = served(small(6)).await;
     fill(&world, 100);
     world.write("media", small(5));
@@ -111,7 +111,7 @@ async fn nodes_that_leave_are_taken_back_when_they_are_wanted_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_get_a_new_template_as_many_at_a_time_as_may_be_lost() {
+async fn nodes_are_updated_in_batches_of_parity() {
     let mut spec = json!({ "code": { "data": 4, "parity": 2 }, "nodes": { "max": 8 } });
     let world = served(spec.clone()).await;
     fill(&world, 1);
@@ -141,7 +141,7 @@ async fn nodes_get_a_new_template_as_many_at_a_time_as_may_be_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_change_once_all_proxies_have() {
+async fn nodes_are_updated_after_all_proxies() {
     let world = served(small(5)).await;
     let mut spec = small(5);
     spec["nodes"]["memory"] = json!("2Gi");
@@ -160,7 +160,7 @@ async fn nodes_change_once_all_proxies_have() {
     };
     for _ in 0..2 {
         world.reconcile("media").await.unwrap();
-        assert_eq!(changed(), 0, "proxies are told what a node holds");
+        assert_eq!(changed(), 0, "proxies get the new node capacity first");
     }
     for _ in 0..3 {
         world.act();
@@ -170,7 +170,7 @@ async fn nodes_change_once_all_proxies_have() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_template_that_cannot_run_stops_at_the_first_nodes_and_can_be_put_right() {
+async fn broken_template_stops_at_first_batch_until_fixed() {
     let with = |image: &str| {
         let mut spec = small(6);
         spec["images"] = json!({ "node": image });
@@ -191,7 +191,7 @@ async fn a_template_that_cannot_run_stops_at_the_first_nodes_and_can_be_put_righ
     assert_eq!(reason, "ImagePull");
     assert!(message.contains("missing:2"), "{message}");
     let ready = world.condition("media", "Ready").unwrap();
-    assert_eq!(ready[1], "Serving", "the others are as they were");
+    assert_eq!(ready[1], "Serving", "the other nodes are unchanged");
 
     world.write("media", with("node:3"));
     world.settle("media").await;
@@ -199,7 +199,7 @@ async fn a_template_that_cannot_run_stops_at_the_first_nodes_and_can_be_put_righ
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_operator_leaves_pods_alone_until_the_cache_asks_for_its_version() {
+async fn newer_operator_upgrades_pods_only_on_request() {
     let mut world = served(small(5)).await;
     let pods = world.names(Kind::POD);
     world.context.settings.version = "2.0".into();
@@ -223,10 +223,10 @@ async fn a_newer_operator_leaves_pods_alone_until_the_cache_asks_for_its_version
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_are_as_many_proxies_as_the_spec_says_and_the_status_tells_who_leads() {
+async fn status_reports_proxy_count_and_leader() {
     let world = served(small(5)).await;
-    let told = |world: &World| world.cache("media").status.unwrap().proxies.unwrap();
-    let proxies = told(&world);
+    let counts = |world: &World| world.cache("media").status.unwrap().proxies.unwrap();
+    let proxies = counts(&world);
     assert_eq!((proxies.replicas, proxies.ready), (2, 2));
     assert!(world.names(Kind::POD).contains(&proxies.leader.unwrap()));
 
@@ -234,13 +234,13 @@ async fn there_are_as_many_proxies_as_the_spec_says_and_the_status_tells_who_lea
     spec["proxies"] = json!({ "replicas": 3 });
     world.write("media", spec.clone());
     world.settle("media").await;
-    assert_eq!(told(&world).ready, 3);
+    assert_eq!(counts(&world).ready, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_secret_shows_a_changed_password_and_none_that_is_not_asked_for() {
+async fn binding_secret_follows_password_and_auth_mode() {
     let world = served(small(5)).await;
-    let told = |key: &str| {
+    let value = |key: &str| {
         let secret = world.object(Kind::SECRET, "media").unwrap();
         entry(&serde_json::from_value(secret).unwrap(), key)
     };
@@ -250,9 +250,9 @@ async fn the_secret_shows_a_changed_password_and_none_that_is_not_asked_for() {
         secret["data"]["password"] = json!("aHVudGVyMg==");
     });
     world.settle("media").await;
-    assert_eq!(told("password").as_deref(), Some("hunter2"));
+    assert_eq!(value("password").as_deref(), Some("hunter2"));
     assert_eq!(
-        told("uri").unwrap(),
+        value("uri").unwrap(),
         "redis://default:hunter2@media.acme.svc:6379"
     );
 
@@ -260,13 +260,13 @@ async fn the_secret_shows_a_changed_password_and_none_that_is_not_asked_for() {
     spec["access"] = json!({ "authentication": "None" });
     world.write("media", spec);
     world.settle("media").await;
-    assert_eq!(told("password"), None);
-    assert_eq!(told("uri").unwrap(), "redis://media.acme.svc:6379");
+    assert_eq!(value("password"), None);
+    assert_eq!(value("uri").unwrap(), "redis://media.acme.svc:6379");
     assert_eq!(pool(), before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn proxies_send_traces_where_the_spec_says() {
+async fn proxies_get_the_otlp_endpoint() {
     let mut spec = small(5);
     spec["proxies"] = json!({ "otlpEndpoint": "http://collector:4318" });
     let world = served(spec).await;
@@ -277,7 +277,7 @@ async fn proxies_send_traces_where_the_spec_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proxies_get_the_store_and_the_policies_of_the_spec() {
+async fn proxies_get_the_store_and_policies() {
     let mut spec = small(5);
     spec["store"] = json!({ "url": "s3://bucket/media", "parkAfter": "5m" });
     spec["policies"] =
@@ -291,7 +291,7 @@ async fn proxies_get_the_store_and_the_policies_of_the_spec() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_line_that_is_added_to_the_policies_reaches_the_proxies_with_the_others() {
+async fn added_policy_is_rolled_out_with_existing_ones() {
     const JOB: &str = "jobs/a/1/* ttl=604800s class=disk code=copies quota=1GiB warm=1000 until=2027-01-31T12:00:00Z\n";
     let mut spec = small(3);
     spec["policies"] = json!([{ "prefix": "", "ttl": "1h" }]);

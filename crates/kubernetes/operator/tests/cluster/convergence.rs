@@ -1,4 +1,4 @@
-//! From whatever state, whatever goes wrong on the way, a cache comes to be as its resource says.
+//! Checks that a cache converges to its spec from random states, despite injected faults.
 
 use infinicache_operator::kinds::Kind;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -10,28 +10,29 @@ use crate::{
     world::{World, cache_key, key},
 };
 
-/// Something that happens.
+/// One step of a random history.
 #[derive(Clone, Debug)]
+// RENAME Happening Action
 enum Happening {
-    /// The operator reconciles, and this becomes of its requests.
+    /// The operator reconciles, with these faults in its requests.
     Reconcile(Vec<Fault>),
-    /// The others act, and time passes.
+    /// The cluster's controllers run, and this many seconds pass.
     Act(i64),
-    /// The cache is to have so many nodes, of such memory, from such an image.
+    /// A user sets the node count, memory and image.
     Write(i32, &'static str, &'static str),
-    /// Clients store something.
+    /// Clients write data.
     Fill(u64),
-    /// The leader asks for so many nodes, or does not say.
+    /// The leader requests this many nodes, or reports no demand.
     Want(Option<usize>),
-    /// Nodes that hold nothing fall asleep.
+    /// Empty nodes scale to zero.
     Rest,
     /// A user deletes an object of the cache.
     Delete(Kind, prop::sample::Index),
-    /// A user changes labels, annotations and how many proxies there are.
+    /// A user changes an object's labels, and the replicas of a Deployment.
     Meddle(Kind, prop::sample::Index),
 }
 
-fn happenings() -> impl Strategy<Value = Vec<Happening>> {
+fn actions() -> impl Strategy<Value = Vec<Happening>> {
     let fault = prop_oneof![
         20 => Just(Fault::None),
         1 => Just(Fault::Lost),
@@ -51,7 +52,7 @@ fn happenings() -> impl Strategy<Value = Vec<Happening>> {
     ]);
     let any = any::<prop::sample::Index>;
     let image = select(vec!["node:1", "node:2", "missing:1"]);
-    let happening = prop_oneof![
+    let action = prop_oneof![
         8 => vec(fault, 0..60).prop_map(Happening::Reconcile),
         6 => (0_i64..900).prop_map(Happening::Act),
         2 => (3..9, select(vec!["1Gi", "2Gi"]), image).prop_map(|(a, b, c)| Happening::Write(a, b, c)),
@@ -61,7 +62,7 @@ fn happenings() -> impl Strategy<Value = Vec<Happening>> {
         1 => (part.clone(), any()).prop_map(|(kind, which)| Happening::Delete(kind, which)),
         1 => (part, any()).prop_map(|(kind, which)| Happening::Meddle(kind, which)),
     ];
-    vec(happening, 0..40)
+    vec(action, 0..40)
 }
 
 fn spec(max: i32, memory: &str, image: &str) -> Value {
@@ -72,11 +73,11 @@ fn spec(max: i32, memory: &str, image: &str) -> Value {
     })
 }
 
-async fn happen(world: &World, happening: &Happening) {
-    match happening {
+async fn perform(world: &World, action: &Happening) {
+    match action {
         Happening::Reconcile(faults) => {
             world.api.state().faults.set(faults.iter().copied());
-            // It ends where a request fails, as if the operator had been stopped there.
+            // A failed request aborts the reconcile, as if the operator had been stopped there.
             let _ = world.reconcile("media").await;
             world.api.state().faults.set([]);
         }
@@ -125,7 +126,7 @@ fn one(world: &World, kind: Kind, which: &prop::sample::Index) -> Option<String>
     (!names.is_empty()).then(|| which.get(&names).clone())
 }
 
-async fn converges(happenings: Vec<Happening>) {
+async fn converges(actions: Vec<Happening>) {
     let world = World::new();
     let theirs = json!({ "metadata": { "labels": { "a": "b" } }, "data": { "c": "d" } });
     let theirs = world
@@ -134,15 +135,12 @@ async fn converges(happenings: Vec<Happening>) {
         .store
         .add(key(Kind::SECRET, "theirs"), theirs);
     world.write("media", spec(5, "1Gi", "node:1"));
-    for happening in &happenings {
-        happen(&world, happening).await;
+    for action in &actions {
+        perform(&world, action).await;
         let lost = world.pools().lost(&world.api.state().store);
-        assert_eq!(
-            lost, [""; 0],
-            "deleted with what they held, by {happening:?}"
-        );
+        assert_eq!(lost, [""; 0], "nodes with data were deleted by {action:?}");
     }
-    // Whatever was asked for at last can be had.
+    // Finish with a spec that can be satisfied.
     let last = world.cache("media").spec.nodes.max;
     world.write("media", spec(last, "1Gi", "node:3"));
     world.report("media", json!({ "wanted_nodes": last }));
@@ -186,10 +184,10 @@ proptest! {
     })]
 
     #[test]
-    fn a_cache_converges_from_any_state_and_deletes_no_node_that_holds_something(
-        happenings in happenings(),
+    fn cache_converges_without_deleting_data(
+        actions in actions(),
     ) {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        runtime.block_on(converges(happenings));
+        runtime.block_on(converges(actions));
     }
 }

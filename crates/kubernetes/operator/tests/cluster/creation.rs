@@ -1,4 +1,4 @@
-//! A cache comes to be, and goes.
+//! Tests the creation and deletion of caches.
 
 use infinicache_operator::{
     caches::{self, CacheName, organisation, quota::Quota},
@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::world::World;
 
 #[tokio::test(start_paused = true)]
-async fn two_caches_in_one_namespace_share_no_secret_and_no_pod() {
+async fn caches_in_one_namespace_share_no_secret_or_pod() {
     let world = World::new();
     for name in ["media", "docs"] {
         world.write(name, json!({}));
@@ -39,7 +39,7 @@ async fn two_caches_in_one_namespace_share_no_secret_and_no_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_command_line_makes_an_organisation_with_a_cache_and_scales_it() {
+async fn cli_creates_scales_and_deletes_a_cache() {
     let world = World::new();
     let client = world.api.client();
     let name: CacheName = "acme/media".parse().unwrap();
@@ -47,7 +47,7 @@ async fn the_command_line_makes_an_organisation_with_a_cache_and_scales_it() {
     assert!(organisation::found(&client, "acme", quota).await.unwrap());
     assert!(
         !organisation::found(&client, "acme", quota).await.unwrap(),
-        "it is left as it is"
+        "an existing namespace is left unchanged"
     );
     caches::create(&client, &name, CacheSpec::default())
         .await

@@ -1,4 +1,4 @@
-//! No state stalls a cache for good, and a corrected spec takes effect.
+//! Checks that no state stalls a cache permanently, and that a corrected spec takes effect.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn count_with(world: &World, memory: &str) -> usize {
     world.names(Kind::NODE).into_iter().filter(has_it).count()
 }
 
-/// Returns a cluster with so much memory, in which the cache `media` has tried to start.
+/// Returns a cluster with `memory` bytes, in which the cache `media` has unschedulable pods.
 async fn cramped(memory: u64, spec: Value, is_loading: bool) -> World {
     let world = World::new();
     world.api.state().store.memory = Some(memory);
@@ -49,7 +49,7 @@ async fn assert_recovers(world: &World) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_that_never_opened_follows_a_corrected_spec_in_a_full_cluster() {
+async fn unused_cache_follows_fixed_spec_in_full_cluster() {
     let fewer = json!({
         "code": { "data": 1, "parity": 2 },
         "nodes": { "max": 3, "memory": "4Gi" },
@@ -72,7 +72,7 @@ async fn a_cache_that_never_opened_follows_a_corrected_spec_in_a_full_cluster() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_shrink_although_the_new_proxy_finds_no_room_before_they_have() {
+async fn nodes_shrink_while_the_new_proxy_is_unschedulable() {
     let world = cramped(18 * GIB + GIB / 2, nodes(6, "4Gi"), false).await;
     world.fill("media", 1);
     world.write("media", nodes(6, "128Mi"));
@@ -83,7 +83,7 @@ async fn nodes_shrink_although_the_new_proxy_finds_no_room_before_they_have() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn empty_nodes_make_room_for_their_own_smaller_replacements() {
+async fn empty_nodes_make_way_for_smaller_replacements() {
     let world = cramped(18 * GIB, nodes(6, "4Gi"), false).await;
     world.write("media", nodes(6, "1Gi"));
     assert_recovers(&world).await;
@@ -91,7 +91,7 @@ async fn empty_nodes_make_room_for_their_own_smaller_replacements() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spec_that_is_too_large_stops_at_the_first_batch_and_can_be_corrected() {
+async fn oversized_spec_stops_at_first_batch_until_fixed() {
     let world = serving(nodes(6, "1Gi"), 6).await;
     world.api.state().store.memory = Some(12 * GIB);
     let pods: Vec<_> = (0..6)
@@ -101,7 +101,7 @@ async fn a_spec_that_is_too_large_stops_at_the_first_batch_and_can_be_corrected(
     world.run("media", 12, 100).await;
     assert!(pods.iter().all(|it| world.object(Kind::POD, it).is_some()));
     assert_eq!(count_with(&world, "64Gi"), 2);
-    // The first batch holds no place that its correction would have to wait for.
+    // The stuck first batch does not block its own correction.
     world.pools().of("media").is_loading = true;
     world.write("media", nodes(6, "512Mi"));
     world.reconcile("media").await.unwrap();
@@ -112,7 +112,7 @@ async fn a_spec_that_is_too_large_stops_at_the_first_batch_and_can_be_corrected(
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_values_wait_for_a_leader_only_as_long_as_they_survive_an_outage() {
+async fn node_updates_wait_for_a_leader_for_a_limited_time() {
     let world = serving(json!({}), 3).await;
     world.fill("media", 1);
     world.pools().of("media").is_loading = true;
@@ -127,7 +127,7 @@ async fn nodes_with_values_wait_for_a_leader_only_as_long_as_they_survive_an_out
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_that_have_ended_do_not_stall_an_upgrade() {
+async fn ended_pods_do_not_stall_an_upgrade() {
     let world = serving(json!({}), 6).await;
     let mut ended = Vec::new();
     for (number, phase) in ["Failed", "Succeeded", "Running"].into_iter().enumerate() {
@@ -153,7 +153,7 @@ async fn pods_that_have_ended_do_not_stall_an_upgrade() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_missed_their_progress_deadline_start_once_there_is_room() {
+async fn nodes_past_progress_deadline_start_once_they_fit() {
     let world = cramped(3 * GIB, nodes(3, "1Gi"), true).await;
     world.run("media", 10, 200).await;
     world.pass(700);
@@ -165,7 +165,7 @@ async fn nodes_that_missed_their_progress_deadline_start_once_there_is_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_revision_is_retried_with_a_growing_delay() {
+async fn failed_revision_is_retried_with_backoff() {
     let world = World::new();
     world.write("media", json!({ "images": { "node": "missing:1" } }));
     world.run("media", 25, 100).await;
@@ -178,15 +178,19 @@ async fn a_failed_revision_is_retried_with_a_growing_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_hangs_ends_the_reconcile() {
+async fn hanging_request_times_out_the_reconcile() {
     let world = serving(json!({}), 3).await;
     world.api.state().faults.set([Fault::None, Fault::Hung]);
     let outcome = time::timeout(Duration::from_secs(60), world.reconcile("media")).await;
-    assert!(outcome.expect("it has a deadline").is_err());
+    assert!(
+        outcome
+            .expect("reconcile should time out by itself")
+            .is_err()
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_is_written_although_a_step_hangs() {
+async fn status_is_written_when_a_step_hangs() {
     let world = serving(json!({}), 3).await;
     world.api.state().hung.insert(Right {
         group: Kind::NODE.group.into(),
@@ -195,12 +199,14 @@ async fn the_status_is_written_although_a_step_hangs() {
     });
     world.report("media", json!({ "wanted_nodes": 6, "objects": 7 }));
     let outcome = time::timeout(Duration::from_secs(60), world.reconcile("media")).await;
-    outcome.expect("it has a deadline").unwrap();
+    outcome
+        .expect("reconcile should time out by itself")
+        .unwrap();
     assert_eq!(world.status("media")["objects"], 7);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_cannot_pull_its_image_goes_with_its_corrected_revision() {
+async fn image_pull_failure_clears_after_spec_is_fixed() {
     let world = cramped(18 * GIB, nodes(6, "4Gi"), false).await;
     let mut pods = world.names(Kind::POD);
     pods.retain(|it| world.object(Kind::POD, it).unwrap()["status"]["phase"] == "Pending");

@@ -1,5 +1,4 @@
-//! The doorman of a cluster, over real sockets: it has the proxies of a cache started, and joins clients
-//! to them.
+//! Tests over real sockets that the doorman starts a cache's proxies and forwards clients to them.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -21,13 +20,13 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// An address of this machine that other runs of the test do not have: the ports of proxies are fixed.
+/// Returns a loopback address unique to this process, because the proxy's ports are fixed.
 fn own_address(port: u16) -> Ipv4Addr {
     let [.., high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, port as u8, high, low)
 }
 
-/// A proxy that is ready, and echoes what its client sends.
+/// Starts a fake proxy that is ready and echoes its client's requests.
 async fn start_proxy(address: Ipv4Addr, port: u16) {
     let admin = TcpListener::bind((address, ADMIN_PORT)).await.unwrap();
     let pages = Router::new().route("/readyz", get(async || "ready"));
@@ -35,15 +34,15 @@ async fn start_proxy(address: Ipv4Addr, port: u16) {
     let redis = TcpListener::bind((address, port)).await.unwrap();
     tokio::spawn(async move {
         let (mut client, _) = redis.accept().await.unwrap();
-        let mut told = [0; 100];
-        while let Ok(count @ 1..) = client.read(&mut told).await {
-            let answer = [b"+", told[..count].trim_ascii_end(), b"\r\n"].concat();
+        let mut request = [0; 100];
+        while let Ok(count @ 1..) = client.read(&mut request).await {
+            let answer = [b"+", request[..count].trim_ascii_end(), b"\r\n"].concat();
             client.write_all(&answer).await.unwrap();
         }
     });
 }
 
-/// A cache whose proxies have been stopped, with this port at its doormen.
+/// Returns a cluster with a hibernated cache that uses `port` on the doormen.
 fn hibernated(port: u16, login: &str) -> World {
     let world = World::new();
     let labels = json!({ "infinicache.io/cache": "media", "infinicache.io/door": "true" });
@@ -64,19 +63,19 @@ async fn ask(client: &mut TcpStream, line: &str) -> String {
     client.write_all(line.as_bytes()).await.unwrap();
     let mut answer = [0; 100];
     let count = time::timeout(DEADLINE, client.read(&mut answer)).await;
-    let count = count.expect("it is answered").unwrap();
+    let count = count.expect("timed out waiting for a reply").unwrap();
     String::from_utf8(answer[..count].to_vec()).unwrap()
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn the_first_command_has_a_proxy_started_and_a_probe_does_not() {
+async fn first_command_starts_proxies_but_ping_does_not() {
     wake("elsewhere", REDIS_PORT, "GET a\r\n").await;
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_tls_handshake_has_a_proxy_started_and_reaches_its_tls_port() {
+async fn tls_handshake_starts_proxies_and_reaches_tls_port() {
     wake("tls", 6390, "\x16").await;
 }
 
@@ -121,7 +120,7 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
     };
     let started = time::timeout(DEADLINE, started);
     let (answer, started) = tokio::join!(ask(&mut client, first), started);
-    started.expect("the proxies are started");
+    started.expect("timed out waiting for the scale-up");
     assert_eq!(answer, format!("+{}\r\n", first.trim_end()));
     assert_eq!(ask(&mut client, "GET b\r\n").await, "+GET b\r\n");
 }

@@ -1,4 +1,4 @@
-//! A cache starts with the fewest nodes, and gets more when its leader asks for them.
+//! Checks that a cache starts with the minimum of nodes, and grows when its leader requests more.
 
 use std::{future::pending, time::Duration};
 
@@ -38,7 +38,7 @@ fn want(world: &World, nodes: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_default_cache_has_five_pods_and_no_warning() {
+async fn default_cache_starts_five_pods_without_warnings() {
     let world = serving(json!({}), 3).await;
     let pods = world.names(Kind::POD);
     assert_eq!((node_count(&world), pods.len()), (3, 5));
@@ -52,7 +52,7 @@ async fn a_new_default_cache_has_five_pods_and_no_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_min_is_created_at_once_and_passed_to_the_proxies() {
+async fn min_nodes_are_created_immediately() {
     for (min, nodes) in [(0, 3), (12, 12)] {
         let world = World::new();
         world.write("media", json!({ "nodes": { "min": min } }));
@@ -66,7 +66,7 @@ async fn nodes_min_is_created_at_once_and_passed_to_the_proxies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wanted_nodes_are_created_together_up_to_the_maximum_and_stay() {
+async fn wanted_nodes_are_created_up_to_max_and_kept() {
     let world = serving(json!({}), 3).await;
     for (wanted, expected) in [(11, 11), (usize::MAX, 14), (0, 14)] {
         want(&world, wanted);
@@ -79,7 +79,7 @@ async fn wanted_nodes_are_created_together_up_to_the_maximum_and_stay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn demand_is_noticed_between_reconciles_without_api_requests() {
+async fn demand_is_polled_without_api_requests() {
     let world = serving(json!({}), 3).await;
     let running = controller::run(world.context.clone(), Scope::Cluster, pending());
     let running = tokio::spawn(running);
@@ -109,7 +109,7 @@ async fn scaling_updates_the_annotation_and_restarts_no_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_of_an_older_version_grows_with_nodes_of_that_version() {
+async fn old_cache_grows_with_nodes_of_its_version() {
     let mut world = serving(json!({ "nodes": { "min": 3 } }), 3).await;
     let pods = world.names(Kind::POD);
     world.context.settings.version = "2.0".into();
@@ -128,7 +128,7 @@ async fn a_cache_of_an_older_version_grows_with_nodes_of_that_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_class_grows_once_it_is_about_to_be_used() {
+async fn disk_class_grows_when_about_to_be_used() {
     let classes = json!([{ "name": "disk", "max": 6, "disk": "100Gi" }]);
     let world = serving(json!({ "classes": classes }), 3).await;
     assert_eq!(node_count(&world), 3 + 3);
@@ -142,7 +142,7 @@ async fn a_disk_class_grows_once_it_is_about_to_be_used() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unschedulable_nodes_get_few_substitutes_and_go_when_no_longer_wanted() {
+async fn unschedulable_nodes_get_limited_substitutes() {
     let world = serving(json!({}), 3).await;
     world.api.state().store.memory = Some(6 * GIB);
     want(&world, 7);

@@ -1,4 +1,4 @@
-//! The proxies of an idle cache go, and come back for the first command.
+//! Checks that the proxies of an idle cache are stopped, and restarted when needed.
 
 use infinicache_operator::kinds::Kind;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ fn spec(hibernate_after: Option<&str>) -> Value {
     spec
 }
 
-/// A cache that may sleep after an hour, with doormen.
+/// Returns a cluster with doormen and a cache that hibernates after an hour.
 async fn served() -> World {
     let world = World::new();
     world.start_doormen(2);
@@ -27,7 +27,7 @@ fn replicas(world: &World) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_that_holds_something_does_not_sleep_even_if_its_proxies_are_stopped_by_hand() {
+async fn cache_with_data_never_hibernates() {
     let world = served().await;
     {
         let mut state = world.api.state();
@@ -45,7 +45,7 @@ async fn a_cache_that_holds_something_does_not_sleep_even_if_its_proxies_are_sto
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sleeping_cache_wakes_when_it_may_sleep_no_more_or_has_no_doorman() {
+async fn cache_wakes_if_hibernation_or_doormen_are_removed() {
     for is_doorman_lost in [false, true] {
         let world = served().await;
         world.pools().of("media").idle = 3600;
@@ -69,7 +69,7 @@ async fn a_sleeping_cache_wakes_when_it_may_sleep_no_more_or_has_no_doorman() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_cache_has_a_port_of_its_own_at_the_doormen() {
+async fn each_cache_has_its_own_doorman_port() {
     let world = served().await;
     world.write("docs", spec(Some("1h")));
     world.settle("docs").await;
@@ -81,7 +81,7 @@ async fn each_cache_has_a_port_of_its_own_at_the_doormen() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_with_tls_sleeps_behind_a_door_that_forwards_to_its_tls_port() {
+async fn tls_cache_hibernates_behind_a_tls_door() {
     let world = World::new();
     world.start_doormen(2);
     let secret = json!({ "data": { "tls.crt": "", "tls.key": "" } });

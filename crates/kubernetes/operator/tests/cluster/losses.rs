@@ -1,4 +1,4 @@
-//! Lost values are counted across leaders, and stay visible for a day.
+//! Checks that lost values are counted across leaders, and reported for a day.
 
 use infinicache_operator::{Context, kinds::Kind};
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ async fn lost_values_add_up_across_leaders_and_operators() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn losses_of_proxies_without_an_epoch_are_counted_by_pod() {
+async fn losses_without_an_epoch_are_counted_by_pod() {
     let mut world = serving(json!({}), 3).await;
     assert_eq!(
         lost_after(&mut world, json!({ "epoch": 0, "lost_objects": 4 })).await,
@@ -78,7 +78,7 @@ async fn losses_of_proxies_without_an_epoch_are_counted_by_pod() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_restart_outlasts_failovers_until_it_is_acknowledged() {
+async fn empty_restart_is_reported_until_acknowledged() {
     let mut world = serving(json!({}), 3).await;
     for report in [
         json!({ "epoch": 2, "restarted_empty": true }),
@@ -104,12 +104,12 @@ async fn an_empty_restart_outlasts_failovers_until_it_is_acknowledged() {
     assert_eq!(
         reason(&world).unwrap(),
         "ObjectsLost",
-        "it covers no later loss"
+        "an acknowledgment does not cover later losses"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_start_without_a_quorum_is_no_loss() {
+async fn first_start_without_quorum_is_not_a_loss() {
     let world = World::new();
     world.report(
         "media",

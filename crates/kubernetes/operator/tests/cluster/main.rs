@@ -1,20 +1,20 @@
-//! The operator against a cluster in memory.
+//! Tests the operator against an in-memory cluster.
 //!
-//! - [`api`]: an API server;
-//! - [`world`]: a cluster: what Kubernetes, Knative and a proxy do there, a step at a time.
+//! - [`api`]: the API server;
+//! - [`world`]: step-by-step models of Kubernetes, Knative and the proxies.
 //!
-//! And the tests:
+//! The tests:
 //!
-//! - `creation`, `changes`, `trouble`: what becomes of a cache, and what its status says;
-//! - `growth`: nodes are created on demand; `dead_ends`: no state stalls a cache for good;
-//! - `status`, `losses`: the status is true, and shows its age; `quota`: `cache scale` and quotas;
-//! - `units`: sizes, durations, dates and passwords as people write them;
-//! - `convergence`: from whatever state, whatever goes wrong on the way;
-//! - `hibernation`: its proxies go, and come back; `doorman`: who has them started;
-//! - `availability`: leader election and dead doormen; `store_keys`: their rotation;
-//! - `rights`: what is done is what may be done;
-//! - `program`: the program itself, over HTTP;
-//! - `scenarios`, `script`: what is so here and in a real cluster; `truth`: a real one is asked.
+//! - `creation`, `changes`, `trouble`: the lifecycle of a cache, and its error conditions;
+//! - `growth`: nodes are created on demand; `dead_ends`: no state stalls a cache permanently;
+//! - `status`, `losses`: the status is accurate; `quota`: `cache scale` and quotas;
+//! - `units`: accepted formats of sizes, durations, dates and passwords;
+//! - `convergence`: convergence from random states, with injected faults;
+//! - `hibernation`, `doorman`: stopping and restarting the proxies of an idle cache;
+//! - `availability`: leader election and dead doormen; `store_keys`: store credential rotation;
+//! - `rights`: the RBAC rules match the requests that the operator makes;
+//! - `program`: the operator binary, over HTTP;
+//! - `scenarios`, `script`: checks that `truth` also runs against a real API server.
 
 mod api;
 mod world;

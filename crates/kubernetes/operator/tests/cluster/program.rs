@@ -1,4 +1,4 @@
-//! The program itself: it finds its API server, makes a cache, and ends when it is asked to.
+//! Tests the operator binary: it connects to the API server, reconciles, and exits on SIGTERM.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -12,21 +12,21 @@ use crate::world::World;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_infinicache-operator");
 
 #[test]
-fn it_says_what_it_can_be_told_and_what_it_lacks() {
+fn prints_help_and_reports_missing_kubeconfig() {
     let help = Command::new(PROGRAM).arg("--help").output().unwrap();
     assert!(String::from_utf8_lossy(&help.stdout).contains("--cache-version"));
     let mut lost = Command::new(PROGRAM);
     let lost = lost.env("KUBECONFIG", "/nonexistent").output().unwrap();
     assert!(!lost.status.success());
-    let said = String::from_utf8_lossy(&lost.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&lost.stderr).into_owned();
     assert!(
-        said.contains("neither in a pod nor with a kubeconfig"),
-        "{said}"
+        stderr.contains("run in a pod or provide a kubeconfig"),
+        "{stderr}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_makes_a_cache_over_http_and_ends_when_it_is_asked_to() {
+async fn reconciles_over_http_and_exits_on_sigterm() {
     let world = World::new();
     let server = format!("http://{}", world.api.serve().await);
     let kubeconfig = json!({
@@ -49,7 +49,7 @@ async fn it_makes_a_cache_over_http_and_ends_when_it_is_asked_to() {
         .unwrap();
     world.write("media", json!({}));
     let made = async {
-        // The addresses of pods lead nowhere here, so the proxy cannot be asked.
+        // Pod addresses are unroutable here, so the operator gets no report.
         while world
             .condition("media", "Ready")
             .is_none_or(|it| it[1] != "Unobserved")

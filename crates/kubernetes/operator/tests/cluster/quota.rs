@@ -1,4 +1,4 @@
-//! `cache scale` and `cache create` raise the quota that was computed for the caches, and no other.
+//! Checks that `cache scale` and `cache create` raise only quotas that were computed automatically.
 
 use infinicache_operator::{
     caches::{
@@ -48,7 +48,7 @@ async fn shortfalls(world: &World, cache: &str, max: i32) -> Vec<quota::Shortfal
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_computed_quota_follows_the_caches_of_its_namespace() {
+async fn computed_quota_grows_with_the_caches() {
     let world = created(true).await;
     assert_eq!(shortfalls(&world, "media", 12).await, []);
     let memory = |max| Quota::of(&spec(max)).unwrap().memory;
@@ -63,7 +63,7 @@ async fn a_computed_quota_follows_the_caches_of_its_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_that_a_person_chose_is_not_raised() {
+async fn user_chosen_limit_is_not_raised() {
     let unchanged: fn(&mut Value) = |_| {};
     let edited: fn(&mut Value) = |it| it["spec"]["hard"]["requests.memory"] = json!("21Gi");
     let of_version_0_1: fn(&mut Value) = |it| it["metadata"]["annotations"] = json!({});
@@ -80,7 +80,7 @@ async fn a_limit_that_a_person_chose_is_not_raised() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dry_run_is_refused_like_the_real_request_and_changes_nothing() {
+async fn dry_run_validates_and_changes_nothing() {
     let world = created(true).await;
     let (client, name) = (world.api.client(), name("media"));
     let error = caches::check_scale(&client, &name, 8).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! What the operator does is what it may do, and all that it may do it does.
+//! Checks that the operator has exactly the permissions that it uses.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     world::{World, key},
 };
 
-/// What these rules let one do.
+/// Expands `rules` into individual permissions.
 pub(crate) fn granted(rules: &[Rule]) -> BTreeSet<Right> {
     let rights = rules.iter().flat_map(|rule| {
         let verbs = rule.verbs.iter();
@@ -30,22 +30,22 @@ pub(crate) fn granted(rules: &[Rule]) -> BTreeSet<Right> {
     rights.collect()
 }
 
-/// Lets the operator and the others work until something is so.
-async fn until(world: &World, what: &str, mut is_so: impl FnMut() -> bool) {
+/// Runs the cluster until `is_done` returns true.
+async fn until(world: &World, what: &str, mut is_done: impl FnMut() -> bool) {
     for _ in 0..2_000 {
         time::sleep(Duration::from_millis(500)).await;
         world.act();
         world.pass(1);
-        if is_so() {
+        if is_done() {
             return;
         }
     }
     let conditions = world.cache("media").status.unwrap().conditions;
-    panic!("never: {what}: {conditions:?}");
+    panic!("timed out: {what}: {conditions:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
+async fn operator_uses_exactly_its_permissions() {
     let world = World::new();
     let all = granted(&rights::operator());
     world.api.state().granted = Some(all.clone());
@@ -63,12 +63,12 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
         spec
     };
     let is = |aspect: &str, reason: Option<&str>| {
-        let told = world.condition("media", aspect).map(|it| it[1].clone());
-        told.as_deref() == reason
+        let actual = world.condition("media", aspect).map(|it| it[1].clone());
+        actual.as_deref() == reason
     };
     let serves = || is("Ready", Some("Serving")) && is("Reconciling", None);
 
-    // A cache had this name before.
+    // A deleted cache with the same name left a pod behind.
     let left = json!({
         "metadata": { "labels": { "infinicache.io/cache": "media" } },
         "spec": { "containers": [{ "image": "node:1" }] },
@@ -80,8 +80,11 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
         "media",
         spec(json!({ "nodes": { "max": 6 }, "idle": idle })),
     );
-    until(&world, "it serves", serves).await;
-    until(&world, "it is whole", || world.names(Kind::NODE).len() == 6).await;
+    until(&world, "the cache serves", serves).await;
+    until(&world, "all nodes exist", || {
+        world.names(Kind::NODE).len() == 6
+    })
+    .await;
     let toleration = json!({ "key": "node.kubernetes.io/unreachable", "tolerationSeconds": 300 });
     let pod = world.names(Kind::POD).remove(0);
     world.edit(Kind::POD, &pod, |it| {
@@ -90,8 +93,8 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
     let seconds = || {
         world.object(Kind::POD, &pod).unwrap()["spec"]["tolerations"][0]["tolerationSeconds"].take()
     };
-    until(&world, "its toleration is shorter", || seconds() == 10).await;
-    // Watches have fallen behind, and begin anew.
+    until(&world, "the toleration is shortened", || seconds() == 10).await;
+    // Force the watches to restart.
     world.api.state().store.forget();
     // Fewer nodes, no policies and no doormen.
     let network = json!({ "policies": "None" });
@@ -100,8 +103,8 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
         spec(json!({ "nodes": { "max": 5 }, "network": network })),
     );
     let is_smaller = || world.names(Kind::NODE).len() == 5 && world.names(Kind::POLICY).is_empty();
-    until(&world, "it is smaller", is_smaller).await;
-    // Other nodes, one after the other.
+    until(&world, "the cache has shrunk", is_smaller).await;
+    // A rolling update of the nodes.
     let nodes = json!({ "max": 5, "memory": "2Gi" });
     world.write("media", spec(json!({ "nodes": nodes, "network": network })));
     let is_upgraded = || {
@@ -110,14 +113,14 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
         used.any(|right| right.resource == "revisions" && right.verb == "delete")
     };
     until(&world, "a revision is superseded", is_upgraded).await;
-    // The proxies are stopped by hand, twice: what happens again is counted.
+    // Stop the proxies manually twice, so that a repeated event is patched with a count.
     for _ in 0..2 {
-        until(&world, "it serves", serves).await;
+        until(&world, "the cache serves", serves).await;
         world.edit(Kind::DEPLOYMENT, "media-proxy", |proxy| {
             proxy["spec"]["replicas"] = json!(0);
         });
         world.act();
-        until(&world, "it serves again", || {
+        until(&world, "the proxies are restored", || {
             world.object(Kind::DEPLOYMENT, "media-proxy").unwrap()["spec"]["replicas"] == 2
         })
         .await;
@@ -125,7 +128,7 @@ async fn the_operator_uses_each_right_that_it_has_and_needs_no_other() {
     let _ = stop.send(());
     running.await.unwrap();
 
-    // What it gives to proxies it does not do, and of its own objects it has to change each sort.
+    // The operator holds these permissions only so that it can grant them to proxies.
     let is_asked_for = |right: &Right| {
         let right = (&*right.resource, &*right.verb);
         !matches!(
@@ -157,7 +160,7 @@ fn secrets_are_never_listed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_of_an_earlier_version_gets_its_own_rights_and_a_valid_uri_without_a_restart() {
+async fn old_cache_gets_role_and_uri_without_a_restart() {
     let mut world = World::new();
     world.write(
         "media",

@@ -1,5 +1,5 @@
-//! What has to be so in a cluster of ours and in a real one: each is a test here, and is asked of a real API
-//! server in [`truth`](crate::truth).
+//! Scenarios that run against the in-memory API server here, and against a real one in
+//! [`truth`](crate::truth).
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use tokio::time;
 
 use crate::world::{World, cache_key, key};
 
-/// Something that happens in a cluster, and its name.
+/// The name and body of a scenario.
 pub(crate) type Scenario = (&'static str, fn(World) -> BoxFuture<'static, ()>);
 
 macro_rules! scenarios {
     ($($name:ident),* $(,)?) => {
-        mod here {
+        mod in_memory {
             $(
                 #[tokio::test(start_paused = true)]
                 async fn $name() {
@@ -36,41 +36,41 @@ macro_rules! scenarios {
 }
 
 scenarios![
-    a_cache_serves_with_a_password_of_its_own,
-    a_cache_grows_and_shrinks_and_loses_nothing,
-    a_cache_grows_on_demand_and_reports_its_losses,
-    a_class_of_nodes_comes_and_goes_and_loses_nothing,
-    nodes_are_replaced_and_their_revisions_go,
-    what_a_spec_does_not_say_any_more_leaves_the_objects,
-    what_others_change_is_put_right_and_what_is_theirs_stays,
-    the_secret_of_the_pool_is_another_on_request,
-    an_idle_cache_sleeps_and_wakes,
-    a_stranger_with_the_name_of_a_part_is_left_as_it_is,
-    all_that_belongs_to_a_cache_goes_with_it_and_nothing_else,
-    a_cache_that_is_made_anew_begins_empty,
+    cache_serves_with_a_generated_password,
+    scaling_loses_no_data,
+    cache_grows_on_demand_and_reports_losses,
+    removing_a_class_loses_no_data,
+    node_updates_delete_old_revisions,
+    removed_spec_fields_are_removed_from_objects,
+    drift_is_reverted_and_foreign_fields_are_kept,
+    pool_secret_is_rotated_on_request,
+    idle_cache_hibernates_and_wakes,
+    foreign_object_with_same_name_is_not_touched,
+    deleting_a_cache_deletes_only_its_objects,
+    recreated_cache_starts_empty,
 ];
 
-/// The smallest cache that survives a loss, with more in its spec.
+/// Returns the spec of a small cache that tolerates one node failure, merged with `more`.
 fn small(max: i32, more: &Value) -> Value {
     let mut spec = json!({ "code": { "data": 2, "parity": 1 }, "nodes": { "max": max } });
     json_patch::merge(&mut spec, more);
     spec
 }
 
-async fn have(world: &World, max: i32, more: Value) {
+async fn apply_and_serve(world: &World, max: i32, more: Value) {
     world.write("media", small(max, &more));
     world.settle("media").await;
     let [status, reason, message] = world.condition("media", "Ready").unwrap();
     assert_eq!([&*status, &*reason], ["True", "Serving"], "{message}");
 }
 
-/// What a Secret has under a key.
-fn told(world: &World, secret: &str, key: &str) -> Option<String> {
+/// Returns the value of `key` in a Secret.
+fn secret_value(world: &World, secret: &str, key: &str) -> Option<String> {
     let secret = world.object(Kind::SECRET, secret).unwrap();
     entry(&serde_json::from_value(secret).unwrap(), key)
 }
 
-async fn a_cache_serves_with_a_password_of_its_own(world: World) {
+async fn cache_serves_with_a_generated_password(world: World) {
     world.write("media", json!({}));
     world.settle("media").await;
     let host = format!("media.{}.svc", world.namespace());
@@ -86,36 +86,40 @@ async fn a_cache_serves_with_a_password_of_its_own(world: World) {
     let binding = status.binding.unwrap().name;
     let object = world.object(Kind::SECRET, &binding).unwrap();
     assert_eq!(object["type"], "servicebinding.io/redis");
-    let told = |key: &str| told(&world, &binding, key).unwrap();
-    let password = told("password");
+    let secret_value = |key: &str| secret_value(&world, &binding, key).unwrap();
+    let password = secret_value("password");
     assert_eq!(password.len(), 64);
     assert_eq!(
-        told("uri"),
+        secret_value("uri"),
         format!("redis://default:{password}@{host}:6379")
     );
     assert_eq!(
-        [told("type"), told("host"), told("port")],
+        [
+            secret_value("type"),
+            secret_value("host"),
+            secret_value("port")
+        ],
         ["redis", &*host, "6379"]
     );
 }
 
-async fn a_cache_grows_and_shrinks_and_loses_nothing(world: World) {
-    have(&world, 5, json!({})).await;
-    have(&world, 8, json!({})).await;
+async fn scaling_loses_no_data(world: World) {
+    apply_and_serve(&world, 5, json!({})).await;
+    apply_and_serve(&world, 8, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 8);
     world.fill("media", 100);
-    have(&world, 4, json!({})).await;
+    apply_and_serve(&world, 4, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 4);
     assert_eq!(world.pools().of("media").held.values().sum::<u64>(), 800);
 }
 
-async fn a_cache_grows_on_demand_and_reports_its_losses(world: World) {
+async fn cache_grows_on_demand_and_reports_losses(world: World) {
     world.report("media", json!({ "wanted_nodes": 2, "epoch": 1 }));
-    have(&world, 8, json!({})).await;
+    apply_and_serve(&world, 8, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 2);
     let report = json!({ "wanted_nodes": 5, "lost_objects": 7, "restarted_empty": true });
     world.report("media", report);
-    have(&world, 8, json!({})).await;
+    apply_and_serve(&world, 8, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 5);
     let losses = world.cache("media").status.unwrap().losses.unwrap();
     assert_eq!((losses.objects, losses.empty_restarts), (7, 1));
@@ -125,9 +129,9 @@ async fn a_cache_grows_on_demand_and_reports_its_losses(world: World) {
     );
 }
 
-async fn a_class_of_nodes_comes_and_goes_and_loses_nothing(world: World) {
+async fn removing_a_class_loses_no_data(world: World) {
     let classes = json!([{ "name": "disk", "max": 3, "disk": "100Gi" }]);
-    have(&world, 4, json!({ "classes": classes })).await;
+    apply_and_serve(&world, 4, json!({ "classes": classes })).await;
     let node = world.object(Kind::NODE, "media-node-disk-2").unwrap();
     assert_eq!(node["metadata"]["labels"]["infinicache.io/class"], "disk");
     let pod = &node["spec"]["template"]["spec"];
@@ -137,15 +141,15 @@ async fn a_class_of_nodes_comes_and_goes_and_loses_nothing(world: World) {
         "100Gi"
     );
     world.fill("media", 100);
-    have(&world, 4, json!({})).await;
+    apply_and_serve(&world, 4, json!({})).await;
     assert_eq!(world.names(Kind::NODE).len(), 4);
     assert_eq!(world.pools().of("media").held.values().sum::<u64>(), 700);
 }
 
-async fn nodes_are_replaced_and_their_revisions_go(world: World) {
+async fn node_updates_delete_old_revisions(world: World) {
     for memory in ["1Gi", "2Gi", "3Gi"] {
-        have(&world, 5, json!({ "nodes": { "memory": memory } })).await;
-        assert_eq!(world.names(Kind::REVISION).len(), 5, "one of each node");
+        apply_and_serve(&world, 5, json!({ "nodes": { "memory": memory } })).await;
+        assert_eq!(world.names(Kind::REVISION).len(), 5, "one per node");
         for name in world.names(Kind::NODE) {
             let node = world.object(Kind::NODE, &name).unwrap();
             let container = &node["spec"]["template"]["spec"]["containers"][0];
@@ -154,20 +158,20 @@ async fn nodes_are_replaced_and_their_revisions_go(world: World) {
     }
 }
 
-async fn what_a_spec_does_not_say_any_more_leaves_the_objects(world: World) {
+async fn removed_spec_fields_are_removed_from_objects(world: World) {
     let tolerations = json!({ "spec": { "tolerations": [{ "key": "cache" }] } });
     let more = json!({
         "proxies": { "podTemplate": tolerations },
         "service": { "annotations": { "a": "b" } },
     });
-    have(&world, 5, more).await;
+    apply_and_serve(&world, 5, more).await;
     let pod = || {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
         proxy["spec"]["template"]["spec"].clone()
     };
     assert_eq!(pod()["tolerations"][0]["key"], "cache");
     assert_eq!(world.names(Kind::POLICY), ["media-node", "media-proxy"]);
-    have(&world, 5, json!({ "network": { "policies": "None" } })).await;
+    apply_and_serve(&world, 5, json!({ "network": { "policies": "None" } })).await;
     assert_eq!(
         pod()["tolerations"][0]["key"],
         "node.kubernetes.io/not-ready"
@@ -177,8 +181,8 @@ async fn what_a_spec_does_not_say_any_more_leaves_the_objects(world: World) {
     assert_eq!(world.names(Kind::POLICY), [""; 0]);
 }
 
-async fn what_others_change_is_put_right_and_what_is_theirs_stays(world: World) {
-    have(&world, 5, json!({})).await;
+async fn drift_is_reverted_and_foreign_fields_are_kept(world: World) {
+    apply_and_serve(&world, 5, json!({})).await;
     world.edit(Kind::DEPLOYMENT, "media-proxy", |proxy| {
         proxy["spec"]["replicas"] = json!(5);
         proxy["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
@@ -192,39 +196,49 @@ async fn what_others_change_is_put_right_and_what_is_theirs_stays(world: World) 
     assert_eq!(proxy["metadata"]["annotations"]["theirs"], "1");
 }
 
-async fn the_secret_of_the_pool_is_another_on_request(world: World) {
-    have(&world, 5, json!({})).await;
-    let told = |key: &str| told(&world, "media-pool", key);
+async fn pool_secret_is_rotated_on_request(world: World) {
+    apply_and_serve(&world, 5, json!({})).await;
+    let secret_value = |key: &str| secret_value(&world, "media-pool", key);
     let ask = |value: &'static str| {
         world.edit_cache("media", |cache| {
             cache["metadata"]["annotations"]["infinicache.io/rotate"] = json!(value);
         });
     };
-    let first = told(POOL_SECRET);
-    assert!(first.is_some() && told(PREVIOUS).is_none());
+    let first = secret_value(POOL_SECRET);
+    assert!(first.is_some() && secret_value(PREVIOUS).is_none());
     ask("monday");
     world.reconcile("media").await.unwrap();
-    let second = told(POOL_SECRET);
+    let second = secret_value(POOL_SECRET);
     assert_ne!(second, first);
-    assert_eq!(told(PREVIOUS), first);
-    // Another request waits for the end of this one.
+    assert_eq!(secret_value(PREVIOUS), first);
+    // A second request waits for the current rotation to finish.
     ask("tuesday");
     world.reconcile("media").await.unwrap();
-    assert_eq!((told(POOL_SECRET), told(PREVIOUS)), (second.clone(), first));
+    assert_eq!(
+        (secret_value(POOL_SECRET), secret_value(PREVIOUS)),
+        (second.clone(), first)
+    );
     let reconciling = world.condition("media", "Reconciling").unwrap();
     assert_eq!(reconciling[1], "RotatingSecret");
 
-    // Some minutes later.
+    // Simulate the end of the overlap.
     world.edit(Kind::SECRET, "media-pool", |secret| {
         secret["metadata"]["annotations"][ROTATED] = json!("2020-01-01T00:00:00Z monday");
     });
     world.reconcile("media").await.unwrap();
-    assert_eq!((told(POOL_SECRET), told(PREVIOUS)), (second.clone(), None));
+    assert_eq!(
+        (secret_value(POOL_SECRET), secret_value(PREVIOUS)),
+        (second.clone(), None)
+    );
     world.reconcile("media").await.unwrap();
-    assert_eq!(told(PREVIOUS), second, "now that of tuesday");
+    assert_eq!(
+        secret_value(PREVIOUS),
+        second,
+        "the second rotation has started"
+    );
 }
 
-async fn an_idle_cache_sleeps_and_wakes(world: World) {
+async fn idle_cache_hibernates_and_wakes(world: World) {
     world.start_doormen(2);
     let replicas = || {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
@@ -236,7 +250,7 @@ async fn an_idle_cache_sleeps_and_wakes(world: World) {
         let mut endpoints = endpoints.iter();
         endpoints.all(|it| it["conditions"]["ready"] == true)
     };
-    have(&world, 5, json!({ "idle": { "hibernateAfter": "1h" } })).await;
+    apply_and_serve(&world, 5, json!({ "idle": { "hibernateAfter": "1h" } })).await;
     assert_eq!((replicas(), are_ready()), (json!(2), false));
 
     world.pools().of("media").idle = 3600;
@@ -244,7 +258,7 @@ async fn an_idle_cache_sleeps_and_wakes(world: World) {
     assert_eq!(
         (replicas(), are_ready()),
         (json!(2), true),
-        "first the doormen are ready"
+        "the doormen become ready first"
     );
     world.settle("media").await;
     assert_eq!(replicas(), 0);
@@ -253,7 +267,7 @@ async fn an_idle_cache_sleeps_and_wakes(world: World) {
         ["True", "Hibernated"]
     );
 
-    // As a doorman does it.
+    // Scale up like a doorman.
     world.pools().of("media").idle = 0;
     world.edit(Kind::DEPLOYMENT, "media-proxy", |proxy| {
         proxy["spec"]["replicas"] = json!(1);
@@ -267,7 +281,7 @@ async fn an_idle_cache_sleeps_and_wakes(world: World) {
     assert_eq!((replicas(), are_ready()), (json!(2), false));
 }
 
-async fn a_stranger_with_the_name_of_a_part_is_left_as_it_is(world: World) {
+async fn foreign_object_with_same_name_is_not_touched(world: World) {
     let stranger = json!({
         "apiVersion": "v1",
         "kind": "Service",
@@ -279,19 +293,19 @@ async fn a_stranger_with_the_name_of_a_part_is_left_as_it_is(world: World) {
         .state()
         .store
         .add(key(Kind::SERVICE, "media"), stranger);
-    have(&world, 5, json!({})).await;
+    apply_and_serve(&world, 5, json!({})).await;
     let [_, reason, message] = world.condition("media", "Stalled").unwrap();
     assert_eq!(reason, "NameTaken");
     assert_eq!(
         message,
-        "Service media exists already, and is not of this cache"
+        "Service media already exists and does not belong to this cache"
     );
     let service = world.object(Kind::SERVICE, "media").unwrap();
     assert_eq!(service["spec"]["selector"], json!({ "a": "b" }));
     assert_eq!(service["metadata"]["labels"], Value::Null);
 }
 
-async fn all_that_belongs_to_a_cache_goes_with_it_and_nothing_else(world: World) {
+async fn deleting_a_cache_deletes_only_its_objects(world: World) {
     for name in ["docs", "media"] {
         world.write(name, small(5, &json!({})));
         world.settle(name).await;
@@ -307,20 +321,20 @@ async fn all_that_belongs_to_a_cache_goes_with_it_and_nothing_else(world: World)
     let (docs, media) = parts();
     assert!(!docs.is_empty() && !media.is_empty());
     world.api.state().store.remove(&cache_key("media"));
-    // Something has started this that is older than the deletion.
+    // A reconcile may be triggered by an event from before the deletion.
     assert_eq!(world.reconcile("media").await.unwrap().again, None);
     world.settle("docs").await;
     assert_eq!(parts(), (docs, Vec::new()));
 }
 
-async fn a_cache_that_is_made_anew_begins_empty(world: World) {
-    have(&world, 5, json!({})).await;
+async fn recreated_cache_starts_empty(world: World) {
+    apply_and_serve(&world, 5, json!({})).await;
     world.fill("media", 1);
-    // A real server hears of the pods only now, and stamps them.
+    // A real API server only receives the pods now, and sets their creation time.
     world.reconcile("media").await.unwrap();
     let pods = world.names(Kind::POD);
-    let password = told(&world, "media", "password");
-    // Timestamps of Kubernetes have whole seconds.
+    let password = secret_value(&world, "media", "password");
+    // Kubernetes timestamps have a resolution of one second.
     time::sleep(Duration::from_secs(1)).await;
     world.api.state().store.remove(&cache_key("media"));
     world.reconcile("media").await.unwrap();
@@ -330,9 +344,9 @@ async fn a_cache_that_is_made_anew_begins_empty(world: World) {
     let is_left = |name: &String| pods.contains(name);
     assert!(
         !world.names(Kind::POD).iter().any(is_left),
-        "they would hand over what they hold"
+        "leftover pods would hand over their data"
     );
     world.pools().of("media").held.clear();
     world.settle("media").await;
-    assert_ne!(told(&world, "media", "password"), password);
+    assert_ne!(secret_value(&world, "media", "password"), password);
 }

@@ -1,4 +1,4 @@
-//! The status says what is true, and shows how old it is.
+//! Checks that the status is accurate and shows its age.
 
 use infinicache_operator::kinds::Kind;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ async fn condition_after(world: &World, report: Value, aspect: &str) -> [String;
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_follows_evictions_and_not_the_fill_level() {
+async fn full_follows_evictions_not_usage() {
     let world = serving(json!({}), 14).await;
     for (report, expected) in [
         (json!({ "used_bytes": 11 * GIB }), ["False", "Fits"]),
@@ -40,7 +40,7 @@ async fn full_follows_evictions_and_not_the_fill_level() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn evacuation_is_no_warning_but_missing_chunks_are() {
+async fn missing_chunks_degrade_but_evacuation_does_not() {
     let world = serving(json!({}), 3).await;
     let planned = json!({
         "objects": 9, "degraded_objects": 5, "evacuating_objects": 5, "losses_survivable": 0,
@@ -59,7 +59,7 @@ async fn evacuation_is_no_warning_but_missing_chunks_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgrade_is_called_so_until_it_ends() {
+async fn upgrading_is_reported_until_the_upgrade_ends() {
     let world = serving(json!({}), 5).await;
     world.write("media", json!({ "nodes": { "memory": "2Gi" } }));
     for _ in 0..20 {
@@ -73,7 +73,7 @@ async fn an_upgrade_is_called_so_until_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handover_between_proxies_is_no_warning() {
+async fn leader_handover_causes_no_warning() {
     let world = serving(json!({}), 3).await;
     let leader = world
         .cache("media")
@@ -92,7 +92,7 @@ async fn a_handover_between_proxies_is_no_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreachable_leader_is_not_serving_although_its_pod_is_ready() {
+async fn unreachable_leader_is_not_reported_as_serving() {
     let world = serving(json!({}), 3).await;
     let proxies = world
         .names(Kind::POD)
@@ -106,7 +106,7 @@ async fn an_unreachable_leader_is_not_serving_although_its_pod_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unchanged_status_gets_a_new_timestamp() {
+async fn unchanged_status_gets_a_new_timestamp() {
     let world = serving(json!({}), 3).await;
     let old = "2020-01-01T00:00:00Z";
     world.edit_cache("media", |cache| cache["status"]["observedAt"] = json!(old));
@@ -119,7 +119,7 @@ async fn an_unchanged_status_gets_a_new_timestamp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hibernated_cache_shows_its_parked_values_and_no_leader() {
+async fn hibernated_cache_shows_parked_values() {
     let spec = json!({ "idle": { "hibernateAfter": "1h" }, "store": { "url": "s3://b" } });
     let world = serving(spec, 3).await;
     world.start_doormen(2);
@@ -135,7 +135,7 @@ async fn a_hibernated_cache_shows_its_parked_values_and_no_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_class_has_its_own_counts_and_bytes() {
+async fn disk_class_has_its_own_counts_and_bytes() {
     let classes = json!([{ "name": "disk", "max": 3, "disk": "100Gi" }]);
     let world = serving(json!({ "classes": classes }), 4).await;
     let node = |number: u32| {
@@ -163,7 +163,7 @@ async fn a_disk_class_has_its_own_counts_and_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_is_not_ready_while_its_service_has_no_ready_proxy() {
+async fn cache_is_not_ready_without_a_ready_proxy() {
     let world = serving(json!({}), 3).await;
     let proxies = world.names(Kind::POD);
     for pod in proxies.iter().filter(|name| name.contains("proxy")) {
@@ -176,7 +176,7 @@ async fn a_cache_is_not_ready_while_its_service_has_no_ready_proxy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_wake_degrades_only_a_pool_that_has_members_and_so_retries_it() {
+async fn failed_wake_degrades_only_a_pool_with_members() {
     let world = serving(json!({}), 3).await;
     let node = |name: &str, state: &str, member: Value| {
         json!({

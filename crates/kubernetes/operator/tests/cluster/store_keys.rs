@@ -1,4 +1,4 @@
-//! New keys of the backing store reach the proxies.
+//! Checks that new credentials for the backing store reach the proxies.
 
 use infinicache_operator::kinds::Kind;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::world::{World, key};
 
 #[tokio::test(start_paused = true)]
-async fn proxies_restart_when_the_keys_change_and_only_then() {
+async fn proxies_restart_only_when_the_keys_change() {
     let world = World::new();
     let create = |data: &str| {
         let secret = json!({ "metadata": {}, "data": { "AWS_SECRET_ACCESS_KEY": data } });

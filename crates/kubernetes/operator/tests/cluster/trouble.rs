@@ -1,4 +1,4 @@
-//! The status says what is wrong: in a word, and in a sentence that says what to do.
+//! Checks the reasons and messages with which the status reports problems.
 
 use infinicache_operator::kinds::Kind;
 use infinicache_wire::cache_report::StoreReport;
@@ -9,9 +9,9 @@ use crate::{
     world::{World, key},
 };
 
-/// What the status says of a cache with this spec, in a cluster that is prepared so: Ready's reason,
-/// that of Stalled, and its message.
-async fn told(spec: Value, prepare: impl FnOnce(&mut Store)) -> [String; 3] {
+/// Reconciles `spec` in a cluster that `prepare` sets up. Returns the reason of `Ready`, and the
+/// reason and message of `Stalled`.
+async fn diagnose(spec: Value, prepare: impl FnOnce(&mut Store)) -> [String; 3] {
     let world = World::new();
     prepare(&mut world.api.state().store);
     world.write("media", spec);
@@ -25,7 +25,7 @@ async fn told(spec: Value, prepare: impl FnOnce(&mut Store)) -> [String; 3] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_trouble_has_its_reason_and_its_message() {
+async fn each_problem_has_a_reason_and_message() {
     let nothing = |_: &mut Store| {};
     let stranger = |store: &mut Store| {
         let service =
@@ -37,62 +37,62 @@ async fn each_trouble_has_its_reason_and_its_message() {
     };
     let cases = [
         (
-            told(json!({}), stranger).await,
+            diagnose(json!({}), stranger).await,
             ["Serving", "NameTaken"],
-            "Service media exists already, and is not of this cache",
+            "Service media already exists and does not belong to this cache",
         ),
         (
-            told(json!({}), without_knative).await,
+            diagnose(json!({}), without_knative).await,
             ["Creating", "KnativeMissing"],
             "install Knative Serving",
         ),
         (
-            told(json!({ "images": { "node": "missing:1" } }), nothing).await,
+            diagnose(json!({ "images": { "node": "missing:1" } }), nothing).await,
             ["Creating", "ImagePull"],
             "missing:1",
         ),
         (
-            told(json!({ "images": { "proxy": "missing:2" } }), nothing).await,
+            diagnose(json!({ "images": { "proxy": "missing:2" } }), nothing).await,
             ["Creating", "ImagePull"],
             "no image missing:2",
         ),
         (
-            told(
+            diagnose(
                 json!({ "access": { "passwordSecretRef": { "name": "pw" } } }),
                 nothing,
             )
             .await,
             ["Creating", "SecretMissing"],
-            "there is no Secret pw, which the spec names",
+            "Secret pw is referenced by the spec but does not exist",
         ),
         (
-            told(
+            diagnose(
                 json!({ "store": { "url": "s3://b", "secretRef": { "name": "keys" } } }),
                 nothing,
             )
             .await,
             ["Serving", "SecretMissing"],
-            "there is no Secret keys",
+            "Secret keys is referenced",
         ),
         (
-            told(json!({ "version": "0.9" }), nothing).await,
+            diagnose(json!({ "version": "0.9" }), nothing).await,
             ["Creating", "VersionUnknown"],
-            "version 0.9 is asked for, this operator makes 1.0",
+            "version 0.9 is not supported; this operator deploys 1.0",
         ),
         (
-            told(json!({ "nodes": { "surviveOutage": "1500ms" } }), nothing).await,
+            diagnose(json!({ "nodes": { "surviveOutage": "1500ms" } }), nothing).await,
             ["", "InvalidSpec"],
-            "nodes.surviveOutage: --survive-outage is 1.5s, whole seconds needed",
+            "nodes.surviveOutage: --survive-outage is 1.5s, but must be whole seconds",
         ),
     ];
-    for ([ready, stalled, message], expected, said) in cases {
+    for ([ready, stalled, message], expected, fragment) in cases {
         assert_eq!([&*ready, &*stalled], expected, "{message}");
-        assert!(message.contains(said), "{message}");
+        assert!(message.contains(fragment), "{message}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_operator_reports_a_proxy_that_is_gone_and_its_return() {
+async fn proxy_outage_and_recovery_are_reported() {
     let world = World::new();
     world.write("media", json!({}));
     world.settle("media").await;
@@ -102,7 +102,7 @@ async fn the_operator_reports_a_proxy_that_is_gone_and_its_return() {
         }
     };
     world.edit(Kind::DEPLOYMENT, "media-proxy", image("missing:1"));
-    // Those that were there do not outlive their hosts.
+    // The old pods are lost with their hosts.
     for name in world.names(Kind::POD) {
         if name.starts_with("media-proxy") {
             world.api.state().store.remove(&key(Kind::POD, &name));
@@ -116,7 +116,7 @@ async fn the_operator_reports_a_proxy_that_is_gone_and_its_return() {
     assert_eq!(
         world.cache("media").status.unwrap().figures.used,
         None,
-        "nobody knows"
+        "usage is unknown without a leader"
     );
     world.settle("media").await;
     let [status, reason, _] = world.condition("media", "Ready").unwrap();
@@ -135,7 +135,7 @@ async fn the_operator_reports_a_proxy_that_is_gone_and_its_return() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_operator_reports_a_store_that_fails_once_and_its_return() {
+async fn store_failure_and_recovery_are_reported() {
     let world = World::new();
     world.write("media", json!({ "store": { "url": "s3://bucket" } }));
     for (failure, expected) in [
@@ -149,7 +149,11 @@ async fn the_operator_reports_a_store_that_fails_once_and_its_return() {
         ),
         (
             None,
-            ["True", "StoreAnswers", "no request to s3://bucket fails"],
+            [
+                "True",
+                "StoreAnswers",
+                "no requests to s3://bucket are failing",
+            ],
         ),
     ] {
         let failure = failure.map(str::to_owned);

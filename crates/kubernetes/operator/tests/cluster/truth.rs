@@ -1,10 +1,10 @@
-//! The same, asked of a real API server: it says what ours says, and the operator does there what it does here.
+//! Runs the recorded script and the scenarios against a real API server.
 //!
-//! - [`server`]: a real one, on this machine;
-//! - [`installed`]: failovers of the operator and the doorman there;
-//! - [`mirror`]: how those who act in a cluster of ours act in a real one.
+//! - [`server`]: starts a local API server;
+//! - [`installed`]: tests operator and doorman failover on it;
+//! - [`mirror`]: connects the in-memory controller models to it.
 //!
-//! `INFINICACHE_WRITE_DOCS=1` records its answers anew.
+//! Set `INFINICACHE_WRITE_DOCS=1` to record the responses again.
 
 mod installed;
 pub(crate) mod mirror;
@@ -29,7 +29,7 @@ use crate::{
 
 #[tokio::test]
 #[ignore = "needs kube-apiserver, kube-controller-manager and etcd"]
-async fn a_real_api_server_answers_as_recorded_and_the_operator_does_there_what_it_does_here() {
+async fn script_and_scenarios_pass_on_a_real_api_server() {
     let mut server = Server::start().await;
     let [admin, operator] = server.install().await;
 
@@ -53,7 +53,7 @@ async fn a_real_api_server_answers_as_recorded_and_the_operator_does_there_what_
     join_all(scenarios).await;
 }
 
-/// Has the pods run that the installation has asked for.
+/// Marks the pods of the installation as running.
 async fn run_doormen(system: &Mirror) {
     let mut store = Store::default();
     while store

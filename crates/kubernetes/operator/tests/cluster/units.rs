@@ -1,4 +1,4 @@
-//! Sizes, durations, dates and passwords in a `Cache`, as people write them.
+//! Tests the accepted formats of sizes, durations, dates and passwords in a `Cache`.
 
 use infinicache_operator::{caches, desired::secrets::entry, kinds::Kind};
 use k8s_openapi::ByteString;
@@ -15,7 +15,7 @@ fn world_with(mut spec: Value) -> World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_get_spellings_that_kubernetes_and_older_proxies_read() {
+async fn pods_get_formats_that_older_proxies_accept() {
     let policies = json!([
         { "prefix": "a/", "ttl": "1d", "quota": "300 mib", "until": "2027-01-31T14:00+02:00" },
     ]);
@@ -53,7 +53,7 @@ async fn pods_get_spellings_that_kubernetes_and_older_proxies_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn limits_hold_in_every_spelling() {
+async fn limits_apply_in_every_format() {
     for (spec, message) in [
         (
             json!({ "nodes": { "memory": "1 mb" } }),
@@ -76,14 +76,14 @@ async fn limits_hold_in_every_spelling() {
         for _ in 0..2 {
             world.reconcile("media").await.unwrap();
         }
-        let [_, reason, told] = world.condition("media", "Stalled").unwrap();
+        let [_, reason, actual] = world.condition("media", "Stalled").unwrap();
         assert_eq!(reason, "InvalidSpec");
-        assert!(told.contains(message), "{told}");
+        assert!(actual.contains(message), "{actual}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn applications_get_the_password_as_the_proxy_reads_it() {
+async fn binding_password_is_decoded_like_the_proxy_does() {
     let world = world_with(json!({ "access": { "passwordSecretRef": { "name": "pw" } } }));
     let saved = ByteString("\u{FEFF}hunter2\r\n".into());
     let secret = json!({ "metadata": { "name": "pw" }, "data": { "password": saved } });

@@ -1,11 +1,11 @@
-//! A cluster: an API server, and the controllers that act on it. Time passes when a test says so.
+//! A simulated cluster: an API server and its controllers. Time advances only when a test says so.
 //!
-//! - [`kubernetes`]: Deployments get their pods, and what has lost its owner goes;
-//! - [`knative`]: nodes get revisions and pods;
-//! - [`pool`]: a proxy with its nodes, and what they hold.
+//! - [`kubernetes`]: creates the pods of Deployments, and collects garbage;
+//! - [`knative`]: creates the revisions and pods of nodes;
+//! - [`pool`]: models the proxies and the data on their nodes.
 //!
-//! Or a real API server has the objects: then Kubernetes does by itself what it does, and the others are
-//! shown what there is.
+//! With a real API server, the real Kubernetes controllers run, and the other models work on a
+//! mirror of its objects.
 
 pub(crate) mod knative;
 pub(crate) mod kubernetes;
@@ -30,10 +30,10 @@ use crate::{
     truth::mirror::Mirror,
 };
 
-/// The namespace of caches here.
+/// The namespace of the test caches.
 const NAMESPACE: &str = "acme";
 
-/// The kind of caches.
+/// The resource type of caches.
 pub(crate) const CACHE: Kind = Kind {
     group: "infinicache.io",
     version: "v1alpha1",
@@ -46,7 +46,7 @@ pub(crate) struct World {
     pub(crate) api: Api,
     pools: Arc<Mutex<Pools>>,
     pub(crate) context: Context<Reporter>,
-    /// The namespace that there really is, if there is one.
+    /// The namespace on a real API server, if the test uses one.
     real: Option<Mirror>,
 }
 
@@ -56,7 +56,7 @@ impl World {
         Self::of(&api, api.client(), None)
     }
 
-    /// A namespace of a real API server, in which the operator has this client.
+    /// Creates a cluster backed by a real API server, with `operator` as the operator's client.
     pub(crate) fn real(mirror: Mirror, operator: Client) -> Self {
         Self::of(&Api::default(), operator, Some(mirror))
     }
@@ -82,12 +82,12 @@ impl World {
         self.pools.lock().unwrap()
     }
 
-    /// The namespace of its caches.
+    /// Returns the namespace of the caches.
     pub(crate) fn namespace(&self) -> &str {
         self.real.as_ref().map_or(NAMESPACE, |real| &real.namespace)
     }
 
-    /// Clients store something on each node of a cache.
+    /// Stores `bytes` on each node of a cache.
     pub(crate) fn fill(&self, cache: &str, bytes: u64) {
         let mut state = self.api.state();
         self.pools().of(cache).fill(cache, &mut state.store, bytes);
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// A user writes a cache with this spec.
+    /// Creates or updates a cache with `spec`, as a user would.
     pub(crate) fn write(&self, name: &str, spec: Value) {
         let document = json!({
             "apiVersion": "infinicache.io/v1alpha1",
@@ -149,20 +149,20 @@ impl World {
         self.api.tell();
     }
 
-    /// The cache, as its user sees it.
+    /// Returns the `Cache` resource.
     pub(crate) fn cache(&self, name: &str) -> Cache {
         let state = self.api.state();
         serde_json::from_value(state.store.objects[&cache_key(name)].clone()).unwrap()
     }
 
-    /// A condition of a cache: its status, reason and message.
+    /// Returns the status, reason and message of a cache's condition.
     pub(crate) fn condition(&self, name: &str, aspect: &str) -> Option<[String; 3]> {
         let conditions = self.cache(name).status?.conditions;
         let it = conditions.into_iter().find(|it| it.type_ == aspect)?;
         Some([it.status, it.reason, it.message])
     }
 
-    /// An object of the namespace.
+    /// Returns an object in the namespace.
     pub(crate) fn object(&self, kind: Kind, name: &str) -> Option<Value> {
         self.api
             .state()
@@ -181,7 +181,7 @@ impl World {
         state.store.replace(&key, object);
     }
 
-    /// The same of a cache.
+    /// Changes a cache in the store, without a request.
     pub(crate) fn edit_cache(&self, name: &str, edit: impl FnOnce(&mut Value)) {
         let mut state = self.api.state();
         let key = cache_key(name);
@@ -190,7 +190,7 @@ impl World {
         state.store.replace(&key, cache);
     }
 
-    /// Doormen start, so many of them.
+    /// Adds `count` ready doorman pods.
     pub(crate) fn start_doormen(&self, count: usize) {
         for number in 0..count {
             let mut at = key(Kind::POD, &format!("doorman-{number}"));
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// The names of all objects of a kind.
+    /// Returns the names of all objects of a kind.
     pub(crate) fn names(&self, kind: Kind) -> Vec<String> {
         let state = self.api.state();
         let names = state
@@ -224,14 +224,14 @@ impl World {
         let objects = self.api.state().store.objects.clone();
         real.write(&objects).await;
         let done = reconcile(&self.context, &real.namespace, name).await;
-        // Its controllers hear of it.
+        // Give the real controllers time to react.
         time::sleep(Duration::from_millis(50)).await;
         let objects = real.read().await;
         self.api.state().store.take(objects);
         done
     }
 
-    /// All parts of the cluster but the operator do what there is to do now.
+    /// Runs one round of every controller except the operator.
     pub(crate) fn act(&self) {
         let mut state = self.api.state();
         if self.real.is_none() {
@@ -244,15 +244,15 @@ impl World {
         self.api.tell();
     }
 
-    /// So many seconds pass, for as long as objects have been there. In a few minutes, nodes fall
-    /// asleep that have left their pool and hold nothing: no proxy wakes them.
+    /// Ages all objects by `seconds`. After five minutes or more, empty nodes that have left their
+    /// pool scale to zero, because no proxy wakes them.
     pub(crate) fn pass(&self, seconds: i64) {
         let mut state = self.api.state();
         if seconds >= 300 {
             self.pools().abandon(&mut state.store);
         }
         if self.real.is_some() {
-            // When an object was made cannot be changed. But all who hold nothing can fall asleep.
+            // Real creation times cannot be changed, but all empty nodes can scale to zero.
             self.pools().rest_all(&mut state.store);
             return;
         }
@@ -263,10 +263,10 @@ impl World {
         }
     }
 
-    /// Lets all act until nothing changes any more, for longer than the first pod of a node lives.
+    /// Runs all controllers until nothing changes for longer than a node's first pod lives.
     pub(crate) async fn settle(&self, name: &str) {
         const ENOUGH: usize = 400;
-        // A real one is slower, and no time passes there.
+        // A real API server is slower, and its objects cannot be aged.
         let enough_calm = if self.real.is_some() { 2 } else { 4 };
         let mut calm = 0;
         for _ in 0..ENOUGH {
@@ -289,7 +289,7 @@ impl World {
         }
         let state = self.api.state();
         let last = &state.writes[state.writes.len().saturating_sub(20)..];
-        panic!("it does not come to rest: {last:#?}");
+        panic!("the cluster did not converge: {last:#?}");
     }
 }
 

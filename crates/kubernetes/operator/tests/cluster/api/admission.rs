@@ -1,10 +1,10 @@
-//! What an API server fills in before it keeps an object.
+//! Applies defaults to an object, and validates it, before it is stored.
 
 use serde_json::{Value, json};
 
 use super::schema;
 
-/// An object of a collection as it is kept; or why it is not.
+/// Returns `object` as it would be stored, or the validation error.
 pub(crate) fn admitted(plural: &str, mut object: Value) -> Result<Value, String> {
     match plural {
         "caches" => return schema::admit(object),

@@ -1,4 +1,4 @@
-//! What is done, and what is said to it.
+//! Handles requests to the in-memory API server.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -21,25 +21,25 @@ use super::{
     store::{Gone, Key},
 };
 
-/// What is said: a status and a document.
+/// A response: the HTTP status and the body.
 pub(super) type Answer = (u16, Value);
 
 impl Api {
-    /// Answers a request; or does not, as far as its client can tell.
+    /// Handles a request. Returns `None` if the request or its response is lost.
     pub(super) async fn exchange(&self, request: Request<KubeBody>) -> Option<Response<Body>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        let Some(asked) = Asked::read(&head.method, &head.uri) else {
+        let Some(request) = Asked::read(&head.method, &head.uri) else {
             return Some(response(refusal(404, "NotFound", "no such path")));
         };
         let is_apply = head.headers.get("content-type");
         let is_apply = is_apply.is_some_and(|it| it == "application/apply-patch+yaml");
-        if asked.verb == "watch" {
-            return Some(self.watched(&asked));
+        if request.verb == "watch" {
+            return Some(self.watched(&request));
         }
         let fault = {
             let mut state = self.state();
-            let is_hung = state.hung.contains(&asked.right());
+            let is_hung = state.hung.contains(&request.right());
             if is_hung {
                 Fault::Hung
             } else {
@@ -55,7 +55,7 @@ impl Api {
                 Fault::Lost | Fault::Hung => return None,
                 Fault::Busy => refusal(429, "TooManyRequests", "try again"),
                 Fault::None | Fault::Unheard => {
-                    let answer = state.answer(&asked, &body, is_apply);
+                    let answer = state.answer(&request, &body, is_apply);
                     if fault == Fault::Unheard {
                         return None;
                     }
@@ -67,12 +67,12 @@ impl Api {
         Some(response(answer))
     }
 
-    fn watched(&self, asked: &Asked) -> Response<Body> {
-        if let Some(refusal) = self.state().refuse(asked) {
+    fn watched(&self, request: &Asked) -> Response<Body> {
+        if let Some(refusal) = self.state().refuse(request) {
             return response(refusal);
         }
-        let of = |name: &str| asked.query.get(name).cloned().unwrap_or_default();
-        let (place, selector) = (asked.place.clone(), of("labelSelector"));
+        let of = |name: &str| request.query.get(name).cloned().unwrap_or_default();
+        let (place, selector) = (request.place.clone(), of("labelSelector"));
         let version: u64 = of("resourceVersion").parse().unwrap();
         let (api, changes) = (self.clone(), self.changes());
         let lines = stream::unfold((Some(version), changes), move |(version, mut changes)| {
@@ -108,9 +108,9 @@ fn response((status, document): Answer) -> Response<Body> {
 }
 
 impl State {
-    /// Why something may not be done, if it may not.
-    fn refuse(&mut self, asked: &Asked) -> Option<Answer> {
-        let right = asked.right();
+    /// Returns an error response if the request is forbidden or its API group does not exist.
+    fn refuse(&mut self, request: &Asked) -> Option<Answer> {
+        let right = request.right();
         if let Some(granted) = &self.granted
             && !granted.contains(&right)
         {
@@ -118,59 +118,63 @@ impl State {
             return Some(refusal(403, "Forbidden", &message));
         }
         self.used.insert(right);
-        let is_missing = self.store.missing.contains(&asked.place.group);
+        let is_missing = self.store.missing.contains(&request.place.group);
         is_missing.then(|| refusal(404, "NotFound", "the server could not find the resource"))
     }
 
-    fn answer(&mut self, asked: &Asked, body: &[u8], is_apply: bool) -> Answer {
-        if let Some(refusal) = self.refuse(asked) {
+    fn answer(&mut self, request: &Asked, body: &[u8], is_apply: bool) -> Answer {
+        if let Some(refusal) = self.refuse(request) {
             return refusal;
         }
-        if asked.changes_something() && asked.place.plural != "events" {
-            let what = asked.name.as_deref().unwrap_or("");
+        if request.changes_something() && request.place.plural != "events" {
+            let what = request.name.as_deref().unwrap_or("");
             self.writes
-                .push(format!("{} {} {what}", asked.verb, asked.place.plural));
+                .push(format!("{} {} {what}", request.verb, request.place.plural));
         }
-        let before = asked
+        let before = request
             .query
             .contains_key("dryRun")
             .then(|| self.store.clone());
-        let answer = self.done(asked, body, is_apply);
+        let answer = self.done(request, body, is_apply);
         if let Some(before) = before {
             self.store = before;
         }
         answer
     }
 
-    fn done(&mut self, asked: &Asked, body: &[u8], is_apply: bool) -> Answer {
+    // RENAME done dispatch
+    fn done(&mut self, request: &Asked, body: &[u8], is_apply: bool) -> Answer {
         let body = || serde_json::from_slice::<Value>(body).unwrap_or_default();
-        let Some(name) = asked.name.clone() else {
-            return match asked.verb {
-                "create" => self.create(asked, body(), "Update"),
-                _ => self.list(asked),
+        let Some(name) = request.name.clone() else {
+            return match request.verb {
+                "create" => self.create(request, body(), "Update"),
+                _ => self.list(request),
             };
         };
-        let key = (asked.place.clone(), name);
+        let key = (request.place.clone(), name);
         let Some(live) = self.store.objects.get(&key).cloned() else {
             return match body()["metadata"]["uid"].as_str() {
                 Some(uid) if is_apply => uid_of_nothing(&key, uid),
-                None if is_apply => self.create(asked, body(), "Apply"),
+                None if is_apply => self.create(request, body(), "Apply"),
                 _ => not_found(&key),
             };
         };
-        match asked.verb {
-            "get" if asked.subresource.as_deref() == Some("scale") => (200, scale(&live)),
+        match request.verb {
+            "get" if request.subresource.as_deref() == Some("scale") => (200, scale(&live)),
             "get" => (200, live),
             "delete" => self.delete(&key, live, &body()),
-            _ => self.patch(asked, &key, live, &body(), is_apply),
+            _ => self.patch(request, &key, live, &body(), is_apply),
         }
     }
 
-    fn list(&self, asked: &Asked) -> Answer {
-        let selector = asked.query.get("labelSelector").map_or("", String::as_str);
-        let only = asked.query.get("fieldSelector");
+    fn list(&self, request: &Asked) -> Answer {
+        let selector = request
+            .query
+            .get("labelSelector")
+            .map_or("", String::as_str);
+        let only = request.query.get("fieldSelector");
         let only = only.map(|it| it.strip_prefix("metadata.name=").unwrap());
-        let mut items = self.store.list(&asked.place, selector);
+        let mut items = self.store.list(&request.place, selector);
         items.retain(|item| only.is_none_or(|name| item["metadata"]["name"] == name));
         let list = json!({
             "apiVersion": "v1",
@@ -181,19 +185,19 @@ impl State {
         (200, list)
     }
 
-    fn create(&mut self, asked: &Asked, document: Value, operation: &str) -> Answer {
+    fn create(&mut self, request: &Asked, document: Value, operation: &str) -> Answer {
         let name = document["metadata"]["name"].as_str().unwrap().to_owned();
-        let key = (asked.place.clone(), name);
+        let key = (request.place.clone(), name);
         if self.store.objects.contains_key(&key) {
             return already_exists(&key);
         }
         let applied = fields::fields(&document);
-        let mut object = match admitted(&asked.place.plural, document.clone()) {
+        let mut object = match admitted(&request.place.plural, document.clone()) {
             Ok(object) => object,
             Err(why) => return invalid(&key, &document, &why),
         };
-        if let Some(manager) = asked.query.get("fieldManager") {
-            // Who makes an object has what is filled in, too; who applies it has what it says.
+        if let Some(manager) = request.query.get("fieldManager") {
+            // A create owns the defaulted fields too. An apply owns only those in the document.
             let fields = match operation {
                 "Apply" => applied,
                 _ => fields::fields(&object),
@@ -222,7 +226,7 @@ impl State {
 
     fn patch(
         &mut self,
-        asked: &Asked,
+        request: &Asked,
         key: &Key,
         live: Value,
         patch: &Value,
@@ -236,9 +240,9 @@ impl State {
             return another_uid(key, &live, uid);
         }
         let mut object = if is_apply {
-            let manager = &asked.query["fieldManager"];
+            let manager = &request.query["fieldManager"];
             let conflicts = fields::conflicts(&live, patch, manager);
-            if !(conflicts.is_empty() || asked.query.contains_key("force")) {
+            if !(conflicts.is_empty() || request.query.contains_key("force")) {
                 let count = conflicts.len();
                 let message = format!(
                     "Apply failed with {count} conflict: {}",
@@ -252,8 +256,8 @@ impl State {
             json_patch::merge(&mut object, patch);
             object
         };
-        // Each subresource changes its own part, and what is asked of the object no other's.
-        match asked.subresource.as_deref() {
+        // A subresource changes only its own fields. The main resource cannot change the status.
+        match request.subresource.as_deref() {
             Some("status") => {
                 let status = object["status"].take();
                 object = live;
@@ -262,7 +266,7 @@ impl State {
             Some(_) => {
                 let replicas = patch["spec"]["replicas"].clone();
                 object = live;
-                match &*asked.place.plural {
+                match &*request.place.plural {
                     "caches" => object["spec"]["nodes"]["max"] = replicas,
                     _ => object["spec"]["replicas"] = replicas,
                 }
@@ -272,7 +276,7 @@ impl State {
                 None => drop(object.as_object_mut().unwrap().remove("status")),
             },
         }
-        let object = match admitted(&asked.place.plural, object.clone()) {
+        let object = match admitted(&request.place.plural, object.clone()) {
             Ok(object) => self.store.replace(key, object),
             Err(why) => return invalid(key, &object, &why),
         };
@@ -280,18 +284,18 @@ impl State {
         if metadata["finalizers"].is_null() && !metadata["deletionTimestamp"].is_null() {
             self.store.remove(key);
         }
-        let is_scale = asked.subresource.as_deref() == Some("scale");
+        let is_scale = request.subresource.as_deref() == Some("scale");
         (200, if is_scale { scale(&object) } else { object })
     }
 }
 
-/// What `/scale` tells of an object.
+/// Returns the `scale` subresource of an object.
 fn scale(object: &Value) -> Value {
-    let [replicas, there] = match object["kind"].as_str() {
+    let [replicas, current] = match object["kind"].as_str() {
         Some("Cache") => ["/spec/nodes/max", "/status/nodes/awake"],
         _ => ["/spec/replicas", "/status/replicas"],
     };
-    // None are left out.
+    // The API server omits zero.
     let replicas = object.pointer(replicas).filter(|count| **count != 0);
     let spec = replicas.map_or(json!({}), |count| json!({ "replicas": count }));
     json!({
@@ -302,6 +306,6 @@ fn scale(object: &Value) -> Value {
             "resourceVersion": object["metadata"]["resourceVersion"],
         },
         "spec": spec,
-        "status": { "replicas": object.pointer(there).unwrap_or(&json!(0)) },
+        "status": { "replicas": object.pointer(current).unwrap_or(&json!(0)) },
     })
 }

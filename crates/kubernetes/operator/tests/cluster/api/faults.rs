@@ -1,23 +1,24 @@
-//! What goes wrong between a client and its API server.
+//! Faults injected between a client and the API server.
 
 use std::collections::VecDeque;
 
-/// What becomes of a request.
+/// The fault that affects a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It is answered.
+    /// The request is handled normally.
     None,
-    /// It does not arrive.
+    /// The request never arrives.
     Lost,
-    /// The server does it, and the client gets no answer.
+    /// The request takes effect, but the response is lost.
+    // RENAME Unheard ResponseLost
     Unheard,
-    /// The server is busy.
+    /// The server responds with 429.
     Busy,
-    /// The server takes it, and never answers.
+    /// The server accepts the request and never responds.
     Hung,
 }
 
-/// What becomes of the next requests; of those after them, nothing.
+/// The faults for the next requests, in order. Later requests succeed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults(VecDeque<Fault>);
 

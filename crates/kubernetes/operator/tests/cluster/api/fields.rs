@@ -1,17 +1,17 @@
-//! Who manages which field, and what it means to apply a document.
+//! Field management and server-side apply.
 //!
-//! A manager that applies a document manages the fields that it has. A field that its next document
-//! does not have goes, unless another manager has it too. The maker of an object and the one that
-//! applies it are two managers, though they have the same name.
+//! A manager owns the fields of the document that it applied. A field that its next document omits
+//! is removed, unless another manager also owns it. Create and apply count as different managers,
+//! even if they have the same name.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-/// Names of fields from the top down; an item of a list is called by its keys.
+/// The path to a field. A list item is identified by its keys.
 pub(crate) type Path = Vec<String>;
 
-/// Lists whose items have keys, by the name of their field. All others are one value.
+/// The keys of associative lists, by field name. All other lists are atomic.
 const KEYED: [(&str, &[&str]); 8] = [
     ("conditions", &["type"]),
     ("containers", &["name"]),
@@ -33,7 +33,7 @@ fn key(item: &Value, keys: &[&str]) -> String {
     format!("k:{}", json!(keys))
 }
 
-/// The fields that a document has.
+/// Returns the paths of all fields in `document`.
 pub(crate) fn fields(document: &Value) -> BTreeSet<Path> {
     let mut fields = BTreeSet::new();
     collect(document, &mut Vec::new(), &mut fields);
@@ -76,7 +76,7 @@ fn collect(value: &Value, path: &mut Path, fields: &mut BTreeSet<Path>) {
     }
 }
 
-/// Takes a field out of a document, and what is empty then.
+/// Removes a field, and any parents that become empty.
 fn remove(value: &mut Value, path: &[String], field: &str) {
     let Some((first, rest)) = path.split_first() else {
         return;
@@ -132,7 +132,7 @@ fn merge(live: &mut Value, applied: &Value, field: &str) {
     }
 }
 
-/// Who manages which fields of an object, as `metadata.managedFields` tells it.
+/// Returns each manager in `metadata.managedFields` with the fields that it owns.
 fn managed(object: &Value) -> Vec<(Value, BTreeSet<Path>)> {
     let entries = object["metadata"]["managedFields"].as_array();
     let entries = entries.into_iter().flatten();
@@ -144,7 +144,7 @@ fn managed(object: &Value) -> Vec<(Value, BTreeSet<Path>)> {
     entries.map(read).collect()
 }
 
-/// Notes that a manager manages these fields now, and no others.
+/// Records that `manager` owns exactly `fields`.
 pub(crate) fn manage(object: &mut Value, manager: &str, operation: &str, fields: &BTreeSet<Path>) {
     let entries = object["metadata"]["managedFields"].as_array().cloned();
     let mut entries = entries.unwrap_or_default();
@@ -160,14 +160,14 @@ pub(crate) fn manage(object: &mut Value, manager: &str, operation: &str, fields:
     object["metadata"]["managedFields"] = json!(entries);
 }
 
-/// What another manager has, and a document says otherwise.
+/// Returns the fields that another manager owns and `document` would change.
 pub(crate) fn conflicts(live: &Value, document: &Value, manager: &str) -> Vec<String> {
     let mut conflicts = Vec::new();
     for (who, theirs) in managed(live) {
         let changes = |path: &&Path| {
             let pointer = format!("/{}", path.join("/"));
-            let said = document.pointer(&pointer);
-            theirs.contains(*path) && said.is_some() && said != live.pointer(&pointer)
+            let applied = document.pointer(&pointer);
+            theirs.contains(*path) && applied.is_some() && applied != live.pointer(&pointer)
         };
         if who[0] != manager {
             let ours = fields(document);
@@ -180,7 +180,7 @@ pub(crate) fn conflicts(live: &Value, document: &Value, manager: &str) -> Vec<St
     conflicts
 }
 
-/// Applies a document, forced: its fields are the manager's from then on.
+/// Force-applies `document`, so that `manager` owns its fields.
 pub(crate) fn apply(live: &Value, document: &Value, manager: &str) -> Value {
     let who = json!([manager, "Apply", null]);
     let ours = fields(document);
@@ -188,7 +188,7 @@ pub(crate) fn apply(live: &Value, document: &Value, manager: &str) -> Value {
     let before: BTreeSet<Path> = before.into_iter().flat_map(|it| it.1).collect();
     let others: BTreeSet<Path> = others.into_iter().flat_map(|it| it.1).collect();
     let mut object = live.clone();
-    // An item of a list comes before its fields, without which it could not be found.
+    // A list item sorts before its fields, so it is removed while its keys still identify it.
     for path in before.difference(&ours) {
         if !others.contains(path) {
             remove(&mut object, path, "");
@@ -205,7 +205,7 @@ pub(crate) fn apply(live: &Value, document: &Value, manager: &str) -> Value {
 }
 
 #[test]
-fn a_field_goes_when_its_manager_does_not_say_it_any_more_and_no_other_does() {
+fn apply_removes_fields_that_no_manager_owns() {
     let live = json!({ "metadata": {}, "spec": { "own": 1 } });
     let document = json!({ "metadata": {}, "spec": {
         "a": 1, "b": { "c": 2 }, "env": [{ "name": "x", "value": "1" }, { "name": "y" }],
@@ -220,7 +220,7 @@ fn a_field_goes_when_its_manager_does_not_say_it_any_more_and_no_other_does() {
         after["spec"],
         json!({ "a": 1, "own": 1, "env": [{ "name": "y" }] })
     );
-    // What its maker said stays.
+    // Fields that are owned by the create stay.
     manage(&mut made, "it", "Update", &fields(&document));
     assert_eq!(apply(&made, &less, "it")["spec"]["b"]["c"], 2);
 }

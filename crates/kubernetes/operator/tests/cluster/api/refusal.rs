@@ -1,10 +1,10 @@
-//! What an API server says when it does not do what it is asked.
+//! Error responses, worded like those of a real API server.
 
 use serde_json::{Value, json};
 
 use super::{answer::Answer, store::Key};
 
-/// A refusal in these words.
+/// Returns a failure `Status`.
 pub(super) fn refusal(code: u16, reason: &str, message: &str) -> Answer {
     let status = json!({
         "apiVersion": "v1",
@@ -18,7 +18,7 @@ pub(super) fn refusal(code: u16, reason: &str, message: &str) -> Answer {
     (code, status)
 }
 
-/// An object among others of its collection: `deployments.apps "media"`.
+/// Formats an object by resource, such as `deployments.apps "media"`.
 fn resource((place, name): &Key) -> String {
     match &*place.group {
         "" => format!("{} {name:?}", place.plural),
@@ -26,7 +26,7 @@ fn resource((place, name): &Key) -> String {
     }
 }
 
-/// An object by its kind: `Deployment.apps "media"`.
+/// Formats an object by kind, such as `Deployment.apps "media"`.
 fn kind((place, name): &Key, live: &Value) -> String {
     let kind = live["kind"].as_str().unwrap_or_default();
     match &*place.group {
@@ -54,7 +54,7 @@ pub(super) fn modified(key: &Key) -> Answer {
     conflict(&resource(key), why)
 }
 
-/// There is nothing that could have this uid.
+/// Returns the error for an apply with a UID to an object that does not exist.
 pub(super) fn uid_of_nothing(key: &Key, uid: &str) -> Answer {
     let why = format!(
         "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
@@ -62,7 +62,7 @@ pub(super) fn uid_of_nothing(key: &Key, uid: &str) -> Answer {
     conflict(&resource(key), &why)
 }
 
-/// An object is to become another one.
+/// Returns the error for an attempt to change an object's UID.
 pub(super) fn another_uid(key: &Key, live: &Value, uid: &Value) -> Answer {
     let why = format!("metadata.uid: Invalid value: {uid}: field is immutable");
     let (code, mut status) = invalid(key, live, &why);
@@ -75,7 +75,7 @@ pub(super) fn invalid(key: &Key, object: &Value, why: &str) -> Answer {
     refusal(422, "Invalid", &message)
 }
 
-/// A deletion is asked for of something else than there is.
+/// Returns the error for a delete whose precondition fails.
 pub(super) fn precondition(key: &Key, live: &Value, field: &str, wanted: &Value) -> Answer {
     let [wanted, there] = [wanted, &live["metadata"][field]].map(|it| it.as_str().unwrap());
     let (name, what) = match field {

@@ -1,19 +1,19 @@
-//! What is asked of which object, read off a path.
+//! Parses the method and URI of an API request.
 
 use std::collections::HashMap;
 
 use http::{Method, Uri};
 
-/// The right to do one thing with one resource.
+/// The permission to use one verb on one resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Right {
     pub(crate) group: String,
-    /// With its subresource.
+    /// The resource, including any subresource.
     pub(crate) resource: String,
     pub(crate) verb: String,
 }
 
-/// Where an object is, or a collection.
+/// The location of a collection of objects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) group: String,
@@ -22,8 +22,9 @@ pub(crate) struct Place {
     pub(crate) plural: String,
 }
 
-/// What is asked.
+/// A parsed API request.
 #[derive(Clone, Debug)]
+// RENAME Asked ApiRequest
 pub(crate) struct Asked {
     pub(crate) place: Place,
     pub(crate) name: Option<String>,
@@ -33,7 +34,7 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// Reads a request; none, if there is nothing at such a path.
+    /// Parses a request. Returns `None` for an unknown path or method.
     pub(crate) fn read(method: &Method, uri: &Uri) -> Option<Self> {
         let query = uri.query().unwrap_or_default();
         let query: HashMap<String, String> = query

@@ -1,6 +1,6 @@
-//! What an API server makes of a `Cache`, by its schema: it fills in, leaves out and refuses.
+//! Prunes, defaults and validates a `Cache` against its schema, like a real API server.
 //!
-//! Rules in CEL are tried by `kube-cel`; the rest of a schema (types, bounds, defaults) here.
+//! `kube-cel` evaluates the CEL rules. This module checks types and bounds.
 
 use std::sync::LazyLock;
 
@@ -12,20 +12,20 @@ use serde_json::{Value, json};
 static SCHEMA: LazyLock<Value> =
     LazyLock::new(|| crd::definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take());
 
-/// A cache as it is kept; or what is wrong with it, as an API server says it.
+/// Returns the cache as it would be stored, or the API server's error message.
 pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
     prune(&SCHEMA, &mut document);
     let document = apply_defaults(&SCHEMA, &document);
     let mut wrong = Vec::new();
     check(&SCHEMA, &document, "", &mut wrong);
     if let Err(errors) = Validator::new().validate(&SCHEMA, &document, None) {
-        let told = errors.iter().map(|error| {
+        let messages = errors.iter().map(|error| {
             let path = &error.field_path;
             let kind = schema_at(path)["type"].as_str().unwrap_or_default();
             let path = if path.is_empty() { "<nil>" } else { path };
             format!("{path}: Invalid value: {kind:?}: {}", error.message)
         });
-        wrong.extend(told);
+        wrong.extend(messages);
     }
     match &wrong[..] {
         [] => Ok(document),
@@ -34,7 +34,7 @@ pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
     }
 }
 
-/// The part of the schema that is about a field.
+/// Returns the schema of the field at `path`.
 fn schema_at(path: &str) -> &'static Value {
     let names = path.split('.').filter(|name| !name.is_empty());
     names.fold(&*SCHEMA, |schema, name| match name.split_once('[') {
@@ -60,7 +60,7 @@ fn prune(schema: &Value, value: &mut Value) {
     }
 }
 
-/// What schemas say that is no rule: types and bounds.
+/// Checks types and numeric bounds, and appends violations to `wrong`.
 fn check(schema: &Value, value: &Value, path: &str, wrong: &mut Vec<String>) {
     let is_of = |name: &str| match name {
         "object" => value.is_object(),
@@ -79,12 +79,12 @@ fn check(schema: &Value, value: &Value, path: &str, wrong: &mut Vec<String>) {
         Value::Array(items) => items.len() as f64,
         value => value.as_f64().unwrap_or_default(),
     };
-    let mut bound = |name: &str, is_kept: fn(f64, f64) -> bool, told: &str| {
+    let mut bound = |name: &str, is_kept: fn(f64, f64) -> bool, relation: &str| {
         let Some(bound) = schema[name].as_f64() else {
             return;
         };
         if !is_kept(count(value), bound) {
-            let message = format!("{path} in body should be {told} {bound}");
+            let message = format!("{path} in body should be {relation} {bound}");
             wrong.push(format!("{path}: Invalid value: {value}: {message}"));
         }
     };
@@ -123,7 +123,7 @@ fn schema_of<'a>(schema: &'a Value, field: &str) -> &'a Value {
 }
 
 #[test]
-fn what_is_not_said_is_filled_in_as_the_operator_takes_it() {
+fn schema_defaults_match_the_rust_defaults() {
     let document = json!({ "metadata": { "name": "media" }, "spec": {} });
     let admitted = admit(document).unwrap();
     let read: CacheSpec = serde_json::from_value(admitted["spec"].clone()).unwrap();
@@ -131,14 +131,14 @@ fn what_is_not_said_is_filled_in_as_the_operator_takes_it() {
     assert_eq!(admitted["spec"]["nodes"]["max"], 14);
 }
 
-/// An API server tries each rule on a default before it fills in what is inside.
+/// The API server validates each default before it applies nested defaults.
 #[test]
-fn every_default_keeps_the_rules_as_it_is_written() {
+fn every_default_passes_validation() {
     fn walk(schema: &Value, path: &str, seen: &mut usize) {
         if !schema["default"].is_null() {
             *seen += 1;
-            let told = Validator::new().validate(schema, &schema["default"], None);
-            assert!(told.is_ok(), "{path}: {told:?}");
+            let result = Validator::new().validate(schema, &schema["default"], None);
+            assert!(result.is_ok(), "{path}: {result:?}");
         }
         for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
             walk(schema, &format!("{path}.{name}"), seen);
@@ -150,7 +150,7 @@ fn every_default_keeps_the_rules_as_it_is_written() {
 }
 
 #[test]
-fn an_autoscaler_is_not_led_to_take_a_bound_for_a_demand() {
+fn scale_subresource_has_no_selector_for_autoscalers() {
     let definition = crd::definition();
     let scale = &definition["spec"]["versions"][0]["subresources"]["scale"];
     assert_eq!(scale["specReplicasPath"], ".spec.nodes.max");

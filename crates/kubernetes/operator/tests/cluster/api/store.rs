@@ -1,4 +1,4 @@
-//! The objects, and what became of them: each change has a number.
+//! Stores the objects and their change history. Each change has a version number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 
 use super::request::Place;
 
-/// Where an object is.
+/// The collection and name of an object.
 pub(crate) type Key = (Place, String);
 
 /// All objects.
 #[derive(Clone, Default)]
 pub(crate) struct Store {
-    /// The number of the last change.
+    /// The version of the last change.
     pub(crate) version: u64,
-    /// What happened up to this one is not known any more.
+    /// Changes up to this version have been compacted.
     pub(crate) forgotten: u64,
     pub(crate) objects: BTreeMap<Key, Value>,
-    /// Groups that this cluster does not have.
+    /// API groups that this cluster does not have.
     pub(crate) missing: BTreeSet<String>,
-    /// Bytes of memory that all pods together may request; unlimited, if not set.
+    /// The total memory that pods may request, in bytes, or `None` for no limit.
     pub(crate) memory: Option<u64>,
     changes: Vec<Change>,
 }
@@ -31,12 +31,13 @@ struct Change {
     place: Place,
     kind: &'static str,
     object: Value,
-    /// What it was before.
+    /// The object before the change.
     before: Option<Value>,
 }
 
 impl Change {
-    /// What those hear of it who watch these labels: an object that loses them goes, for them.
+    /// Returns the event type for a watch with `selector`. Losing the labels counts as a deletion.
+    // RENAME told event_type
     fn told(&self, selector: &str) -> Option<&'static str> {
         let was_there = self.before.as_ref().is_some_and(|it| selects(selector, it));
         match (
@@ -51,12 +52,12 @@ impl Change {
     }
 }
 
-/// What has been forgotten cannot be told.
+/// The error for a watch from a compacted version.
 #[derive(Debug)]
 pub(crate) struct Gone;
 
 impl Store {
-    /// Enters an object that was not there.
+    /// Adds a new object.
     pub(crate) fn add(&mut self, key: Key, mut object: Value) -> Value {
         self.version += 1;
         let metadata = &mut object["metadata"];
@@ -73,7 +74,7 @@ impl Store {
         object
     }
 
-    /// Puts an object in place of what it was. One that is the same changes nothing.
+    /// Replaces an object. An identical object does not create a new version.
     pub(crate) fn replace(&mut self, key: &Key, mut object: Value) -> Value {
         let before = &self.objects[key];
         if &object == before {
@@ -89,19 +90,20 @@ impl Store {
         object
     }
 
-    /// These are the objects now, whatever there was.
+    /// Replaces all objects.
+    // RENAME take replace_all
     pub(crate) fn take(&mut self, objects: BTreeMap<Key, Value>) {
         self.version += u64::from(self.objects != objects);
         self.objects = objects;
     }
 
-    /// Takes an object out.
+    /// Removes an object.
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Value> {
         let object = self.objects.remove(key)?;
         self.version += 1;
-        let mut told = object.clone();
-        told["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        self.note(key.0.clone(), "DELETED", told, Some(object.clone()));
+        let mut deleted = object.clone();
+        deleted["metadata"]["resourceVersion"] = json!(self.version.to_string());
+        self.note(key.0.clone(), "DELETED", deleted, Some(object.clone()));
         Some(object)
     }
 
@@ -110,6 +112,7 @@ impl Store {
         self.note(key.0, kind, object, before);
     }
 
+    // RENAME note record_change
     fn note(&mut self, place: Place, kind: &'static str, object: Value, before: Option<Value>) {
         self.changes.push(Change {
             version: self.version,
@@ -120,13 +123,14 @@ impl Store {
         });
     }
 
-    /// Forgets what has changed so far.
+    /// Discards the change history.
+    // RENAME forget compact
     pub(crate) fn forget(&mut self) {
         self.changes.clear();
         self.forgotten = self.version;
     }
 
-    /// The objects of a collection with these labels.
+    /// Returns the objects of a collection that match `selector`.
     pub(crate) fn list(&self, place: &Place, selector: &str) -> Vec<&Value> {
         let objects = self
             .objects
@@ -136,7 +140,7 @@ impl Store {
         objects.filter(|object| selects(selector, object)).collect()
     }
 
-    /// The first change of a collection after `version`, as a watch tells it.
+    /// Returns the first watch event of a collection after `version`.
     pub(crate) fn next(
         &self,
         place: &Place,
@@ -148,11 +152,11 @@ impl Store {
         }
         let changes = self.changes.iter();
         let changes = changes.filter(|it| it.version > version && contains(place, &it.place));
-        let mut told = changes.filter_map(|it| Some((it, it.told(selector)?)));
-        Ok(told.next().map(|(it, kind)| {
+        let mut events = changes.filter_map(|it| Some((it, it.told(selector)?)));
+        Ok(events.next().map(|(it, kind)| {
             let mut object = it.object.clone();
             if let (Some(before), "DELETED") = (&it.before, kind) {
-                // As it was when they saw it last.
+                // Report the last state that the watcher saw.
                 object = before.clone();
                 object["metadata"]["resourceVersion"] = json!(it.version.to_string());
             }
@@ -161,7 +165,7 @@ impl Store {
         }))
     }
 
-    /// Whether anything has such a uid.
+    /// Returns whether an object has this UID.
     pub(crate) fn has_uid(&self, uid: &Value) -> bool {
         self.objects
             .values()
@@ -169,7 +173,7 @@ impl Store {
     }
 }
 
-/// Whether what is at a place is in a collection, which may be that of all namespaces.
+/// Returns whether `place` is within `collection`, which may span all namespaces.
 fn contains(collection: &Place, place: &Place) -> bool {
     collection.group == place.group
         && collection.plural == place.plural

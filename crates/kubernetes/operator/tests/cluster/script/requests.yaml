@@ -1,13 +1,13 @@
-# Requests to an API server; answers.yaml has what a real one says to each.
+# Requests to an API server. answers.yaml has the recorded response of a real one to each.
 #
-# ask:   a verb, where (group, version, collection, name, subresource), and a query
-# body:  what is sent
-# tells: which fields of the answer matter; of a refusal it is the reason and the message
-# known: as what the answer is known later: {NAME.uid} and {NAME.version} are of it
-# until: it is asked again until it is answered by this status
-# events: how many events of a watch are read
+# ask:    the verb, the path (group, version, collection, name, subresource) and the query
+# body:   the request body
+# tells:  the response fields to compare; for an error, the default is its reason and message
+# known:  a name for the response, so that later steps can use {NAME.uid} and {NAME.version}
+# until:  repeat the request until it returns this status
+# events: the number of watch events to read
 
-# --- Objects are made, once.
+# --- Create
 - what: an object is made, and gets what its maker has left out
   ask: create apps/v1/deployments?fieldManager=ours
   body: &proxy
@@ -42,7 +42,7 @@
   ask: list nothing.io/v1/things
   tells: []
 
-# --- Patches hold for what was seen.
+# --- Patches and their preconditions
 - what: a map is made
   ask: create v1/configmaps?fieldManager=ours
   body:
@@ -81,7 +81,7 @@
   ask: merge v1/configmaps/nothing
   body: {data: {a: "3"}}
 
-# --- Who applies a field has it.
+# --- Server-side apply
 - what: to apply what is not there makes it
   ask: apply v1/configmaps/applied?fieldManager=ours
   body: {apiVersion: v1, kind: ConfigMap, metadata: {name: applied}, data: {a: "1", b: "1"}}
@@ -122,7 +122,7 @@
     metadata: {name: gone, uid: 11111111-1111-1111-1111-111111111111}
     data: {c: "2"}
 
-# --- Caches: what is filled in, and what is refused.
+# --- Defaulting and validation of caches
 - what: a cache without a word more
   ask: create infinicache.io/v1alpha1/caches
   body: {apiVersion: infinicache.io/v1alpha1, kind: Cache, metadata: {name: media}, spec: {}}
@@ -285,7 +285,7 @@
     metadata: {name: media-node-3}
     spec: {}
 
-# --- Subresources change their own part.
+# --- Subresources
 - what: a spec that changes is a new generation
   ask: merge infinicache.io/v1alpha1/caches/media
   body: {spec: {nodes: {max: 20}}, status: {version: "1"}}
@@ -319,7 +319,7 @@
   ask: merge apps/v1/deployments/proxy/scale
   body: {metadata: {resourceVersion: "1"}, spec: {replicas: 2}}
 
-# --- Lists and watches.
+# --- Lists and watches
 - what: a list
   ask: list v1/configmaps?labelSelector=app=a
   tells: [/items/0/metadata/name, /items/1]
@@ -365,7 +365,7 @@
   events: 1
   tells: [/type, /object/code, /object/reason]
 
-# --- Objects go.
+# --- Deletion
 - what: the deletion of an object that had the name before
   ask: delete v1/configmaps/map
   body: {preconditions: {uid: 11111111-1111-1111-1111-111111111111}}

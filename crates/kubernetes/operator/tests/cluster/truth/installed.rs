@@ -1,4 +1,4 @@
-//! The installed operator and doorman on a real API server, each with only its own rights.
+//! Tests the installed operator and doorman on a real API server, each with its own permissions.
 
 use std::{
     fs::{self, File},
@@ -29,10 +29,10 @@ use crate::{api::admission::admitted, world::CACHE};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
-async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let found = time::timeout(DEADLINE, async {
         loop {
-            if let Some(found) = look().await {
+            if let Some(found) = poll().await {
                 return found;
             }
             time::sleep(Duration::from_millis(200)).await;
@@ -89,7 +89,7 @@ impl Replica {
 
 #[tokio::test]
 #[ignore = "needs kube-apiserver, kube-controller-manager and etcd"]
-async fn operators_fail_over_and_caches_keep_their_rights_without_them() {
+async fn operator_fails_over_and_caches_keep_permissions() {
     let mut server = Server::start().await;
     let [admin, _] = server.install().await;
     make(&admin, namespace("acme")).await;
@@ -97,7 +97,7 @@ async fn operators_fail_over_and_caches_keep_their_rights_without_them() {
     first.until_logged("leadership_acquired").await;
     let mut second = Replica::start(&server, "second").await;
 
-    // To the other replica, a frozen leader is one on a dead host.
+    // To the standby, a frozen leader looks like one on a dead host.
     first.signal(Signal::STOP);
     make(&admin, cache("media", &json!({}))).await;
     second.until_logged("leadership_acquired").await;
@@ -164,7 +164,7 @@ async fn default_tolerations_are_shortened(admin: &Client) {
 
 #[tokio::test]
 #[ignore = "needs kube-apiserver, kube-controller-manager and etcd"]
-async fn doormen_maintain_the_endpoints_of_a_dual_stack_load_balancer() {
+async fn doormen_maintain_dual_stack_endpoints() {
     let mut server = Server::start().await;
     let [admin, operator] = server.install().await;
     make(&admin, namespace("acme")).await;
@@ -183,7 +183,7 @@ async fn doormen_maintain_the_endpoints_of_a_dual_stack_load_balancer() {
         node_image: "node:1.0".into(),
         namespace: install::NAMESPACE.into(),
     };
-    // No proxy has an address, so none is asked.
+    // No proxy has an address, so none is queried.
     let context = Context::new(operator, ClusterProxies::default(), settings);
     let addresses = async || {
         let mut addresses = Vec::new();
@@ -282,7 +282,7 @@ async fn other_slices_are_closed_to(doorman: &Client, admin: &Client) {
     }
 }
 
-/// The real API server and the one in memory accept the same entries of `access.clients`.
+/// Checks that the real and the in-memory API server accept the same `access.clients` entries.
 async fn ip_blocks_are_validated(admin: &Client) {
     let block =
         |cidr: &str, except: &[&str]| json!({ "ipBlock": { "cidr": cidr, "except": except } });

@@ -1,5 +1,5 @@
-//! What those who act in a cluster of ours do in a real one: they are shown what there is, and what they
-//! change is sent.
+//! Lets the in-memory controller models act on a real cluster, by copying its objects into their
+//! store and writing their changes back.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -15,8 +15,8 @@ use crate::{
     world::{CACHE, place},
 };
 
-/// What an API server fills in.
-const ITS_OWN: [&str; 6] = [
+/// The metadata fields that the API server sets.
+const SERVER_FIELDS: [&str; 6] = [
     "creationTimestamp",
     "generation",
     "managedFields",
@@ -29,7 +29,7 @@ const ITS_OWN: [&str; 6] = [
 pub(crate) struct Mirror {
     client: Client,
     pub(crate) namespace: String,
-    /// What there was when it was read.
+    /// The objects as of the last read.
     seen: Mutex<BTreeMap<Key, Value>>,
 }
 
@@ -47,7 +47,7 @@ impl Mirror {
         }
     }
 
-    /// What there is.
+    /// Reads all objects of the namespace.
     pub(crate) async fn read(&self) -> BTreeMap<Key, Value> {
         let mut objects = BTreeMap::new();
         for kind in kinds() {
@@ -61,7 +61,7 @@ impl Mirror {
         objects
     }
 
-    /// Sends what has been changed since it was read.
+    /// Writes the changes since the last read.
     pub(crate) async fn write(&self, objects: &BTreeMap<Key, Value>) {
         let seen = self.seen.lock().unwrap().clone();
         for kind in kinds() {
@@ -70,7 +70,7 @@ impl Mirror {
             for key in objects.keys().filter(is_of_kind) {
                 let (before, mut after) = (seen.get(key), typed(kind, &objects[key]));
                 if let Some(before) = before {
-                    // A store of ours counts by itself.
+                    // The in-memory store keeps its own counters.
                     for field in ["generation", "resourceVersion"] {
                         after["metadata"][field] = before["metadata"][field].clone();
                     }
@@ -88,7 +88,7 @@ impl Mirror {
     }
 }
 
-/// An object that says what it is, as items of a list do not.
+/// Adds `apiVersion` and `kind`, which list items lack.
 fn typed(kind: Kind, object: &Value) -> Value {
     let mut object = object.clone();
     object["apiVersion"] = json!(kind.api_version());
@@ -96,18 +96,18 @@ fn typed(kind: Kind, object: &Value) -> Value {
     object
 }
 
-/// Others change objects too. What they were first in is seen, and done, the next time.
+/// Ignores conflicts with other controllers. The next round sees their changes and retries.
 fn settle(key: &Key, done: Result<(), Error>) {
     match done {
         Err(Error::Api(status)) if [404, 409].contains(&status.code) => {}
-        // It is shown if the test fails.
+        // Shown if the test fails.
         Err(Error::Api(status)) => eprintln!("{} {}: {}", key.0.plural, key.1, status.message),
         Err(error) => panic!("{error}"),
         Ok(()) => {}
     }
 }
 
-/// Makes an object, or changes it: its status is a resource of its own.
+/// Creates or replaces an object, and then its status subresource.
 async fn change(
     api: &Api<DynamicObject>,
     before: Option<&Value>,
@@ -119,7 +119,7 @@ async fn change(
     let live = match before {
         None => {
             let metadata = object["metadata"].as_object_mut().unwrap();
-            metadata.retain(|field, _| !ITS_OWN.contains(&&**field));
+            metadata.retain(|field, _| !SERVER_FIELDS.contains(&&**field));
             api.create(&params, &read(&object)).await?
         }
         Some(before) if without(before, &["status"]) != without(after, &["status"]) => {

@@ -1,4 +1,4 @@
-//! A real API server on this machine, with the controllers of Kubernetes, and what the operator needs there.
+//! Starts a real API server with the Kubernetes controllers, and installs the operator's manifests.
 
 use std::{
     env, fs,
@@ -20,17 +20,17 @@ use kube::{
 use serde_json::{Value, json};
 use tokio::time;
 
-/// What these programs may take to start on a busy machine.
+/// The startup timeout, generous enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Who may do everything, by its token.
+/// The token of the cluster administrator.
 const ADMIN: &str = "admin";
 
-/// The controllers that act here: nothing runs pods.
+/// The enabled controllers. There is no kubelet, so nothing runs pods.
 const CONTROLLERS: &str = "garbage-collector-controller,namespace-controller,serviceaccount-controller,\
     deployment-controller,replicaset-controller,disruption-controller,endpointslice-controller";
 
-/// A real API server. It ends when this is dropped.
+/// A real API server, which is stopped on drop.
 pub(crate) struct Server {
     programs: Vec<Child>,
     directory: PathBuf,
@@ -89,7 +89,7 @@ impl Server {
                 "--bind-address=127.0.0.1",
                 &format!("--secure-port={port}"),
                 "--cert-dir=keys",
-                // It draws this key when it starts.
+                // The API server generates this key at startup.
                 "--service-account-key-file=keys/apiserver.key",
                 "--service-account-signing-key-file=keys/apiserver.key",
                 "--service-account-issuer=https://kubernetes.default.svc",
@@ -112,7 +112,7 @@ impl Server {
 
     fn run(&mut self, program: &str, arguments: &[&str]) {
         let log = fs::File::create(self.directory.join(program)).unwrap();
-        // It ends with the test, even if that is killed.
+        // Kill the child when the test exits, even if the test is killed.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", program])
             .args(arguments)
@@ -127,7 +127,7 @@ impl Server {
         fs::read_to_string(self.directory.join(program)).unwrap()
     }
 
-    /// How one connects who has this token.
+    /// Returns a kubeconfig that authenticates with `token`.
     pub(crate) fn kubeconfig(&self, token: &str) -> Value {
         let cluster = json!({ "server": self.url, "insecure-skip-tls-verify": true });
         json!({
@@ -149,8 +149,8 @@ impl Server {
         Client::try_from(config).unwrap()
     }
 
-    /// Installs the operator as `deploy/operator` does, and of Knative what the operator sees: a client that
-    /// may do all, and one that may do what the operator may.
+    /// Installs the manifests of `deploy/operator` and stub CRDs for Knative. Returns an admin
+    /// client, and a client with the operator's permissions.
     pub(crate) async fn install(&mut self) -> [Client; 2] {
         let admin = self.client(ADMIN).await;
         let mut documents = vec![namespace(install::NAMESPACE), install::definition()];
@@ -165,7 +165,7 @@ impl Server {
                 time::sleep(Duration::from_millis(100)).await;
             }
         }
-        // Its garbage collector looks for new kinds every half a minute only, so they are there before it.
+        // The garbage collector discovers new kinds only every 30 s, so start it after the CRDs.
         self.run(
             "kube-controller-manager",
             &[
@@ -203,7 +203,7 @@ impl Server {
     }
 }
 
-/// Makes an object, wherever it belongs.
+/// Creates a namespaced or cluster-scoped object.
 pub(crate) async fn make(client: &Client, document: Value) {
     let object: DynamicObject = serde_json::from_value(document).unwrap();
     let kind = object.types.as_ref().unwrap();
@@ -219,7 +219,7 @@ pub(crate) fn namespace(name: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name } })
 }
 
-/// The definition of a kind of Knative's, as far as an API server has to know: anything may be in it.
+/// Returns a stub CRD for a Knative kind that accepts any content.
 fn knative((kind, plural): (&str, &str)) -> Value {
     let group = Kind::NODE.group;
     let anything = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });

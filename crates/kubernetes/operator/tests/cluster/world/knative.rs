@@ -1,8 +1,8 @@
-//! What Knative does: a new template is a new revision with a pod of its own; Knative stops the pod
-//! before it once the new one is ready, and that pod may hold something until then.
+//! Models Knative. A new template creates a revision with its own pod. The previous pod, which may
+//! hold data, is stopped once the new one is ready.
 //!
-//! A revision that has no running pod within the progress deadline fails for good. One that is deleted
-//! is created again if it is the latest.
+//! A revision without a running pod by the progress deadline fails permanently. The latest revision
+//! is recreated if it is deleted.
 
 use infinicache_operator::kinds::Kind;
 use k8s_openapi::jiff::Timestamp;
@@ -40,7 +40,7 @@ fn serve(store: &mut Store, at: &Key, mut service: Value) {
     let is_latest = service["status"]["latestCreatedRevisionName"] == *revision;
     let was_ready = service["status"]["latestReadyRevisionName"].clone();
     let image = service["spec"]["template"]["spec"]["containers"][0]["image"].to_string();
-    // It looks images up itself, before there is a pod.
+    // Knative resolves images itself, before it creates a pod.
     let failure = if image.contains("missing") {
         Some(format!("Unable to fetch image {image}"))
     } else {
@@ -48,7 +48,7 @@ fn serve(store: &mut Store, at: &Key, mut service: Value) {
             start(store, &service);
         }
         if store.memory.is_some() {
-            // Pods that came earlier get their room first.
+            // Older pods are scheduled first.
             schedule(store);
         }
         (was_ready != *revision)
@@ -68,7 +68,7 @@ fn serve(store: &mut Store, at: &Key, mut service: Value) {
         ]);
         (was_ready, conditions)
     } else {
-        // Now that there is another, the running pods of earlier revisions are gone.
+        // The new revision is ready, so stop the running pods of earlier ones.
         for (key, pod) in pods(store, &name) {
             let is_old = pod["metadata"]["labels"][REVISION] != *revision;
             if is_latest && is_old && pod["status"]["phase"] == "Running" {
@@ -89,7 +89,7 @@ fn serve(store: &mut Store, at: &Key, mut service: Value) {
     store.replace(at, service);
 }
 
-/// Returns why the first pod of a revision does not run, and removes it after the progress deadline.
+/// Returns why a revision's first pod does not run, and removes it after the progress deadline.
 fn scheduling_failure(store: &mut Store, revision: &str) -> Option<String> {
     let at = key(Kind::POD, revision);
     let Some(pod) = store.objects.get(&at) else {
@@ -141,14 +141,14 @@ fn revision(service: &Value) -> String {
     format!("{name}-{:x}", hash(&template))
 }
 
-/// The pods of a node.
+/// Returns the pods of a node.
 pub(super) fn pods(store: &Store, name: &str) -> Vec<(Key, Value)> {
     let pods = of_kind(store, Kind::POD).into_iter();
     pods.filter(|(_, pod)| pod["metadata"]["labels"][SERVICE] == *name)
         .collect()
 }
 
-/// Starts the pod of a node's latest revision, if it does not run.
+/// Starts the pod of a node's latest revision, unless it exists.
 pub(super) fn start(store: &mut Store, service: &Value) {
     let revision = revision(service);
     let key = key(Kind::POD, &revision);
@@ -161,7 +161,7 @@ pub(super) fn start(store: &mut Store, service: &Value) {
     store.add(key, pod);
 }
 
-/// Stops the pods of a node: it has not been asked for anything for long.
+/// Scales an idle node to zero.
 pub(super) fn sleep(store: &mut Store, name: &str) {
     for (key, _) in pods(store, name) {
         store.remove(&key);

@@ -1,4 +1,4 @@
-//! What Kubernetes does by itself: Deployments get their pods, and what has lost its owner goes.
+//! Models Kubernetes: Deployment rollouts, pod scheduling and garbage collection.
 
 use infinicache_operator::{kinds::Kind, quantity};
 use serde_json::{Value, json};
@@ -14,8 +14,8 @@ pub(super) fn act(store: &mut Store) {
     }
 }
 
-/// Whether real controllers have done what [`act`] does. They take their time: that nothing has changed
-/// for a while does not tell.
+/// Returns whether the real controllers have finished what [`act`] does. They can be slow, so a
+/// period without changes does not prove it.
 pub(super) fn is_done(store: &Store) -> bool {
     let deployments = of_kind(store, Kind::DEPLOYMENT);
     let is_rolled_out = |(_, deployment): &(Key, Value)| {
@@ -36,7 +36,7 @@ pub(super) fn is_done(store: &Store) -> bool {
     owners.flatten().all(is_there) && deployments.iter().all(is_rolled_out)
 }
 
-/// The objects of a kind, to look at while others change.
+/// Returns copies of the objects of a kind, so that the caller can modify the store.
 pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
     let objects = store.objects.iter().filter(|(key, _)| key.0 == place(kind));
     objects
@@ -44,7 +44,7 @@ pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
         .collect()
 }
 
-/// What belongs only to what is gone goes too.
+/// Deletes objects whose owners no longer exist.
 fn collect(store: &mut Store) {
     loop {
         let is_orphan = |object: &Value| {
@@ -67,7 +67,7 @@ fn collect(store: &mut Store) {
     }
 }
 
-/// Pods start, and go once a client has deleted them.
+/// Removes terminating pods and starts pending ones.
 pub(crate) fn run_pods(store: &mut Store) {
     for (key, pod) in of_kind(store, Kind::POD) {
         if !pod["metadata"]["deletionTimestamp"].is_null() {
@@ -77,7 +77,7 @@ pub(crate) fn run_pods(store: &mut Store) {
     schedule(store);
 }
 
-/// Starts the pods that there is room for, the oldest first.
+/// Starts the pods that fit, oldest first.
 pub(super) fn schedule(store: &mut Store) {
     let mut pods = of_kind(store, Kind::POD);
     pods.sort_by_key(|(_, pod)| pod["metadata"]["uid"].to_string());
@@ -104,7 +104,7 @@ pub(crate) fn requested(pod: &Value) -> u64 {
     memory.and_then(quantity::bytes).unwrap_or(0)
 }
 
-/// Whether the cluster has room for a pod beside those that run.
+/// Returns whether the cluster has enough memory for `pod` in addition to the running ones.
 pub(super) fn fits(store: &Store, pod: &Value) -> bool {
     store.memory.is_none_or(|memory| {
         let pods = store.list(&place(Kind::POD), "").into_iter();
@@ -113,7 +113,7 @@ pub(super) fn fits(store: &Store, pod: &Value) -> bool {
     })
 }
 
-/// How an object names the one that it belongs to.
+/// Returns an owner reference to `object`.
 pub(super) fn owner(object: &Value) -> Value {
     json!({
         "apiVersion": object["apiVersion"],
@@ -123,7 +123,7 @@ pub(super) fn owner(object: &Value) -> Value {
     })
 }
 
-/// A pod of an owner.
+/// Returns a pod created from `template` and owned by `owner`.
 pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
     let container = &template["spec"]["containers"][0];
     let (image, resources) = (&container["image"], &container["resources"]);
@@ -141,7 +141,7 @@ pub(super) fn pod(owner: &Value, template: &Value, name: &str) -> Value {
     })
 }
 
-/// How a pod is: it runs if its image can be had. Its address leads nowhere (RFC 6666).
+/// Returns a pod status, running if the image exists. The address is unroutable (RFC 6666).
 fn status(spec: &Value, number: u32) -> Value {
     let image = spec["containers"][0]["image"].as_str().unwrap();
     let is_there = !image.contains("missing");
@@ -159,7 +159,7 @@ fn status(spec: &Value, number: u32) -> Value {
     status
 }
 
-/// Old pods go once the new ones are ready. A pod with a Secret that is missing does not start.
+/// Replaces old pods once the new ones are ready. A pod does not start if a Secret is missing.
 fn roll_out(store: &mut Store, at: &Key, mut deployment: Value) {
     let name = at.1.clone();
     let template = deployment["spec"]["template"].clone();

@@ -1,4 +1,4 @@
-//! Proxies with their nodes, and what they hold: the truth about bytes, which the operator only hears.
+//! Models the proxies and the bytes on their nodes, which the operator only sees through reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,28 +24,28 @@ use crate::api::{Api, store::Store};
 const POOL: &str = "infinicache.io/pool";
 const CACHE: &str = "infinicache.io/cache";
 
-/// The pools of all caches, by the names of these.
+/// The pools of all caches, by cache name.
 #[derive(Default)]
 pub(crate) struct Pools(BTreeMap<String, Pool>);
 
-/// What a proxy knows, and what its nodes hold.
+/// The leader's view of a pool, and the data on its nodes.
 #[derive(Default)]
 pub(crate) struct Pool {
-    /// Which pod the proxy is.
+    /// The pod name of the leader.
     proxy: String,
-    /// Names that this proxy has seen in its pool.
+    /// The names of the nodes that this leader has seen in the pool.
     known: BTreeSet<String>,
     /// Bytes by node.
     pub(crate) held: BTreeMap<String, u64>,
-    /// For how long it has been idle, in seconds.
+    /// The idle time in seconds.
     pub(crate) idle: u64,
-    /// How its backing store is.
+    /// The state of the backing store.
     pub(crate) backing: Option<StoreReport>,
-    /// Fields that replace those of the leader's report. Without any, it reports like version 0.1.0.
+    /// Overrides for fields of the leader's report. Without any, it reports like version 0.1.0.
     pub(crate) overrides: Map<String, Value>,
-    /// Pods of proxies that do not answer, whatever their status says.
+    /// Proxy pods that do not respond, regardless of their status.
     pub(crate) unreachable: BTreeSet<String>,
-    /// Whether the proxies are still loading, so that none serves.
+    /// True while the proxies are loading, so that none serves.
     pub(crate) is_loading: bool,
 }
 
@@ -54,14 +54,14 @@ impl Pools {
         self.0.entry(cache.to_owned()).or_default()
     }
 
-    /// All proxies look at their nodes, and move what is on those that leave.
+    /// Lets each leader discover its nodes and evacuate those that left the pool.
     pub(super) fn act(&mut self, store: &mut Store) {
         for (cache, pool) in &mut self.0 {
             pool.act(cache, store);
         }
     }
 
-    /// Nodes that have left their pool and hold nothing fall asleep.
+    /// Scales empty nodes that have left their pool to zero.
     pub(super) fn abandon(&self, store: &mut Store) {
         let nodes = of_kind(store, Kind::NODE).into_iter();
         let left = nodes.filter(|(_, node)| node["metadata"]["labels"][POOL].is_null());
@@ -73,14 +73,14 @@ impl Pools {
         }
     }
 
-    /// Nodes of all caches that hold nothing fall asleep.
+    /// Scales the empty nodes of all caches to zero.
     pub(super) fn rest_all(&mut self, store: &mut Store) {
         for (cache, pool) in &mut self.0 {
             pool.rest(cache, store);
         }
     }
 
-    /// What is held by nodes that are gone.
+    /// Returns the names of deleted nodes that held data.
     pub(crate) fn lost(&self, store: &Store) -> Vec<String> {
         let held = self.0.values().flat_map(|pool| &pool.held);
         let held = held.filter(|(_, bytes)| **bytes > 0).map(|(name, _)| name);
@@ -97,8 +97,8 @@ impl Pool {
         self.tell_witness(cache, store);
         let listed = listed(store, cache);
         if self.proxy != proxy {
-            // It hears only of nodes that are in its pool. No more than can be spared have left it,
-            // so what those held is made anew from the others.
+            // A new leader only discovers nodes in the pool. At most `parity` nodes have left it,
+            // so their chunks are rebuilt from the others.
             self.known.clear();
             self.held.retain(|name, _| listed.contains_key(name));
             self.proxy = proxy;
@@ -118,7 +118,8 @@ impl Pool {
         }
     }
 
-    /// Whether there is anything stands in the Lease.
+    /// Records in the Lease whether the nodes hold data.
+    // RENAME tell_witness update_witness
     fn tell_witness(&self, cache: &str, store: &mut Store) {
         let key = super::key(Kind::LEASE, &format!("{cache}-proxy"));
         let Some(mut lease) = store.objects.get(&key).cloned() else {
@@ -141,7 +142,7 @@ impl Pool {
         store.replace(&key, lease);
     }
 
-    /// Clients store something on these nodes, which are woken for it.
+    /// Wakes each node in the pool and stores `bytes` on it.
     pub(crate) fn fill(&mut self, cache: &str, store: &mut Store, bytes: u64) {
         for (name, service) in listed(store, cache) {
             knative::start(store, &service);
@@ -150,7 +151,7 @@ impl Pool {
         self.tell_witness(cache, store);
     }
 
-    /// Nodes that hold nothing fall asleep.
+    /// Scales the empty nodes to zero.
     pub(crate) fn rest(&mut self, cache: &str, store: &mut Store) {
         for (name, _) in listed(store, cache) {
             if self.held.get(&name).is_none_or(|bytes| *bytes == 0) {
@@ -174,9 +175,9 @@ impl Pool {
             });
             serde_json::from_value::<NodeStatus>(status).unwrap()
         };
-        // A node that leaves is a member for as long as it has a pod.
+        // A draining node is a member for as long as it has a pod.
         let is_member = |name: &str| held(name) > 0 || !knative::pods(store, name).is_empty();
-        let (shown, released): (Vec<&String>, Vec<_>) = self
+        let (members, released): (Vec<&String>, Vec<_>) = self
             .known
             .iter()
             .partition(|name| listed.contains_key(*name) || is_member(name));
@@ -189,7 +190,7 @@ impl Pool {
             idle_seconds: self.idle,
             key: key_in_use(cache, store),
             used_bytes: self.held.values().sum(),
-            nodes: shown.into_iter().map(node).collect(),
+            nodes: members.into_iter().map(node).collect(),
             released: released.into_iter().cloned().collect(),
             ..CacheReport::default()
         });
@@ -198,7 +199,7 @@ impl Pool {
     }
 }
 
-/// The fingerprint of the secret that a proxy reads.
+/// Returns the fingerprint of the pool secret that proxies read.
 fn key_in_use(cache: &str, store: &Store) -> String {
     let secret = store
         .objects
@@ -210,7 +211,7 @@ fn key_in_use(cache: &str, store: &Store) -> String {
     })
 }
 
-/// The pod of a cache's proxy that is ready.
+/// Returns the name of a cache's first ready proxy pod.
 fn proxy(store: &Store, cache: &str) -> Option<String> {
     let pods = of_kind(store, Kind::POD).into_iter();
     let is_it = |pod: &Value| {
@@ -224,7 +225,7 @@ fn proxy(store: &Store, cache: &str) -> Option<String> {
         .next()
 }
 
-/// The nodes that a proxy finds by its selector, and that Knative serves.
+/// Returns the ready nodes that have the pool label.
 fn listed(store: &Store, cache: &str) -> BTreeMap<String, Value> {
     let nodes = of_kind(store, Kind::NODE).into_iter();
     let nodes = nodes.filter(|(_, node)| {
@@ -234,7 +235,7 @@ fn listed(store: &Store, cache: &str) -> BTreeMap<String, Value> {
     nodes.map(|(key, node)| (key.1, node)).collect()
 }
 
-/// Answers for all proxies.
+/// Serves the reports of all simulated proxies.
 #[derive(Clone)]
 pub(crate) struct Reporter {
     api: Api,
@@ -261,7 +262,7 @@ impl Proxies for Reporter {
         if !is_ready || pools.of(cache).unreachable.contains(&key.1) {
             return None;
         }
-        // The first one that is ready leads.
+        // The first ready proxy is the leader.
         if proxy(&state.store, cache).as_ref() != Some(&key.1) {
             return Some(CacheReport {
                 closed: Some(ClosedReason::Following),
