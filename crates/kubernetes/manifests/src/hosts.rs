@@ -1,16 +1,16 @@
-//! How pods spread over hosts, and leave a dead one.
+//! Renders the settings that spread pods over hosts and evict them from a dead host.
 
 use serde_json::{Value, json};
 
 use crate::service::Map;
 
-/// The taints that Kubernetes puts on a host whose kubelet is silent or unhealthy.
+/// The taints that Kubernetes puts on a host whose kubelet is unresponsive or unhealthy.
 pub const DEAD_HOST_TAINTS: [&str; 2] = [
     "node.kubernetes.io/not-ready",
     "node.kubernetes.io/unreachable",
 ];
 
-/// How long a pod stays on such a host, in seconds. Kubernetes' default is 300.
+/// How long a pod stays on a dead host, in seconds. The Kubernetes default is 300.
 pub const DEAD_HOST_SECONDS: i64 = 10;
 
 /// Returns the tolerations by which a pod leaves a dead host after [`DEAD_HOST_SECONDS`].
@@ -23,8 +23,8 @@ pub fn tolerations() -> Value {
     })))
 }
 
-/// Returns the constraints that put the selected pods of a Deployment on different hosts, if there
-/// is room on several.
+/// Returns the constraints that spread the selected pods of a Deployment over different hosts,
+/// where capacity allows.
 pub fn spread(selector: &Map) -> Value {
     json!([{
         "maxSkew": 1,

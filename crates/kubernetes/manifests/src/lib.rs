@@ -1,22 +1,21 @@
-//! What a cluster is given, as documents.
+//! Renders the Kubernetes and Knative manifests of nodes and proxies.
 //!
-//! `infinicache manifests` writes them as files, and the operator makes them of a resource `Cache`.
-//! What both have in common is here:
+//! Both `infinicache manifests`, which writes files, and the operator use this crate:
 //!
-//! - [`pool`]: which nodes are asked for, and whether they can be had;
-//! - [`node`]: what the Service of one node says, and why;
-//! - [`pod_lifetime`]: how long a pod stays that gets no request;
-//! - [`service`]: the shape of a Knative Service, as far as nodes need it;
-//! - [`proxy`]: the Deployment of the proxy, its Services and its configuration;
-//! - [`hosts`]: how pods spread over hosts, and leave a dead one;
-//! - [`budget`]: how many pods may be evicted at once.
+//! - [`pool`]: the parameters of a node pool, and their validation;
+//! - [`node`]: the Knative Service of one node, with the reasons for its settings;
+//! - [`pod_lifetime`]: how long a pod runs without a request;
+//! - [`service`]: the subset of the Knative Service schema that nodes need;
+//! - [`proxy`]: the proxy Deployment, its Services and its configuration;
+//! - [`hosts`]: spreading pods over hosts, and evicting them from a dead one;
+//! - [`budget`]: the PodDisruptionBudget.
 //!
-//! A node is a Knative Service of its own, because Knative wakes Services and not pods: one name to
-//! POST to, at most one pod behind it. All of them are the same but for their names. None of it
-//! needs a feature flag of Knative, except that pods are spread over hosts if that is asked for.
+//! Each node is its own Knative Service, because Knative wakes Services rather than pods: there is
+//! one name to POST to, with at most one pod behind it. The Services differ only in their names.
+//! No Knative feature flag is required, except to spread pods over hosts.
 //!
-//! The proxy in `deploy/k8s` is written by hand, with comments, for kustomize to patch; a test holds
-//! it to what [`proxy`] says.
+//! The proxy manifests in `deploy/k8s` are handwritten, with comments, for kustomize to patch. A
+//! test checks that they match [`proxy`].
 #![forbid(unsafe_code)]
 
 pub mod budget;

@@ -1,18 +1,18 @@
-//! What the Service of one node says, and why.
+//! Renders the Knative Service of one node.
 //!
-//! | it says | because |
+//! | setting | reason |
 //! | --- | --- |
-//! | `max-scale: 1` | a name is a node; that two pods overlap for a while is known to the pool |
-//! | `min-scale: 0` | a node that holds nothing is no pod, but for those that are kept warm |
+//! | `max-scale: 1` | each name is one node; the pool handles two pods that briefly overlap |
+//! | `min-scale: 0` | an empty node has no pod, unless it is kept warm |
 //! | `window`, `scale-to-zero-pod-retention-period` | see [`pod_lifetime`](super::pod_lifetime) |
-//! | `target-burst-capacity: 200` | one pod's capacity is 100, so all requests go through the activator, which counts the shortest |
-//! | `containerConcurrency: 0` | a wake is never queued behind another, nor a reason for a second pod |
-//! | `timeoutSeconds: 600` | it is the pod's grace too: the longest that Knative takes unless its configuration is changed |
-//! | a readiness probe only | a liveness probe could kill a node that is busy, and all that it holds |
-//! | memory requested as limited | no other container can make the kernel kill it |
-//! | a disk is an `emptyDir`, and requested | Knative takes that without a feature flag, and chunks must not outlive their pod |
-//! | no limit on CPU | a node that is throttled is a slow node |
-//! | secrets of the pool only | the password of clients is none of its business |
+//! | `target-burst-capacity: 200` | a pod's capacity is 100, so all requests pass through the activator, which counts even the shortest |
+//! | `containerConcurrency: 0` | a wake is never queued behind another, and never causes a second pod |
+//! | `timeoutSeconds: 600` | it is also the pod's grace period, and the maximum in Knative's default configuration |
+//! | only a readiness probe | a liveness probe could kill a busy node and lose its data |
+//! | memory request equals limit | other containers cannot cause the node to be OOM-killed |
+//! | a disk is an `emptyDir` with a request | Knative accepts it without a feature flag, and chunks must not outlive their pod |
+//! | no CPU limit | throttling makes a node slow |
+//! | only the pool's secrets | nodes do not need the client password |
 
 use infinicache_daemon::ByteSize;
 use infinicache_wire::class::CLASS_LABEL;
@@ -26,36 +26,36 @@ use crate::{
     },
 };
 
-/// Where the node listens for wakes; Knative tells it by `PORT`.
+/// The port on which a node receives wakes. Knative passes it in `PORT`.
 const WAKE_PORT: u16 = 8080;
 
-/// Where other nodes and direct clients reach it. Fixed, so that a network policy can name it.
+/// The port for other nodes and smart clients. It is fixed so that a NetworkPolicy can name it.
 const DIRECT_PORT: u16 = 6382;
 
-/// A pod's grace, and the longest request, in seconds.
+/// The pod's grace period and the request timeout, in seconds.
 const TIMEOUT: u32 = 600;
 
-/// Grace that passes before Knative lets SIGTERM through, and what is left for going, in seconds.
+/// The seconds of the grace period unavailable for draining: Knative's SIGTERM delay, plus exit.
 const DRAIN_MARGIN: u32 = 30 + 10;
 
-/// Where the secret is mounted.
+/// The mount path of the pool secret.
 const SECRET: &str = "/etc/infinicache/secret";
 
-/// Where a disk is mounted.
+/// The mount path of the disk.
 const DISK: &str = "/var/cache/infinicache";
 
 /// The user that images run as.
 pub(crate) const NON_ROOT: u32 = 65532;
 
-/// The label by which the proxy finds the nodes of its pool.
+/// The label by which proxies discover the nodes of their pool.
 pub const POOL_LABEL: &str = "infinicache.io/pool";
 
 impl PoolManifest {
-    /// The Services of all nodes, by number.
+    /// Returns the Services of all nodes, ordered by number.
     ///
     /// # Errors
     ///
-    /// If there can be no such nodes.
+    /// Fails if the pool's parameters are invalid.
     pub fn services(&self) -> anyhow::Result<Vec<Service>> {
         self.check()?;
         let numbers = 0..self.nodes;
@@ -63,7 +63,7 @@ impl PoolManifest {
     }
 }
 
-/// The Service of the node with this number.
+/// Returns the Service of node `number`.
 pub fn service(pool: &PoolManifest, number: usize) -> Service {
     let mut labels = labels(pool);
     labels.insert(
@@ -210,8 +210,8 @@ fn container(pool: &PoolManifest) -> Container {
     }
 }
 
-/// How the node is configured. Its name is `K_SERVICE` and its pod `HOSTNAME`, which Knative sets;
-/// how much it holds follows from the limit of its container.
+/// Returns the node's environment variables. Its name comes from `K_SERVICE` and its pod name from
+/// `HOSTNAME`, which Knative sets. Its capacity is derived from the container's memory limit.
 fn variables() -> Vec<Variable> {
     let variable = |name, value: String| Variable { name, value };
     vec![
@@ -224,7 +224,7 @@ fn variables() -> Vec<Variable> {
     ]
 }
 
-/// The pool's secret, and the one before it while secrets are rotated.
+/// Returns the volume with the pool secret and, during a rotation, the previous one.
 fn secret(pool: &PoolManifest) -> Volume {
     let source = |key, optional| Source {
         secret: SecretItems {
@@ -243,7 +243,7 @@ fn secret(pool: &PoolManifest) -> Volume {
     }
 }
 
-/// Pods of the pool on as many hosts as there are. Knative's own spreading knows revisions only.
+/// Returns a constraint that spreads the whole pool over hosts. Knative only spreads revisions.
 fn spread(pool: &PoolManifest) -> Spread {
     Spread {
         max_skew: 1,

@@ -1,4 +1,4 @@
-//! What is asked for, and whether it can be had.
+//! The parameters of a node pool, and their validation.
 
 use anyhow::{Context, Result, ensure};
 use infinicache_daemon::ByteSize;
@@ -7,58 +7,58 @@ use infinicache_wire::NodeClass;
 
 use crate::{pod_lifetime::PodLifetime, service::Map};
 
-/// Smallest memory of a node's container: half of it is left for chunks.
+/// The minimum memory of a node's container, of which half is left for chunks.
 const MIN_MEMORY: ByteSize = ByteSize(64 << 20);
 
-/// Most nodes: each is three Services of Kubernetes, and Knative grows slow with thousands.
+/// The maximum node count. Each needs three Kubernetes Services, and thousands slow Knative down.
 const MAX_NODES: usize = 500;
 
-/// The longest name of a Knative Service.
+/// The maximum length of a Knative Service name.
 const MAX_NAME: usize = 63;
 
 /// The nodes of one pool.
 #[derive(Clone, Debug)]
 pub struct PoolManifest {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// What their names begin with; a class other than memory, and a number follow.
+    /// The prefix of node names. It is followed by the class, unless that is memory, and a number.
     pub prefix: String,
-    /// Where they live.
+    /// The namespace of the nodes.
     pub namespace: String,
-    /// By which name the proxy finds them.
+    /// The pool name, by which proxies discover the nodes.
     pub pool: String,
-    /// What else Services and pods are labelled with.
+    /// Additional labels for the Services and pods.
     pub labels: Map,
-    /// The Secret with the pool's secret.
+    /// The name of the Secret that contains the pool secret.
     pub secret: String,
     /// The node's image.
     pub image: String,
-    /// The Secrets that it takes to pull it.
+    /// The names of the image pull Secrets.
     pub pull_secrets: Vec<String>,
-    /// Their class.
+    /// The node class.
     pub class: NodeClass,
-    /// What each holds on its host's disk, if not in memory.
+    /// The disk space per node, or `None` if nodes store chunks in memory.
     pub disk: Option<ByteSize>,
-    /// Memory of a node's container.
+    /// The memory of a node's container.
     pub memory: ByteSize,
-    /// CPU that is requested for it.
+    /// The CPU request of a node's container.
     pub cpu: String,
-    /// CPU that is requested for Knative's sidecar.
+    /// The CPU request of Knative's sidecar.
     pub sidecar_cpu: String,
-    /// Memory that is requested for Knative's sidecar.
+    /// The memory request of Knative's sidecar.
     pub sidecar_memory: ByteSize,
-    /// How long a pod stays that gets no request.
+    /// How long a pod runs without a request.
     pub life: PodLifetime,
-    /// How many nodes have a pod though they hold nothing: the first ones.
+    /// The number of nodes, starting from 0, that keep a pod even when empty.
     pub warm: usize,
-    /// Whether pods are spread over hosts, which takes a feature flag of Knative.
+    /// True to spread pods over hosts, which requires a Knative feature flag.
     pub spread_hosts: bool,
-    /// Whether Services begin without a pod, which Knative has to allow.
+    /// True to create Services without a pod, which Knative must be configured to allow.
     pub asleep: bool,
 }
 
 impl PoolManifest {
-    /// The name of the node with this number.
+    /// Returns the name of node `number`.
     pub fn name(&self, number: usize) -> String {
         match self.class {
             NodeClass::Memory => format!("{}-{number}", self.prefix),
@@ -66,70 +66,71 @@ impl PoolManifest {
         }
     }
 
-    /// Whether there can be such nodes.
+    /// Validates the parameters.
     pub(super) fn check(&self) -> Result<()> {
         let Self { nodes, memory, .. } = self;
         ensure!(
             (1..=MAX_NODES).contains(nodes),
-            "--nodes is {nodes}, 1 to {MAX_NODES} possible"
+            "--nodes is {nodes}, but must be from 1 to {MAX_NODES}"
         );
         ensure!(
             *memory >= MIN_MEMORY,
-            "--memory is {memory}, at least {MIN_MEMORY} needed"
+            "--memory is {memory}, but must be at least {MIN_MEMORY}"
         );
-        ensure!(
-            !self.image.trim().is_empty(),
-            "--image is empty, the node's image needed"
-        );
+        ensure!(!self.image.trim().is_empty(), "--image must not be empty");
         self.check_disk()?;
         for (flag, name) in [
             ("--name-prefix", &self.name(nodes - 1)),
             ("--namespace", &self.namespace),
             ("--pool", &self.pool),
         ] {
-            label(name).with_context(|| format!("unusable {flag}"))?;
+            label(name).with_context(|| format!("invalid {flag}"))?;
         }
         Ok(())
     }
 
-    /// Whether class, disk and memory go together.
+    /// Checks that the class, the disk size and the memory are compatible.
     ///
     /// # Errors
     ///
-    /// If they do not.
+    /// Fails if the disk size is missing or not allowed, or the memory is too small for it.
     pub fn check_disk(&self) -> Result<()> {
         let Some(disk) = self.disk else {
             ensure!(
                 self.class != NodeClass::Disk,
-                "the class disk needs the size of its disks"
+                "the disk class requires a disk size"
             );
             return Ok(());
         };
-        ensure!(!self.class.is_memory(), "the class memory has no disks");
+        ensure!(
+            !self.class.is_memory(),
+            "the memory class cannot have a disk"
+        );
         let (has, needs) = (
             capacity_within(self.memory.0) >> 20,
             memory_for_disk(disk).0 >> 20,
         );
         ensure!(
             has >= needs,
-            "a disk of {disk} needs {needs}MiB, and a memory of {} leaves {has}MiB",
+            "a disk of {disk} needs {needs}MiB of memory, but a limit of {} leaves only {has}MiB",
             self.memory
         );
         Ok(())
     }
 
-    /// Bytes that each node holds.
+    /// Returns the capacity of each node.
     pub fn capacity(&self) -> ByteSize {
         self.disk
             .unwrap_or(ByteSize(capacity_within(self.memory.0)))
     }
 }
 
-/// Whether Kubernetes takes this as a name: a DNS label.
+/// Checks that `name` is a DNS label, as Kubernetes requires.
+// RENAME label check_dns_label
 fn label(name: &str) -> Result<()> {
     ensure!(
         name.len() <= MAX_NAME,
-        "{name:?} is {} characters long, at most {MAX_NAME} possible",
+        "{name:?} is {} characters long, but the maximum is {MAX_NAME}",
         name.len()
     );
     let of_label = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
@@ -137,12 +138,12 @@ fn label(name: &str) -> Result<()> {
         name.starts_with(|first: char| first.is_ascii_lowercase())
             && !name.ends_with('-')
             && name.bytes().all(of_label),
-        "{name:?} is no name: a letter, then a-z, 0-9 and dashes needed"
+        "{name:?} is not a valid name: use a-z, 0-9 and dashes, start with a letter, and do not end with a dash"
     );
     Ok(())
 }
 
-/// As Kubernetes writes sizes: `1Gi`, `1500`.
+/// Formats a size as a Kubernetes quantity, such as `1Gi` or `1500`.
 pub fn quantity(size: ByteSize) -> String {
     let text = size.to_string();
     text.strip_suffix('B').map(str::to_owned).unwrap_or(text)
@@ -199,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_with_the_numbers() {
-        assert!(refusal(|pool| pool.nodes = 0).contains("1 to 500 possible"));
-        assert!(refusal(|pool| pool.nodes = 501).contains("1 to 500 possible"));
+    fn invalid_parameters_are_rejected() {
+        assert!(refusal(|pool| pool.nodes = 0).contains("1 to 500"));
+        assert!(refusal(|pool| pool.nodes = 501).contains("1 to 500"));
         assert!(refusal(|pool| pool.memory = ByteSize(1 << 20)).contains("at least 64MiB"));
         assert!(refusal(|pool| pool.image = " ".into()).contains("--image"));
         assert!(refusal(|pool| pool.prefix = "n".repeat(62)).contains("65 characters"));
@@ -215,14 +216,14 @@ mod tests {
             "end-",
         ] {
             assert!(
-                refusal(|pool| pool.namespace = odd.into()).contains("no name"),
+                refusal(|pool| pool.namespace = odd.into()).contains("not a valid name"),
                 "{odd:?}"
             );
         }
     }
 
     #[test]
-    fn sizes_are_written_as_kubernetes_reads_them() {
+    fn sizes_are_formatted_as_quantities() {
         assert_eq!(quantity(ByteSize(1 << 30)), "1Gi");
         assert_eq!(quantity(ByteSize(1536 << 20)), "1536Mi");
         assert_eq!(quantity(ByteSize(1500)), "1500");

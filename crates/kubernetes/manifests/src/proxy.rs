@@ -1,4 +1,4 @@
-//! The proxy: its Deployment, the Services that lead to it, and its configuration.
+//! Renders the proxy Deployment, its Services and its configuration.
 
 use std::time::Duration;
 
@@ -11,80 +11,80 @@ use crate::{
     service::{Map, map},
 };
 
-/// Where Redis clients connect.
+/// The port for Redis clients.
 pub const REDIS_PORT: u16 = 6379;
 
-/// Where metrics and probes are served.
+/// The port for metrics and probes.
 pub const ADMIN_PORT: u16 = 6380;
 
-/// Where nodes dial in.
+/// The port that nodes connect to.
 pub const NODE_PORT: u16 = 6381;
 
-/// Where the other proxies hear who leads.
+/// The port on which proxies discover the leader from each other.
 pub const PEER_PORT: u16 = 6383;
 
-/// Where the Secrets are mounted.
+/// The mount path of the Secrets.
 pub const SECRETS: &str = "/etc/infinicache/secret";
 
-/// The proxy of one pool.
+/// The parameters of a pool's proxies.
 #[derive(Clone, Debug)]
 pub struct ProxyManifest {
-    /// The name of its Deployment.
+    /// The name of the Deployment.
     pub name: String,
-    /// Where it lives.
+    /// The namespace.
     pub namespace: String,
     /// The labels of the Deployment and of its pods.
     pub labels: Map,
-    /// Those of them that tell its pods from all others.
+    /// The subset of the labels that selects the pods.
     pub selector: Map,
-    /// Its ServiceAccount.
+    /// The name of the ServiceAccount.
     pub account: String,
-    /// The Service that nodes dial.
+    /// The name of the Service that nodes connect to.
     pub peers: String,
-    /// By which name it finds its nodes.
+    /// The pool name, by which proxies discover their nodes.
     pub pool: String,
-    /// How many there are.
+    /// The number of proxies.
     pub replicas: u32,
-    /// Its image.
+    /// The proxy image.
     pub image: String,
-    /// The Secrets that it takes to pull it.
+    /// The names of the image pull Secrets.
     pub pull_secrets: Vec<String>,
-    /// CPU that is requested for it.
+    /// The CPU request.
     pub cpu: String,
-    /// Memory of its container.
+    /// The memory request and limit.
     pub memory: String,
-    /// How it is configured.
+    /// The source of the environment variables.
     pub configuration: Configuration,
     /// The volume that is mounted at [`SECRETS`], without its name.
     pub secrets: Value,
 }
 
-/// Where the variables of a proxy come from.
+/// The source of a proxy's environment variables.
 #[derive(Clone, Debug)]
 pub enum Configuration {
     /// A ConfigMap with this name.
     ConfigMap(String),
-    /// The Deployment itself has them, so that a change of them is a rollout.
+    /// Variables in the Deployment itself, so that changing them triggers a rollout.
     Variables(Map),
 }
 
-/// What a proxy has to know of its pool and of itself.
+/// The proxy settings that depend on the pool.
 #[derive(Clone, Copy, Debug)]
 pub struct ProxySettings {
-    /// Data chunks of a large value.
+    /// The number of data chunks of a large value.
     pub data: u8,
-    /// Parity chunks of a value.
+    /// The number of parity chunks of a value.
     pub parity: u8,
-    /// For how long a wake keeps a node.
+    /// How long a wake keeps a node awake.
     pub idle_window: Duration,
-    /// What a node holds.
+    /// The capacity of a node.
     pub node_capacity: ByteSize,
-    /// Memory for values that pass through.
+    /// The memory for values in transit.
     pub buffers: ByteSize,
 }
 
 impl ProxySettings {
-    /// The same as variables.
+    /// Returns the settings as environment variables.
     pub fn variables(&self) -> Map {
         let secret = format!("{SECRETS}/pool-secret");
         map([
@@ -102,10 +102,10 @@ impl ProxySettings {
             ),
             ("INFINICACHE_NODE_MEMORY", &self.node_capacity.to_string()),
             ("INFINICACHE_BUFFER_BYTES", &self.buffers.to_string()),
-            // Pods that start all at once on one host take their time.
+            // Pods start slowly when many start on one host at the same time.
             ("INFINICACHE_RECOVERY_DEADLINE", "60s"),
             ("INFINICACHE_WAKE_DEADLINE", "15s"),
-            // The proxy itself tells what goes wrong with the API.
+            // The proxy logs API errors itself.
             ("INFINICACHE_LOG", "info,kube_client=off"),
             ("INFINICACHE_LOG_FORMAT", "json"),
         ])
@@ -113,7 +113,7 @@ impl ProxySettings {
 }
 
 impl ProxyManifest {
-    /// Its Deployment.
+    /// Returns the Deployment.
     pub fn deployment(&self) -> Value {
         json!({
             "apiVersion": "apps/v1",
@@ -121,7 +121,7 @@ impl ProxyManifest {
             "metadata": self.metadata(&self.name),
             "spec": {
                 "replicas": self.replicas,
-                // One takes over from the other.
+                // Start the new proxy first, so that it can take over.
                 "strategy": {
                     "type": "RollingUpdate",
                     "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 },
@@ -143,7 +143,7 @@ impl ProxyManifest {
         })
     }
 
-    /// What clients connect to, once the proxy is ready for them: a Service at these ports.
+    /// Returns the client Service with `ports`, which routes only to ready proxies.
     pub fn client_service(&self, name: &str, ports: &[(&str, u16)]) -> Value {
         json!({
             "apiVersion": "v1",
@@ -157,8 +157,8 @@ impl ProxyManifest {
         })
     }
 
-    /// What nodes dial, and where proxies find each other. A proxy is not ready before one leads, so
-    /// they have to be found before they are: or proxies that all restart would wait for ever.
+    /// Returns the Service through which nodes and proxies find the proxies. It includes unready
+    /// pods: no proxy is ready until one leads, so after a full restart they would wait forever.
     pub fn peer_service(&self) -> Value {
         json!({
             "apiVersion": "v1",
@@ -182,9 +182,9 @@ impl ProxyManifest {
         let mut pod = json!({
             "serviceAccountName": self.account,
             "automountServiceAccountToken": true,
-            // Or a Service named infinicache would set INFINICACHE_PORT and the like.
+            // Otherwise a Service named infinicache would set INFINICACHE_PORT and the like.
             "enableServiceLinks": false,
-            // Replies under way have 20 s to end.
+            // Replies in progress get 20 s to finish.
             "terminationGracePeriodSeconds": 45,
             "securityContext": {
                 "runAsNonRoot": true,
@@ -195,7 +195,7 @@ impl ProxyManifest {
             },
             "containers": [self.container()],
             "volumes": [self.volume()],
-            // The loss of a host is to leave one.
+            // At least one proxy should survive a host failure.
             "topologySpreadConstraints": hosts::spread(&self.selector),
             "tolerations": hosts::tolerations(),
         });
@@ -207,7 +207,7 @@ impl ProxyManifest {
     }
 
     fn container(&self) -> Value {
-        // Where the proxies are found, be they ready or not.
+        // This name resolves to all proxies, ready or not.
         let peers = format!("{}.$(POD_NAMESPACE).svc", self.peers);
         let variable = |name: &str, field: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": field } } });
         let mut container = json!({
@@ -218,11 +218,11 @@ impl ProxyManifest {
                 "--discover=kubernetes",
                 "--namespace=$(POD_NAMESPACE)",
                 format!("--selector={POOL_LABEL}={}", self.pool),
-                // The one that wakes a node, and a name for when it is gone: the next one has another
-                // address. No brackets: they are invalid around IPv4, and optional around IPv6.
+                // The waking proxy's address, then a name as a fallback, because its successor has
+                // another address. No brackets: they are invalid for IPv4, and optional for IPv6.
                 format!("--advertise=$(POD_IP):{NODE_PORT},{peers}:{NODE_PORT}"),
                 format!("--peers={peers}:{PEER_PORT}"),
-                // A Lease says which one leads while no node is awake.
+                // A Lease records the leader while no node is awake.
                 format!("--witness=kubernetes:{}", self.name),
             ],
             "env": [
@@ -236,7 +236,7 @@ impl ProxyManifest {
                 { "name": "peers", "containerPort": PEER_PORT },
             ],
             "startupProbe": probe("/healthz", &[("periodSeconds", 1), ("failureThreshold", 60)]),
-            // Ready for clients. Nodes dial in long before: they have to be heard first.
+            // Readiness is for clients. Nodes connect earlier, because recovery needs them.
             "readinessProbe": probe(
                 "/readyz",
                 &[("periodSeconds", 2), ("timeoutSeconds", 2), ("failureThreshold", 2)],
@@ -264,7 +264,7 @@ impl ProxyManifest {
                 let variables = variables.iter();
                 let variables =
                     variables.map(|(name, value)| json!({ "name": name, "value": value }));
-                let all = container["env"].as_array_mut().expect("it is a list");
+                let all = container["env"].as_array_mut().expect("env is an array");
                 all.extend(variables);
             }
         }
@@ -278,7 +278,7 @@ impl ProxyManifest {
     }
 }
 
-/// Ports of a Service, each that of a container by the same name.
+/// Returns Service ports that each target the container port of the same name.
 fn service_ports(ports: &[(&str, u16)]) -> Value {
     let port =
         |(name, port): &(&str, u16)| json!({ "name": name, "port": port, "targetPort": name });

@@ -1,12 +1,11 @@
-//! The shape of a Knative Service, as far as nodes need it.
+//! The subset of the Knative Service schema that nodes need.
 //!
-//! Only what Knative takes without feature flags, and
-//! `topologySpreadConstraints`, which needs one. Maps are sorted, so that the
-//! same pool is always the same text.
+//! All fields except `topologySpreadConstraints` work without Knative feature flags. Maps are
+//! sorted, so that the output is deterministic.
 
 #![allow(
     missing_docs,
-    reason = "the fields are those of Kubernetes and Knative, and mean what they do there"
+    reason = "the fields are documented by Kubernetes and Knative"
 )]
 
 use std::collections::BTreeMap;
@@ -16,7 +15,7 @@ use serde::Serialize;
 /// Labels, annotations or quantities.
 pub type Map = BTreeMap<String, String>;
 
-/// A map of these entries.
+/// Creates a map from `entries`.
 pub fn map<const N: usize>(entries: [(&str, &str); N]) -> Map {
     let entries = entries.into_iter();
     entries
@@ -35,7 +34,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// A Service with this metadata, whose revisions follow `template`.
+    /// Creates a Service whose revisions use `template`.
     pub fn new(metadata: ObjectMeta, template: Template) -> Self {
         Self {
             api_version: "serving.knative.dev/v1",
@@ -62,7 +61,7 @@ pub struct ServiceSpec {
     pub template: Template,
 }
 
-/// What a revision is made from.
+/// The template of a revision.
 #[derive(Clone, Debug, Serialize)]
 pub struct Template {
     pub metadata: ObjectMeta,

@@ -1,25 +1,29 @@
-//! The first command of what a client has sent: as much as it takes to know whether it needs the cache.
+//! Parses just enough of a client's first command to decide whether it needs the cache.
 
 use bytes::Bytes;
 use infinicache_resp::{ProtocolError, request};
 
-/// Longest command that is looked at: those that clients begin with are shorter.
+/// The maximum size of a parsed command in bytes. Connection setup commands are shorter.
+// RENAME LONGEST MAX_LEN
 pub(crate) const LONGEST: usize = 1024;
 
-/// What a client has sent.
+/// The result of parsing the start of a client's input.
 #[derive(Debug, PartialEq, Eq)]
+// RENAME Sent Parsed
 pub(crate) enum Sent {
-    /// Too little to tell.
+    /// More input is needed.
+    // RENAME Unclear Incomplete
     Unclear,
-    /// A command, and how many bytes it takes.
+    /// A command, and its length in bytes.
     Command(Vec<Bytes>, usize),
-    /// A command that is longer than any that is answered here.
+    /// A command that is longer than any that the doorman handles itself.
     Long,
-    /// No command.
+    /// Input that is not a Redis command.
+    // RENAME Nonsense Invalid
     Nonsense,
 }
 
-/// Reads what a client has sent.
+/// Parses the first command in `received`.
 pub(crate) fn first(received: &[u8]) -> Sent {
     match request::peek(received) {
         Ok(Some(_)) if !received.starts_with(b"*") && !is_typed(received) => Sent::Nonsense,
@@ -32,7 +36,8 @@ pub(crate) fn first(received: &[u8]) -> Sent {
     }
 }
 
-/// Whether the first line is as people and simple probes send it: no handshake of TLS, no request of HTTP.
+/// Returns whether the first line looks like an inline command, rather than TLS or HTTP.
+// RENAME is_typed is_inline_command
 fn is_typed(received: &[u8]) -> bool {
     let line = received
         .split(|byte| *byte == b'\n')
@@ -53,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_read_once_it_is_whole() {
+    fn command_is_parsed_once_complete() {
         let ping = b"*2\r\n$4\r\nPING\r\n$2\r\nhi\r\n";
         for end in 0..ping.len() {
             assert_eq!(first(&ping[..end]), Sent::Unclear, "{end}");
@@ -66,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_not_waited_for() {
+    fn long_command_is_detected_early() {
         assert_eq!(
             first(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$99999\r\n"),
             Sent::Long
@@ -78,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_doorman_recognises_what_is_no_command() {
+    fn invalid_input_is_rejected() {
         for odd in [
             &b"*x\r\n"[..],
             b"*1\r\n+PING\r\n",

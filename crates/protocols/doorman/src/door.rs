@@ -1,4 +1,4 @@
-//! A port of a cache that may sleep, and how many may wait there.
+//! Accepts connections on the port of a cache that can hibernate, and enforces connection limits.
 
 use std::{fmt, sync::Arc};
 
@@ -20,19 +20,19 @@ use crate::{
 /// The default connection limit of all doors together.
 const ALL: u32 = 4096;
 
-/// The default connection limit of one door, which leaves room for other caches.
+/// The default connection limit of one door, which leaves capacity for other caches.
 const EACH: u32 = 2048;
 
-/// How many caches are woken at once: a host that starts all at once starts none in time.
+/// The limit on concurrent wakes. A host that starts too many caches starts none in time.
 const WAKES: usize = 8;
 
-/// What the doors of one process share.
+/// The limits and metrics that all doors of a process share.
 #[derive(Clone, Debug)]
 pub struct Lobby {
     all: Room,
     each: u32,
     wakes: Arc<Semaphore>,
-    /// What became of those who came.
+    /// The connection metrics.
     pub metrics: Arc<DoormanMetrics>,
 }
 
@@ -53,15 +53,17 @@ impl Lobby {
         }
     }
 
-    /// Completes once all have gone.
+    /// Waits until all connections have closed.
+    // RENAME emptied drained
     pub async fn emptied(&self) {
-        // It is never closed.
+        // The semaphore is never closed.
         let _ = self.all.free.acquire_many(self.all.limit).await;
     }
 }
 
 /// A limit on connections.
 #[derive(Clone, Debug)]
+// RENAME Room ConnectionLimit
 struct Room {
     limit: u32,
     free: Arc<Semaphore>,
@@ -73,6 +75,7 @@ impl Room {
         Self { limit, free }
     }
 
+    // RENAME enter try_acquire
     fn enter(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()
     }
@@ -82,7 +85,7 @@ impl Room {
     }
 }
 
-/// A port of a cache. Clones are handles to the same.
+/// The doorman's port for one cache. Clones share the same state.
 #[derive(Clone)]
 pub struct Door {
     lobby: Lobby,
@@ -97,7 +100,7 @@ impl fmt::Debug for Door {
 }
 
 impl Door {
-    /// That of a cache.
+    /// Creates a door for the cache that `sleeper` wakes.
     pub fn new(sleeper: Arc<dyn Sleeper>, login: Login, lobby: &Lobby) -> Self {
         let host = Host {
             login: watch::Sender::new(login),
@@ -117,7 +120,7 @@ impl Door {
         self.host.login.send_replace(login);
     }
 
-    /// Lets clients in, until it is dropped. Those who are in stay until they are served.
+    /// Accepts connections until cancelled. Accepted connections are still served afterwards.
     pub async fn open(&self, listener: &Listener) {
         loop {
             let (stream, _) = accept(listener).await;
@@ -125,15 +128,16 @@ impl Door {
         }
     }
 
+    // RENAME let_in admit
     fn let_in(&self, mut stream: Stream) {
         let (own, all) = (self.own.clone(), self.lobby.all.clone());
-        let room = own.enter().zip(all.enter());
+        let permits = own.enter().zip(all.enter());
         let host = self.host.clone();
         task::spawn(async move {
-            let Some(_room) = room else {
+            let Some(_permits) = permits else {
                 host.metrics.refused.inc();
                 if host.login.borrow() != Login::Tls {
-                    // It fits into the socket's buffer; a client that is gone need not hear it.
+                    // The error fits in the socket buffer, and a failed write does not matter.
                     let _ = stream.write_all(FULL).await;
                 }
                 return;
@@ -141,7 +145,7 @@ impl Door {
             host.metrics.connections.inc();
             let is_crowded = || own.is_crowded() || all.is_crowded();
             if let Err(error) = host.serve(stream, is_crowded).await {
-                debug!(%error, "a connection ended");
+                debug!(%error, "connection failed");
             }
             host.metrics.connections.dec();
         });
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
     use crate::splice::SILENCE;
 
-    /// A cache whose proxy is at this address, or that never wakes.
+    /// A cache whose proxy is at this address, or that never wakes if it is `None`.
     struct Fixed(Option<SocketAddr>);
 
     impl Sleeper for Fixed {
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_are_held_up_to_the_limit_and_until_the_timeout() {
+    async fn clients_are_held_up_to_the_limit_and_timeout() {
         let door = open(None, Login::Open, 1).await;
         let mut held = send(door, b"PING\r\nGET a\r\n").await;
         held.read_exact(&mut [0; 7]).await.unwrap();
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_subscriber_stays_connected_unless_room_is_short() {
+    async fn idle_subscriber_stays_connected_unless_crowded() {
         for (limit, expected) in [(100, "message"), (2, "")] {
             let (proxy, address) = bind().await;
             let door = open(Some(address), Login::Open, limit).await;
@@ -247,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_commands_do_not_keep_other_held_clients_waiting() {
+    async fn slow_commands_do_not_block_other_held_clients() {
         let (proxy, address) = bind().await;
         let door = open(Some(address), Login::Open, 1000).await;
         let (mut clients, mut upstreams) = (Vec::new(), Vec::new());
@@ -259,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tls_door_forwards_a_handshake_and_nothing_else() {
+    async fn tls_door_forwards_only_handshakes() {
         let (proxy, address) = bind().await;
         let door = open(Some(address), Login::Tls, 10).await;
         assert_eq!(rest(&mut send(door, b"*").await).await, "");

@@ -1,4 +1,4 @@
-//! What clients say before they use a cache, and what is answered to that.
+//! Replies to connection setup commands, and records them for replay to a proxy.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use crate::login::{Login, Proof};
 
-/// The version of Redis that proxies say they are.
+/// The Redis version that proxies report.
 const REDIS_VERSION: &str = "7.4.0";
 
 const OK: BytesFrame = BytesFrame::SimpleString(Bytes::from_static(b"OK"));
@@ -18,20 +18,23 @@ const NOAUTH: Reaction = Reaction::Refuse("NOAUTH Authentication required.");
 const WRONGPASS: Reaction =
     Reaction::Refuse("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// What becomes of a command.
+/// The doorman's handling of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reaction {
-    /// It is an empty line, which has no reply.
+    /// Ignore an empty line, which has no reply.
     Ignore,
-    /// The doorman answers it.
+    /// Send this reply.
+    // RENAME Say Reply
     Say(BytesFrame),
-    /// The doorman answers it with this error.
+    /// Reply with this error.
     Refuse(&'static str),
-    /// The doorman says what server this is, in that version of RESP.
+    /// Send the `HELLO` reply in this RESP version.
+    // RENAME Introduce Hello
     Introduce(Protocol),
-    /// The doorman answers it, and closes the connection.
+    /// Reply with `OK` and close the connection.
+    // RENAME Part Quit
     Part,
-    /// It takes the cache.
+    /// Wake the cache, because only a proxy can handle the command.
     Wake,
 }
 
@@ -51,16 +54,17 @@ impl Reaction {
     }
 }
 
-/// What a client has said so far.
+/// The connection state that a client has set up so far.
 #[derive(Debug)]
 pub(crate) struct Greeting<'a> {
     login: &'a Login,
+    // RENAME is_known is_authenticated
     is_known: bool,
-    /// What has to be told to a proxy: of each sort the last, and in this order.
-    told: BTreeMap<(Rank, String), Vec<u8>>,
+    /// The commands to replay to a proxy, in order. Only the last of each kind is kept.
+    replay: BTreeMap<(Rank, String), Vec<u8>>,
 }
 
-/// What the doorman sends to a proxy first: the rest may need it.
+/// The replay order. Login and protocol come first, because other commands may depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Login,
@@ -73,7 +77,7 @@ impl<'a> Greeting<'a> {
         Self {
             login,
             is_known: !matches!(login, Login::Password(_) | Login::Required),
-            told: BTreeMap::new(),
+            replay: BTreeMap::new(),
         }
     }
 
@@ -81,20 +85,21 @@ impl<'a> Greeting<'a> {
         self.login
     }
 
-    /// What a proxy has to be told before anything else.
-    pub(crate) fn told(&self) -> impl Iterator<Item = &[u8]> {
-        self.told.values().map(Vec::as_slice)
+    /// Returns the commands to send to a proxy before the client's own.
+    pub(crate) fn replay(&self) -> impl Iterator<Item = &[u8]> {
+        self.replay.values().map(Vec::as_slice)
     }
 
-    /// Answers a command, which was sent as `bytes`.
+    /// Handles a command whose raw encoding is `bytes`.
+    // RENAME answer handle
     pub(crate) fn answer(&mut self, arguments: &[&[u8]], bytes: &[u8]) -> Reaction {
         let word = |at: usize| {
             let word = arguments.get(at).copied().unwrap_or_default();
             String::from_utf8_lossy(word).to_ascii_lowercase()
         };
         let name = word(0);
-        let mut keep = |rank, sort: String| {
-            self.told.insert((rank, sort), bytes.to_vec());
+        let mut keep = |rank, kind: String| {
+            self.replay.insert((rank, kind), bytes.to_vec());
             Reaction::Say(OK)
         };
         match (&*name, &arguments[arguments.len().min(1)..]) {
@@ -103,9 +108,9 @@ impl<'a> Greeting<'a> {
             ("auth", [password]) => self.log_in(None, password, bytes),
             ("auth", [user, password]) => self.log_in(Some(user), password, bytes),
             ("hello", rest) => self.hello(rest, bytes),
-            // A front or a proxy authenticates with the pool's secret, which only the cache can check.
+            // Fronts and proxies authenticate with the pool secret, which only the cache can check.
             ("ic.peer", _) => Reaction::Wake,
-            // The proxy would refuse these when they are replayed, and the client would be cut off.
+            // The proxy would reject these on replay, and the client would be disconnected.
             ("select" | "client", _) if !self.is_known => NOAUTH,
             _ if !self.is_known && matches!(self.login, Login::Password(_)) => NOAUTH,
             ("ping", []) => Reaction::Say(BytesFrame::SimpleString("PONG".into())),
@@ -126,8 +131,8 @@ impl<'a> Greeting<'a> {
         match self.login.judge(user, password) {
             Proof::Accepted => {
                 self.is_known = true;
-                let sort = (Rank::Login, "auth".to_owned());
-                self.told.insert(sort, bytes.to_vec());
+                let kind = (Rank::Login, "auth".to_owned());
+                self.replay.insert(kind, bytes.to_vec());
                 Reaction::Say(OK)
             }
             Proof::Refused => WRONGPASS,
@@ -143,12 +148,12 @@ impl<'a> Greeting<'a> {
             Some(_) => return Reaction::Wake,
         };
         let mut options = rest.get(1..).unwrap_or_default();
-        let mut proves = false;
+        let mut authenticates = false;
         while let [option, more @ ..] = options {
             options = match (option.to_ascii_lowercase().as_slice(), more) {
                 (b"auth", [user, password, more @ ..]) => {
                     match self.login.judge(Some(user), password) {
-                        Proof::Accepted => proves = true,
+                        Proof::Accepted => authenticates = true,
                         Proof::Refused => return WRONGPASS,
                         Proof::Unknown => return Reaction::Wake,
                     }
@@ -158,18 +163,18 @@ impl<'a> Greeting<'a> {
                 _ => return Reaction::Wake,
             };
         }
-        if proves {
+        if authenticates {
             self.is_known = true;
-            // Another HELLO need not prove it again.
-            let sort = (Rank::Login, "auth".to_owned());
-            self.told.insert(sort, bytes.to_vec());
+            // Also record it as the login, because a later HELLO may omit AUTH.
+            let kind = (Rank::Login, "auth".to_owned());
+            self.replay.insert(kind, bytes.to_vec());
         }
         if !self.is_known {
             return NOAUTH;
         }
         if !rest.is_empty() {
-            let sort = (Rank::Protocol, "hello".to_owned());
-            self.told.insert(sort, bytes.to_vec());
+            let kind = (Rank::Protocol, "hello".to_owned());
+            self.replay.insert(kind, bytes.to_vec());
         }
         Reaction::Introduce(protocol)
     }
@@ -179,6 +184,7 @@ fn bulk(text: impl AsRef<[u8]>) -> BytesFrame {
     BytesFrame::BulkString(Bytes::copy_from_slice(text.as_ref()))
 }
 
+// RENAME introduction hello_reply
 fn introduction(protocol: Protocol) -> BytesFrame {
     let fields = [
         ("server", bulk("redis")),
@@ -193,7 +199,7 @@ fn introduction(protocol: Protocol) -> BytesFrame {
     BytesFrame::Array(fields.flat_map(|(name, it)| [bulk(name), it]).collect())
 }
 
-/// As much as clients and probes look for.
+/// Returns a minimal `INFO` reply with the fields that clients and probes check.
 fn info() -> String {
     format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
@@ -212,21 +218,21 @@ mod tests {
         greeting.answer(&arguments, format!("{line}\n").as_bytes())
     }
 
-    fn said(reaction: Reaction) -> String {
+    fn encoded(reaction: Reaction) -> String {
         let mut replies = Outbox::default();
         reaction.reply(&mut replies);
         String::from_utf8(replies.copy_to_bytes(replies.remaining()).into()).unwrap()
     }
 
     #[test]
-    fn what_clients_begin_with_needs_no_cache_and_everything_else_does() {
+    fn only_setup_commands_are_handled_without_waking() {
         let mut greeting = Greeting::new(&Login::Open);
-        assert_eq!(said(ask(&mut greeting, "PING")), "+PONG\r\n");
-        assert_eq!(said(ask(&mut greeting, "ping hi")), "$2\r\nhi\r\n");
+        assert_eq!(encoded(ask(&mut greeting, "PING")), "+PONG\r\n");
+        assert_eq!(encoded(ask(&mut greeting, "ping hi")), "$2\r\nhi\r\n");
         assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Part);
-        assert_eq!(said(Reaction::Part), "+OK\r\n");
+        assert_eq!(encoded(Reaction::Part), "+OK\r\n");
         for line in ["SELECT 3", "CLIENT SETNAME a", "CLIENT SETINFO LIB-NAME b"] {
-            assert_eq!(said(ask(&mut greeting, line)), "+OK\r\n", "{line}");
+            assert_eq!(encoded(ask(&mut greeting, line)), "+OK\r\n", "{line}");
         }
         for line in [
             "GET a",
@@ -238,11 +244,11 @@ mod tests {
         ] {
             assert_eq!(ask(&mut greeting, line), Reaction::Wake, "{line}");
         }
-        assert!(said(ask(&mut greeting, "INFO")).contains("loading:0"));
+        assert!(encoded(ask(&mut greeting, "INFO")).contains("loading:0"));
     }
 
     #[test]
-    fn a_proxy_gets_the_last_of_each_sort_and_the_login_first() {
+    fn replay_has_login_first_and_last_of_each_kind() {
         let login = Login::password("p");
         let mut greeting = Greeting::new(&login);
         for line in [
@@ -255,11 +261,11 @@ mod tests {
             "HELLO 3 SETNAME x",
             "PING",
         ] {
-            let reply = said(ask(&mut greeting, line));
+            let reply = encoded(ask(&mut greeting, line));
             assert!(reply.starts_with(['+', '%']), "{line}");
         }
-        let told: Vec<&str> = greeting
-            .told()
+        let replay: Vec<&str> = greeting
+            .replay()
             .map(|it| std::str::from_utf8(it).unwrap())
             .collect();
         let expected = [
@@ -269,30 +275,30 @@ mod tests {
             "CLIENT SETINFO LIB-VER 1\n",
             "SELECT 2\n",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(replay, expected);
     }
 
     #[test]
-    fn session_settings_get_noauth_if_the_cache_requires_a_password() {
+    fn session_settings_get_noauth_before_login() {
         let mut greeting = Greeting::new(&Login::Required);
-        assert_eq!(said(ask(&mut greeting, "PING")), "+PONG\r\n");
+        assert_eq!(encoded(ask(&mut greeting, "PING")), "+PONG\r\n");
         for line in ["HELLO 3", "SELECT 1", "CLIENT SETNAME a"] {
             assert_eq!(ask(&mut greeting, line), NOAUTH, "{line}");
         }
-        assert_eq!(greeting.told().count(), 0);
+        assert_eq!(greeting.replay().count(), 0);
         for line in ["AUTH p", "HELLO 3 AUTH ada p", "GET a"] {
             assert_eq!(ask(&mut greeting, line), Reaction::Wake, "{line}");
         }
     }
 
     #[test]
-    fn a_front_with_the_pool_secret_wakes_a_cache_that_has_a_password() {
+    fn peer_command_wakes_a_cache_with_a_password() {
         let login = Login::password("p");
         assert_eq!(ask(&mut Greeting::new(&login), "IC.PEER"), Reaction::Wake);
     }
 
     #[test]
-    fn who_has_not_proved_who_it_is_wakes_nothing() {
+    fn unauthenticated_client_does_not_wake_the_cache() {
         let login = Login::password("p");
         let mut greeting = Greeting::new(&login);
         for line in ["PING", "GET a", "HELLO 3", "FLUSHALL"] {
@@ -301,11 +307,11 @@ mod tests {
         assert_eq!(ask(&mut greeting, "AUTH q"), WRONGPASS);
         assert_eq!(ask(&mut greeting, "HELLO 3 AUTH default q"), WRONGPASS);
         assert_eq!(ask(&mut greeting, "GET a"), NOAUTH);
-        let introduction = said(ask(&mut greeting, "HELLO 3 AUTH default p"));
+        let introduction = encoded(ask(&mut greeting, "HELLO 3 AUTH default p"));
         assert!(introduction.starts_with("%7\r\n"));
         assert_eq!(ask(&mut greeting, "GET a"), Reaction::Wake);
         let mut elsewhere = Greeting::new(&Login::Elsewhere);
         assert_eq!(ask(&mut elsewhere, "AUTH q"), Reaction::Wake);
-        assert_eq!(said(ask(&mut elsewhere, "PING")), "+PONG\r\n");
+        assert_eq!(encoded(ask(&mut elsewhere, "PING")), "+PONG\r\n");
     }
 }

@@ -1,29 +1,29 @@
-//! The doorman: it answers for a cache whose proxies are not there, and has them started for the first
-//! command.
+//! The doorman accepts Redis connections for a hibernated cache, and starts its proxies on the
+//! first command that needs them.
 //!
 //! ```text
-//! client ── HELLO, AUTH, PING ──▶ doorman                      answered: the cache is not used yet
-//!        ── GET key ────────────▶ doorman ── wake ─▶ platform  the connection is held
+//! client ── HELLO, AUTH, PING ──▶ doorman                      replies without waking the cache
+//!        ── GET key ────────────▶ doorman ── wake ─▶ platform  holds the connection
 //!                                 doorman ── HELLO, AUTH ───▶ proxy
-//!        ◀───────────────── the bytes of both ──────────────▶ proxy
+//!        ◀──────────────── bytes in both directions ────────▶ proxy
 //! ```
 //!
-//! Pools of connections connect anew as soon as they are cut, and probes never end. So connections
-//! wake nothing, and neither do the commands that clients begin with: commands do that need the cache.
-//! Before the first of them, the doorman sends the proxy the commands that it has answered itself.
+//! Connection pools reconnect immediately and probes never stop, so neither a connection nor its
+//! setup commands wake the cache. Before it forwards the first real command, the doorman replays
+//! the setup commands to the proxy.
 //!
-//! On a TLS port it cannot see commands: a handshake wakes the cache, and is forwarded as it is.
+//! On a TLS port it cannot see commands, so the handshake wakes the cache and is forwarded as is.
 //!
-//! - `command`: the first command of what was received: pure;
-//! - `greeting`: what is answered here: pure;
-//! - [`login`]: whether a client has proved who it is: pure;
-//! - [`sleeper`]: what can be woken, once for all who wait;
-//! - `visit`: one connection; `splice`: the rest of it, from proxy to client and back;
-//! - [`door`]: a port of a cache, and how many may wait there;
-//! - [`metrics`]: what became of them.
+//! - `command`: parses the first command, without I/O;
+//! - `greeting`: handles setup commands, without I/O;
+//! - [`login`]: checks passwords, without I/O;
+//! - [`sleeper`]: wakes a cache once for all waiting clients;
+//! - `visit`: serves one connection; `splice`: forwards it once a proxy is ready;
+//! - [`door`]: accepts connections and limits their number;
+//! - [`metrics`]: the connection metrics.
 //!
-//! It knows no platform: `infinicache up` starts processes, the operator's pods are started by
-//! Kubernetes.
+//! This crate does not know how proxies are started: `infinicache up` spawns processes, and the
+//! operator's doorman scales a Deployment.
 #![forbid(unsafe_code)]
 
 mod command;

@@ -1,39 +1,40 @@
-//! Whether a client has proved who it is, as far as that can be told without the cache.
+//! Authenticates clients, as far as that is possible without waking the cache.
 
 use sha2::{Digest, Sha256};
 
-/// What it takes to use a cache.
+/// The authentication that a cache requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
-    /// Nothing.
+    /// No authentication.
     Open,
-    /// A random password, of which this is the digest: it cannot be found by that.
+    /// The SHA-256 digest of a random password, which is too long to recover from it.
     Password([u8; 32]),
-    /// What only the cache knows, so it has to be woken for that.
+    /// Credentials that only the cache can check, so `AUTH` wakes it.
     Elsewhere,
     /// Like [`Self::Elsewhere`], but the cache is known to refuse session settings such as `SELECT`
     /// before a client has authenticated.
     Required,
-    /// A TLS handshake, which wakes the cache. The doorman has no key, and forwards the encrypted bytes.
+    /// TLS. The doorman has no key, so the handshake wakes the cache and is forwarded as is.
     Tls,
 }
 
-/// What becomes of a proof.
+/// The result of checking credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Proof AuthResult
 pub(crate) enum Proof {
     Accepted,
     Refused,
-    /// Only the cache can tell.
+    /// Only the cache can check them.
     Unknown,
 }
 
 impl Login {
-    /// That of a password, which has to be random and long.
+    /// Creates a login from `password`, which must be long and random.
     pub fn password(password: &str) -> Self {
         Self::Password(digest(password.as_bytes()))
     }
 
-    /// Reads what [`ToString`] has written.
+    /// Parses the output of [`ToString`]. Unrecognized text gives [`Self::Elsewhere`].
     pub fn read(text: &str) -> Self {
         let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
         let bytes: Option<Vec<u8>> = (0..64).step_by(2).map(byte).collect();
@@ -47,10 +48,11 @@ impl Login {
         }
     }
 
+    // RENAME judge check
     pub(crate) fn judge(&self, user: Option<&[u8]>, password: &[u8]) -> Proof {
         match self {
             Self::Password(expected) if user.is_none_or(|user| user == b"default") => {
-                // Digests of random texts tell nothing by the time that it takes to compare them.
+                // Comparing digests leaks nothing useful about a random password through timing.
                 if digest(password) == *expected {
                     Proof::Accepted
                 } else {
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn login_round_trips_through_text() {
         for login in [
             Login::Open,
             Login::password("a"),
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_is_known_by_its_digest() {
+    fn password_is_checked_against_its_digest() {
         let login = Login::password("secret");
         assert_eq!(login.judge(None, b"secret"), Proof::Accepted);
         assert_eq!(login.judge(Some(b"default"), b"secret"), Proof::Accepted);

@@ -1,4 +1,4 @@
-//! What became of those who came, for operators.
+//! The doorman's Prometheus metrics.
 
 use infinicache_daemon::exposition;
 use prometheus_client::{
@@ -14,13 +14,13 @@ use prometheus_client::{
 #[derive(Debug)]
 pub struct DoormanMetrics {
     registry: Registry,
-    /// Connections that are there.
+    /// The number of open connections.
     pub(crate) connections: Gauge,
-    /// How long those were held that were joined to a proxy, in seconds.
+    /// How long connections were held before they reached a proxy, in seconds.
     pub(crate) held: Histogram,
-    /// Connections for which there was no room.
+    /// The number of connections rejected by a connection limit.
     pub(crate) refused: Counter,
-    /// Connections whose cache did not wake in time.
+    /// The number of connections whose cache did not wake in time.
     pub(crate) late: Counter,
 }
 
@@ -29,13 +29,13 @@ impl Default for DoormanMetrics {
         let mut registry = Registry::default();
         let own = registry.sub_registry_with_prefix("infinicache_doorman");
         let connections = Gauge::default();
-        let help = "Connections to caches that sleep, or did";
+        let help = "Open client connections, including those forwarded to a proxy";
         own.register("connections", help, connections.clone());
         let held = Histogram::new(exponential_buckets(0.1, 2.0, 10));
-        let help = "From the first command of a connection until a proxy has it";
+        let help = "Time from the first command of a connection until it is forwarded to a proxy";
         own.register_with_unit("held", help, Unit::Seconds, held.clone());
         let refused = Counter::default();
-        let help = "Connections for which there was no room";
+        let help = "Connections rejected because a connection limit was reached";
         own.register("refused", help, refused.clone());
         let late = Counter::default();
         let help = "Connections whose cache did not wake in time";
@@ -51,7 +51,7 @@ impl Default for DoormanMetrics {
 }
 
 impl DoormanMetrics {
-    /// All of them, as Prometheus reads them.
+    /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         exposition::text(&self.registry)
     }

@@ -1,4 +1,4 @@
-//! What can be woken, and is woken once for all who wait for it.
+//! Wakes a cache, with one attempt shared by all waiting clients.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,30 +12,31 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
-/// A cache whose proxies may not be there.
+/// A cache that may be hibernated.
 pub trait Sleeper: Send + Sync + 'static {
-    /// Has its proxies started, unless they run. Where one of them answers now.
+    /// Starts the proxies unless they are running, and returns the address of a ready one.
     ///
     /// # Errors
     ///
-    /// If the platform does not start them.
+    /// Fails if the proxies cannot be started.
     fn wake(&self) -> BoxFuture<'_, anyhow::Result<SocketAddr>>;
 }
 
-/// How long it may take to wake a cache: a host may have to fetch the image.
+/// The timeout of a wake. It is long because the host may have to pull the image.
 const DEADLINE: Duration = Duration::from_mins(2);
 
-/// A cache could not be woken; why is in the log.
+/// The error for a failed wake. The cause is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cache could not be woken")]
+// RENAME Asleep WakeFailed
 pub(crate) struct Asleep;
 
 type Attempt = Shared<BoxFuture<'static, Result<SocketAddr, Asleep>>>;
 
-/// The attempts to wake one cache, of which there is one at a time.
+/// Coordinates the attempts to wake one cache, so that only one runs at a time.
 pub(crate) struct Waking {
     sleeper: Arc<dyn Sleeper>,
-    /// How many caches are woken at once.
+    /// Limits how many caches are woken concurrently.
     turns: Arc<Semaphore>,
     last: Mutex<Option<Attempt>>,
 }
@@ -49,12 +50,11 @@ impl Waking {
         }
     }
 
-    /// Where a proxy answers, once one does.
+    /// Starts or joins a wake attempt, and returns the address of a ready proxy.
     pub(crate) fn wake(&self) -> impl Future<Output = Result<SocketAddr, Asleep>> + Send + use<> {
-        // Each entry is whole at any time.
         let mut last = self.last.lock();
         match &*last {
-            // One that is over says nothing of now.
+            // A finished attempt is stale, because the cache may have hibernated again.
             Some(attempt) if attempt.peek().is_none() => attempt.clone(),
             _ => last.insert(self.attempt()).clone(),
         }
@@ -65,19 +65,19 @@ impl Waking {
         let attempt = async move {
             let _turn = turns.acquire_owned().await.map_err(|_| Asleep)?;
             let woken = time::timeout(DEADLINE, sleeper.wake()).await;
-            match woken.context("it takes too long").flatten() {
+            match woken.context("wake timed out").flatten() {
                 Ok(address) => {
-                    info!(%address, "a cache is awake");
+                    info!(%address, "cache is awake");
                     Ok(address)
                 }
                 Err(error) => {
-                    warn!(error = format!("{error:#}"), "a cache cannot be woken");
+                    warn!(error = format!("{error:#}"), "cannot wake cache");
                     Err(Asleep)
                 }
             }
         };
         let attempt = attempt.boxed().shared();
-        // Otherwise an attempt whose clients have all timed out would keep its turn for ever.
+        // Otherwise an attempt whose clients have all timed out would hold its permit forever.
         task::spawn(attempt.clone());
         attempt
     }
@@ -98,14 +98,14 @@ mod tests {
             Box::pin(async {
                 let before = self.0.fetch_add(1, Relaxed);
                 time::sleep(Duration::from_secs(3)).await;
-                anyhow::ensure!(before > 0, "not the first time");
+                anyhow::ensure!(before > 0, "the first attempt fails");
                 Ok(([127, 0, 0, 1], 1).into())
             })
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cache_is_woken_once_for_all_who_wait_and_anew_after_that() {
+    async fn waiting_clients_share_one_wake_attempt() {
         let sleeper = Arc::new(Counted(AtomicU32::new(0)));
         let waking = Waking::new(sleeper.clone(), Arc::new(Semaphore::new(1)));
         let all = join_all((0..100).map(|_| waking.wake())).await;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_attempt_that_no_client_waits_for_gives_its_turn_back() {
+    async fn abandoned_attempt_releases_its_permit() {
         let turns = Arc::new(Semaphore::new(1));
         let waking = || Waking::new(Arc::new(Counted(AtomicU32::new(1))), turns.clone());
         let (abandoned, other) = (waking(), waking());

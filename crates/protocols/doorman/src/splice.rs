@@ -1,7 +1,7 @@
-//! The rest of a connection that was held: bytes go from client to proxy and back, as they come.
+//! Forwards bytes between a client and a proxy once the cache is awake.
 //!
-//! A silent connection may belong to a subscriber, so it stays open unless the doorman is running out
-//! of room. Its client then reconnects, directly to a proxy.
+//! An idle connection may belong to a subscriber, so it stays open unless the doorman is near its
+//! connection limit. The client then reconnects, directly to a proxy.
 
 use std::{
     io,
@@ -19,7 +19,8 @@ use tokio::{
     time,
 };
 
-/// How long both sides may be silent in a crowded doorman, or one may take nothing.
+/// How long a connection may be idle in a crowded doorman, or a write may block.
+// RENAME SILENCE IDLE_TIMEOUT
 pub(crate) const SILENCE: Duration = Duration::from_mins(1);
 
 /// How long a client may take to read its last reply and close the connection.
@@ -31,11 +32,12 @@ const TURN: Duration = Duration::from_secs(1);
 /// The buffer size for the first reply. Larger reads bypass the buffer.
 const FIRST_REPLY: usize = 512;
 
-/// Bytes that are on their way at a time, in each direction.
+/// The buffer size for each direction, in bytes.
+// RENAME PIECE BUFFER_SIZE
 const PIECE: usize = 16 << 10;
 
 /// Forwards bytes both ways until the proxy closes its connection, either side fails, or both are
-/// silent while the doorman `is_crowded`. Releases `turn` at the first reply, or after [`TURN`].
+/// idle while the doorman `is_crowded`. Releases `turn` at the first reply, or after [`TURN`].
 pub(crate) async fn splice(
     client: Stream,
     proxy: Stream,
@@ -56,7 +58,7 @@ pub(crate) async fn splice(
         pass_on(from_proxy, to_client, &last, &is_crowded).await
     });
     match select(replies, requests).await {
-        // A pooled client may not notice the end for a long time, and would keep its slot.
+        // A pooled client may not notice the close for a long time, and would keep its slot.
         Either::Left((Ok(()), requests)) => time::timeout(LINGER, requests).await?,
         // A client that has only closed its sending side still gets its replies.
         Either::Right((Ok(()), replies)) => replies.await,
@@ -64,33 +66,34 @@ pub(crate) async fn splice(
     }
 }
 
-/// When a byte came last, on either side.
+/// The time of the last activity in either direction.
 struct LastByte(Mutex<Instant>);
 
 impl LastByte {
+    // RENAME is_now touch
     fn is_now(&self) {
-        // It is replaced as a whole.
         *self.0.lock() = clock::now();
     }
 
-    /// When there is to be another at the latest.
+    /// Returns the time at which the connection counts as idle.
     fn deadline(&self) -> Instant {
         *self.0.lock() + SILENCE
     }
 }
 
+// RENAME pass_on forward
 async fn pass_on(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     last: &LastByte,
     is_crowded: &impl Fn() -> bool,
 ) -> io::Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut buffer = vec![0; PIECE];
     loop {
         let deadline = last.deadline();
-        let Ok(read) = time::timeout_at(deadline.into(), from.read(&mut piece)).await else {
+        let Ok(read) = time::timeout_at(deadline.into(), from.read(&mut buffer)).await else {
             if last.deadline() > deadline {
-                // The other side has said something.
+                // The other direction was active in the meantime.
                 continue;
             }
             if is_crowded() {
@@ -102,7 +105,7 @@ async fn pass_on(
         last.is_now();
         match read? {
             0 => return to.shutdown().await,
-            count => time::timeout(SILENCE, to.write_all(&piece[..count])).await??,
+            count => time::timeout(SILENCE, to.write_all(&buffer[..count])).await??,
         }
         last.is_now();
     }

@@ -1,4 +1,4 @@
-//! One connection: it is greeted, held while its cache wakes, and joined to a proxy.
+//! Serves one connection: handles its setup, holds it while the cache wakes, then forwards it.
 
 use std::{
     io,
@@ -30,23 +30,24 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may then wait for its turn and for the proxy to accept its greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many held clients are passed to a proxy concurrently. Thousands at once would delay the
-/// renewal of its lease, and it would stop answering.
+/// How many held clients are passed to a proxy concurrently. Thousands at a time would delay the
+/// renewal of its lease, and it would stop serving.
 pub(crate) const CONCURRENT_JOINS: usize = 32;
 
-/// The pauses between attempts to wake the cache and reach a proxy.
+/// The backoff between attempts to wake the cache and reach a proxy.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// The first byte that a TLS client sends: the content type of a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-const LATE: &[u8] = b"-LOADING the cache was asleep and is being woken: try again\r\n";
+const LATE: &[u8] = b"-LOADING the cache is waking from hibernation, try again\r\n";
 
 pub(crate) const FULL: &[u8] = b"-ERR max number of clients reached\r\n";
 
-const NONSENSE: &[u8] = b"ERR Protocol error: no command";
+// RENAME NONSENSE PROTOCOL_ERROR
+const NONSENSE: &[u8] = b"ERR Protocol error: invalid command";
 
-/// Longest reply of a proxy that the doorman waits for: `HELLO` has the longest.
+/// The maximum size of a proxy's reply during the replay, in bytes. `HELLO` has the longest.
 const LONGEST_REPLY: usize = 4096;
 
 /// Serves the clients of one cache.
@@ -63,7 +64,7 @@ impl Host {
     ///
     /// # Errors
     ///
-    /// If its connection, or that to the proxy, fails.
+    /// Fails if the client or the proxy connection fails.
     pub(crate) async fn serve(
         &self,
         mut client: Stream,
@@ -71,11 +72,11 @@ impl Host {
     ) -> io::Result<()> {
         let login = self.login.borrow();
         let mut greeting = Greeting::new(&login);
-        let asked = match login {
+        let pending = match login {
             Login::Tls => handshake_start(&mut client).await?,
             _ => greet(&mut client, &mut greeting).await?,
         };
-        let Some(asked) = asked else {
+        let Some(pending) = pending else {
             return Ok(());
         };
         let began = clock::now();
@@ -93,14 +94,14 @@ impl Host {
         };
         let held = clock::now() - began;
         self.metrics.held.observe(held.as_secs_f64());
-        // The proxy has answered a plain connection by now. A TLS handshake is still to come.
+        // A plaintext connection is established by now. A TLS handshake still needs its turn.
         let turn = (login == Login::Tls).then_some(turn);
-        proxy.write_all(&asked).await?;
+        proxy.write_all(&pending).await?;
         splice(client, proxy, turn, is_crowded).await
     }
 
     /// Wakes the cache and replays the greeting to a proxy. Returns `None` if the cache is not
-    /// awake by `deadline`, or its proxy does not answer in time.
+    /// awake by `deadline`, or its proxy does not respond in time.
     async fn reach(
         &self,
         greeting: &Greeting<'_>,
@@ -123,7 +124,7 @@ impl Host {
                     return Some(joined);
                 }
             }
-            // The platform may have failed briefly, or the cache may have gone back to sleep.
+            // The wake may have failed temporarily, or the cache may have hibernated again.
             time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(u32::MAX))).await;
             failures += 1;
         }
@@ -148,20 +149,20 @@ async fn handshake_start(client: &mut Stream) -> io::Result<Option<Vec<u8>>> {
     Ok((first[..count] == [TLS_HANDSHAKE]).then_some(first))
 }
 
-/// Answers what needs no cache. What the client has sent from the first command on that does; none if it
-/// has gone before.
+/// Replies to setup commands. Returns the input from the first command that needs the cache, or
+/// `None` if the connection ends before that.
 async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<Option<Vec<u8>>> {
     let mut received = Vec::with_capacity(command::LONGEST);
     loop {
-        let mut said = Outbox::default();
+        let mut replies = Outbox::default();
         let mut done = 0;
         loop {
             let (reaction, length) = match command::first(&received[done..]) {
                 Sent::Unclear => break,
                 Sent::Long => (Reaction::Wake, 0),
                 Sent::Nonsense => {
-                    said.error(NONSENSE);
-                    client.write_all_buf(&mut said).await?;
+                    replies.error(NONSENSE);
+                    client.write_all_buf(&mut replies).await?;
                     return Ok(None);
                 }
                 Sent::Command(arguments, length) => {
@@ -170,18 +171,18 @@ async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<O
                     (greeting.answer(&arguments, bytes), length)
                 }
             };
-            reaction.reply(&mut said);
+            reaction.reply(&mut replies);
             if matches!(reaction, Reaction::Part | Reaction::Wake) {
-                client.write_all_buf(&mut said).await?;
+                client.write_all_buf(&mut replies).await?;
                 return Ok((reaction == Reaction::Wake).then(|| received.split_off(done)));
             }
             done += length;
         }
-        client.write_all_buf(&mut said).await?;
+        client.write_all_buf(&mut replies).await?;
         received.drain(..done);
-        // What is not clear is shorter than that.
+        // An incomplete command is always shorter than this buffer.
         let mut piece = [0; command::LONGEST];
-        // Those who say nothing make way for others. A pool connects anew.
+        // Close idle connections to free their slots. A connection pool will reconnect.
         match time::timeout(SILENCE, client.read(&mut piece)).await?? {
             0 => return Ok(None),
             count => received.extend_from_slice(&piece[..count]),
@@ -189,42 +190,44 @@ async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<O
     }
 }
 
-/// What became of the way to a proxy.
+/// The result of connecting to a proxy.
 enum Reached {
     Joined(Stream),
-    /// It does not take what the client was answered before.
+    /// The proxy returned this error for the replayed setup commands or for the connection.
     Refused(Vec<u8>),
 }
 
 /// Replays the greeting, and waits until the proxy serves the connection.
+// RENAME introduce replay_greeting
 async fn introduce(mut proxy: Stream, greeting: &Greeting<'_>) -> io::Result<Reached> {
-    for told in greeting.told() {
-        let answer = ask(&mut proxy, told).await?;
-        if answer.first() == Some(&b'-') {
-            return Ok(Reached::Refused(answer));
+    for request in greeting.replay() {
+        let response = ask(&mut proxy, request).await?;
+        if response.first() == Some(&b'-') {
+            return Ok(Reached::Refused(response));
         }
     }
-    // The client's own command may take long or have no reply. NOAUTH is an answer too.
-    let answer = ask(&mut proxy, b"PING\r\n").await?;
-    if answer == FULL {
-        return Ok(Reached::Refused(answer));
+    // Use PING, as the client's own command may block or have no reply. NOAUTH counts too.
+    let response = ask(&mut proxy, b"PING\r\n").await?;
+    if response == FULL {
+        return Ok(Reached::Refused(response));
     }
     Ok(Reached::Joined(proxy))
 }
 
+// RENAME ask round_trip
 async fn ask(proxy: &mut Stream, request: &[u8]) -> io::Result<Vec<u8>> {
     proxy.write_all(request).await?;
-    let mut answer = Vec::new();
-    while reply::length(&answer, LONGEST_REPLY)
+    let mut response = Vec::new();
+    while reply::length(&response, LONGEST_REPLY)
         .map_err(io::Error::other)?
         .is_none()
     {
         let mut piece = [0; 512];
         let count = proxy.read(&mut piece).await?;
-        if count == 0 || answer.len() > LONGEST_REPLY {
+        if count == 0 || response.len() > LONGEST_REPLY {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        answer.extend_from_slice(&piece[..count]);
+        response.extend_from_slice(&piece[..count]);
     }
-    Ok(answer)
+    Ok(response)
 }
