@@ -9,7 +9,7 @@ use infinicache_operator::{doorman, install::rights, kinds::Kind};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     time,
 };
 
@@ -82,9 +82,12 @@ async fn tls_handshake_starts_proxies_and_reaches_tls_port() {
 /// Wakes a cache with the bytes `first`, which must reach the proxy at `proxy_port`.
 #[cfg(target_os = "linux")]
 async fn wake(login: &str, proxy_port: u16, first: &str) {
-    let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await.unwrap();
-    let port = free.local_addr().unwrap().port();
-    drop(free);
+    // A bound socket that does not listen keeps the port from being assigned to anyone else, while
+    // `SO_REUSEADDR` still lets the doorman listen on it.
+    let reserved = TcpSocket::new_v4().unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    reserved.bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
+    let port = reserved.local_addr().unwrap().port();
     let world = hibernated(port, login);
     let replicas = || {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
