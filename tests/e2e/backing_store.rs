@@ -1,4 +1,4 @@
-//! Values outlive the pool in a backing store.
+//! Tests that values in a backing store survive the loss of the pool.
 
 use std::fs;
 
@@ -16,6 +16,7 @@ use crate::{
     values::Value,
 };
 
+/// Configures a small pool that backs up each value to `store` immediately.
 pub(crate) fn backing_up(up: Options, store: impl ToString) -> Options {
     let up = up
         .nodes(4)
@@ -25,10 +26,13 @@ pub(crate) fn backing_up(up: Options, store: impl ToString) -> Options {
         .env("INFINICACHE_BACKUP_AFTER", "0s")
 }
 
+/// Configures a small pool that backs up immediately and parks values after one idle second.
 fn parking(up: Options, store: impl ToString) -> Options {
     backing_up(up, store).env("INFINICACHE_PARK_AFTER", "1s")
 }
 
+/// Returns the value of the metric `infinicache_proxy_{name}`.
+// RENAME figure proxy_metric
 pub(crate) async fn figure(cluster: &Cluster, name: &str) -> usize {
     cluster
         .metrics()
@@ -36,6 +40,8 @@ pub(crate) async fn figure(cluster: &Cluster, name: &str) -> usize {
         .total(&format!("infinicache_proxy_{name}")) as usize
 }
 
+/// Waits until the metric `infinicache_proxy_{name}` equals `expected`.
+// RENAME until_figure until_proxy_metric
 pub(crate) async fn until_figure(cluster: &Cluster, name: &str, expected: usize) {
     until(name, async || {
         (figure(cluster, name).await == expected).then_some(())
@@ -43,7 +49,8 @@ pub(crate) async fn until_figure(cluster: &Cluster, name: &str, expected: usize)
     .await;
 }
 
-/// Asks until the answer is this one.
+/// Repeats `command` until the first line of its reply is `expected`.
+// RENAME until_answer until_reply
 async fn until_answer(raw: &mut Raw, command: &str, expected: &str) {
     until(command, async || {
         (raw.ask(command).await == expected).then_some(())
@@ -57,7 +64,7 @@ pub(crate) async fn value_of(cluster: &Cluster, key: &str) -> Option<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_that_has_parked_everything_runs_nothing_and_gives_each_value_back() {
+async fn fully_parked_cache_hibernates_and_restores_values() {
     let store = Scratch::new("parked");
     let cluster = Cluster::start(|up| {
         parking(up, store.0.display())
@@ -67,7 +74,7 @@ async fn a_cache_that_has_parked_everything_runs_nothing_and_gives_each_value_ba
     .await;
     let mut stored = Stored::new(&cluster, 2).await;
     let () = cluster.redis().await.set("empty", "").await.unwrap();
-    until("nodes and proxy end", async || {
+    until("the nodes and the proxy exit", async || {
         (cluster.awake().await.is_empty() && cluster.replicas().await.is_empty()).then_some(())
     })
     .await;
@@ -80,7 +87,7 @@ async fn a_cache_that_has_parked_everything_runs_nothing_and_gives_each_value_ba
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_backed_up_outlives_all_nodes() {
+async fn backed_up_values_survive_the_loss_of_all_nodes() {
     let store = Scratch::new("outlives");
     let cluster = Cluster::start(|up| backing_up(up, store.0.display())).await;
     let mut stored = Stored::new(&cluster, 1).await;
@@ -95,12 +102,12 @@ async fn what_is_backed_up_outlives_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cache_finds_in_s3_what_was_parked_and_nothing_that_was_changed() {
+async fn new_cache_sees_parked_values_and_changes_in_s3() {
     let s3 = Minio::start().await;
     let start = || Cluster::start(|up| parking(s3.admit(up), "s3://bucket/cache"));
-    let (cluster, long) = (start().await, Value::new(1, (17 << 20) + 5));
+    let (cluster, large) = (start().await, Value::new(1, (17 << 20) + 5));
     let mut raw = cluster.raw().await;
-    raw.set("long", &long).await;
+    raw.set("large", &large).await;
     raw.ask("MSET deleted 1 overwritten 1 dated 1 moved 1")
         .await;
     until_figure(&cluster, "objects_parked", 5).await;
@@ -122,22 +129,22 @@ async fn another_cache_finds_in_s3_what_was_parked_and_nothing_that_was_changed(
     let part: Vec<u8> = cluster
         .redis()
         .await
-        .getrange("long", 1_048_570, 1_048_589)
+        .getrange("large", 1_048_570, 1_048_589)
         .await
         .unwrap();
-    assert_eq!(part, long.part(1_048_570, 1_048_590));
-    assert_eq!(value_of(&cluster, "long").await, Some(long));
+    assert_eq!(part, large.part(1_048_570, 1_048_590));
+    assert_eq!(value_of(&cluster, "large").await, Some(large));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_the_store_is_frozen_only_changes_of_what_it_has_fail() {
+async fn frozen_store_fails_only_changes_to_backed_up_keys() {
     let s3 = Minio::start().await;
     let cluster = Cluster::start(|up| backing_up(s3.admit(up), "s3://bucket")).await;
     let mut raw = cluster.raw().await;
     raw.ask("MSET first 1 second 1").await;
     until_figure(&cluster, "objects_backed_up", 2).await;
     s3.signal(Signal::STOP);
-    for (command, answer) in [
+    for (command, expected) in [
         ("DEL first", "is unknown"),
         ("GET first", "is unknown"),
         ("SET second 22", "the key is unchanged"),
@@ -146,8 +153,8 @@ async fn while_the_store_is_frozen_only_changes_of_what_it_has_fail() {
         ("INCR third", ":1"),
         ("INCR third", ":2"),
     ] {
-        let told = raw.ask(command).await;
-        assert!(told.ends_with(answer), "{command}: {told}");
+        let reply = raw.ask(command).await;
+        assert!(reply.ends_with(expected), "{command}: {reply}");
     }
     until_figure(&cluster, "store_failing", 1).await;
     s3.signal(Signal::CONT);
@@ -156,7 +163,7 @@ async fn while_the_store_is_frozen_only_changes_of_what_it_has_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_and_the_restore_share_one_fetch_which_no_watch_notices() {
+async fn readers_share_one_fetch_and_restore_keeps_watch() {
     let store = Scratch::new("shared");
     let cluster =
         Cluster::start(|up| parking(up, store.0.display()).env("INFINICACHE_CHECKPOINT_EVERY", 99))
@@ -180,7 +187,7 @@ async fn readers_and_the_restore_share_one_fetch_which_no_watch_notices() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_pool_parks_and_a_full_store_evicts() {
+async fn full_pool_parks_and_full_store_evicts() {
     let store = Scratch::new("full");
     let small = |up| backing_up(up, store.0.display()).nodes(3).memory("4MiB");
     let cluster = Cluster::start(|up| small(up).env("INFINICACHE_STORE_MAX_OBJECTS", 5)).await;
@@ -205,13 +212,13 @@ async fn a_full_pool_parks_and_a_full_store_evicts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_blob_is_a_counted_miss_and_a_store_that_is_away_an_error() {
+async fn corrupt_blob_is_a_miss_and_absent_store_an_error() {
     let store = Scratch::new("damaged");
     let cluster = Cluster::start(|up| parking(up, store.0.display())).await;
     cluster.raw().await.set("key", &Value::new(1, 1_000)).await;
     until_figure(&cluster, "objects_parked", 1).await;
-    let away = store.0.with_extension("away");
-    fs::rename(&store.0, &away).unwrap();
+    let moved = store.0.with_extension("moved");
+    fs::rename(&store.0, &moved).unwrap();
     assert!(
         cluster
             .raw()
@@ -220,7 +227,7 @@ async fn a_damaged_blob_is_a_counted_miss_and_a_store_that_is_away_an_error() {
             .await
             .starts_with("-TRYAGAIN")
     );
-    fs::rename(&away, &store.0).unwrap();
+    fs::rename(&moved, &store.0).unwrap();
     assert_eq!(cluster.raw().await.ask("EXISTS key").await, ":1");
     fs::write(store.0.join("blobs/1-0"), [0; 1_008]).unwrap();
     until_answer(&mut cluster.raw().await, "GET key", "$-1").await;
@@ -228,7 +235,7 @@ async fn a_damaged_blob_is_a_counted_miss_and_a_store_that_is_away_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_gives_parked_values_before_and_after_it_takes_over() {
+async fn follower_serves_parked_values_across_a_takeover() {
     let store = Scratch::new("followers");
     let options = |up| {
         parking(up, store.0.display())
@@ -247,7 +254,7 @@ async fn a_follower_gives_parked_values_before_and_after_it_takes_over() {
     let proxies = cluster.proxies().await;
     for key in ["before", "after"] {
         raw.set(key, &value).await;
-        until("it is parked", async || {
+        until("the value is parked", async || {
             proxies
                 .stat(key)
                 .await
@@ -264,7 +271,7 @@ async fn a_follower_gives_parked_values_before_and_after_it_takes_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_leaves_the_store_for_a_value_that_would_not_fit_then() {
+async fn store_evicts_nothing_if_the_value_cannot_fit() {
     let store = Scratch::new("unfit");
     let policies = store.0.join("policies");
     fs::write(&policies, "cold* park-after=0s").unwrap();
@@ -275,7 +282,7 @@ async fn nothing_leaves_the_store_for_a_value_that_would_not_fit_then() {
     raw.ask("MSET cold 1 warm 123456789").await;
     until_figure(&cluster, "objects_backed_up", 2).await;
     raw.ask("SET new 12").await;
-    until("its backup is late", async || {
+    until("the backup is overdue", async || {
         (figure(&cluster, "backup_lag_seconds").await >= 3).then_some(())
     })
     .await;
@@ -283,7 +290,7 @@ async fn nothing_leaves_the_store_for_a_value_that_would_not_fit_then() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_can_be_parked_goes_before_one_that_waits_for_its_backup() {
+async fn parking_is_preferred_to_evicting_without_a_backup() {
     let store = Scratch::new("waiting");
     let small = |up| backing_up(up, store.0.display()).nodes(3).memory("4MiB");
     let cluster = Cluster::start(|up| small(up).env("INFINICACHE_STORE_MAX_OBJECTS", 1)).await;

@@ -1,4 +1,4 @@
-//! Memory is bounded, whatever clients do.
+//! Tests that the proxy's memory stays bounded, whatever clients do.
 
 use std::{
     fs,
@@ -14,22 +14,22 @@ use crate::{cluster::Cluster, values::Value};
 
 const MIB: u64 = 1 << 20;
 
-/// Of each value.
+/// The size of each value.
 const SIZE: u64 = 8 * MIB;
 
-/// What of a value a stalled client sends: more than sockets hold.
+/// The bytes that a writer sends before it stalls: more than the socket buffers hold.
 const STALLED_AT: u64 = SIZE / 2;
 
-/// Clients of each kind: they store, read, stall while they store, stall while they read.
+/// The number of clients of each kind.
 const WRITERS: u32 = 10;
 const READERS: u32 = 10;
 const STALLED_WRITERS: u32 = 5;
 const STALLED_READERS: u32 = 5;
 
-/// How often a client stores or reads.
+/// The number of writes or reads per client.
 const ROUNDS: u32 = 2;
 
-/// The most memory that a process ever had.
+/// Returns the peak resident memory of a process, in bytes.
 fn peak_memory(pid: u64) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
@@ -41,7 +41,7 @@ fn peak_memory(pid: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
+async fn stalled_clients_neither_exhaust_memory_nor_block() {
     // The stalled clients must stay connected however long the other clients take.
     let cluster =
         Arc::new(Cluster::start(|up| up.buffer_bytes("64MiB").stall_timeout("10m")).await);
@@ -82,7 +82,7 @@ async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
                 value = value.next(SIZE);
                 raw.set(&key, &value).await;
             }
-            let length = raw.begin_get(&key).await.expect("it was set");
+            let length = raw.begin_get(&key).await.expect("the key exists");
             assert_eq!(raw.end_get(length, async || {}).await, value);
         });
     }
@@ -92,7 +92,9 @@ async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
             let mut raw = cluster.raw().await;
             for _ in 0..ROUNDS {
                 let length = raw.begin_get(&format!("shared-{}", number % 3)).await;
-                let value = raw.end_get(length.expect("it was set"), async || {}).await;
+                let value = raw
+                    .end_get(length.expect("the key exists"), async || {})
+                    .await;
                 assert_eq!(value, expected);
             }
         });
@@ -109,11 +111,11 @@ async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
         "reason",
         "stalled",
     );
-    assert_eq!(dropped, 0.0, "they were there all the time");
+    assert_eq!(dropped, 0.0, "stalled clients were disconnected");
     let peak = peak_memory(cluster.proxy().await);
-    assert!(peak < 200 * MIB, "the proxy had {} MiB", peak / MIB);
+    assert!(peak < 200 * MIB, "the proxy used {} MiB", peak / MIB);
 
-    // Who stalled can go on, too: nothing of its value was thrown away.
+    // Stalled clients can resume, because none of their data was discarded.
     for (number, raw) in (0..STALLED_WRITERS).zip(&mut stalled) {
         let value = Value::new(number, SIZE);
         raw.send_part(&value, STALLED_AT, SIZE).await;
@@ -124,16 +126,16 @@ async fn clients_that_stall_neither_fill_the_memory_nor_stop_the_others() {
     }
 }
 
-/// Looks at the buffers until all is done.
+/// Checks buffer usage against its capacity until `done` is set.
 async fn watch(cluster: Arc<Cluster>, done: Arc<AtomicBool>) {
-    let mut looks = 0;
+    let mut samples = 0;
     while !done.load(Relaxed) {
         let metrics = cluster.metrics().await;
         let used = metrics.total("infinicache_proxy_buffer_used_bytes");
         let capacity = metrics.total("infinicache_proxy_buffer_capacity_bytes");
         assert_eq!(capacity, (64 * MIB) as f64);
         assert!(used <= capacity, "{used} bytes of {capacity}");
-        looks += 1;
+        samples += 1;
     }
-    assert!(looks > 0);
+    assert!(samples > 0);
 }

@@ -1,4 +1,4 @@
-//! A certificate that clients would reject is logged, and shows in the metrics of every proxy.
+//! Tests that every proxy reports an invalid certificate in its log and metrics.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,7 +24,7 @@ async fn until_reported(cluster: &Cluster, expiry: SystemTime, is_valid: bool) {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_reported_at_the_start_until_it_is_replaced() {
+async fn expired_certificate_is_reported_until_replaced() {
     let scratch = Scratch::new("expired-certificate");
     let (certificates, now) = (Certificates::new(&scratch.0), SystemTime::now());
     certificates.issue(now - 2 * DAY, now - DAY);
@@ -36,7 +36,7 @@ async fn an_expired_certificate_is_reported_at_the_start_until_it_is_replaced() 
 }
 
 #[tokio::test]
-async fn every_replica_reports_expiry_while_it_runs_and_a_reload_that_is_not_yet_valid() {
+async fn replicas_report_expired_and_not_yet_valid() {
     let scratch = Scratch::new("expiring-certificate");
     let (certificates, now) = (Certificates::new(&scratch.0), SystemTime::now());
     let soon = now + Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! Values move between the classes of nodes.
+//! Tests that values move between node classes.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::{
     values::Value,
 };
 
-/// Memory for 10 MB of values, and disks for ten times that.
+/// Configures memory nodes for 10 MB of values, and disk nodes for ten times that.
 fn with_disks(up: Options, scratch: &Scratch) -> Options {
     let classes = format!("disk=5x32MiB:{}", scratch.0.display());
     let up = up.nodes(4).code(2, 1).memory("4MiB");
@@ -25,7 +25,8 @@ fn with_policies(up: Options, scratch: &Scratch, policies: &str) -> Options {
     with_disks(up, scratch).env("INFINICACHE_POLICY_FILE", file.display())
 }
 
-/// The first node of a value, and its code.
+/// Returns the node that holds a value's first chunk, and the value's code.
+// RENAME place placement
 async fn place(cluster: &Cluster, key: &str) -> (String, String) {
     let stat = cluster.proxies().await.stat(key).await.unwrap();
     (
@@ -34,6 +35,7 @@ async fn place(cluster: &Cluster, key: &str) -> (String, String) {
     )
 }
 
+/// Waits until a value's first chunk is on a node whose name starts with `nodes`.
 async fn until_on(cluster: &Cluster, key: &str, nodes: &str) {
     until(nodes, async || {
         place(cluster, key).await.0.starts_with(nodes).then_some(())
@@ -48,7 +50,7 @@ async fn add(stored: &mut Stored, count: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_than_memory_holds_is_kept_and_found_by_the_next_proxy() {
+async fn demoted_values_survive_a_proxy_restart() {
     let scratch = Scratch::new("demoted");
     let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
     let mut stored = Stored::new(&cluster, 1).await;
@@ -64,7 +66,7 @@ async fn more_than_memory_holds_is_kept_and_found_by_the_next_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_is_read_returns_to_memory_and_no_client_notices_either_move() {
+async fn demotion_and_promotion_are_invisible_to_clients() {
     let scratch = Scratch::new("promoted");
     let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
     let (mut watching, mut raw) = (cluster.raw().await, cluster.raw().await);
@@ -72,7 +74,7 @@ async fn a_value_that_is_read_returns_to_memory_and_no_client_notices_either_mov
     raw.ask("EXPIREAT cold 9000000000").await;
     watching.ask("WATCH cold").await;
     let mut stored = Stored::new(&cluster, 0).await;
-    until("it is demoted", async || {
+    until("the value is demoted", async || {
         add(&mut stored, 1).await;
         place(&cluster, "cold")
             .await
@@ -81,7 +83,7 @@ async fn a_value_that_is_read_returns_to_memory_and_no_client_notices_either_mov
             .then_some(())
     })
     .await;
-    until("it is promoted", async || {
+    until("the value is promoted", async || {
         let length = raw.begin_get("cold").await.unwrap();
         assert_eq!(
             raw.end_get(length, async || ()).await,
@@ -100,7 +102,7 @@ async fn a_value_that_is_read_returns_to_memory_and_no_client_notices_either_mov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_fits_no_nearer_class_overflows_to_the_last() {
+async fn oversized_values_overflow_to_farther_classes() {
     let scratch = Scratch::new("overflow");
     let classes = format!("remote=3x32MiB,disk=3x8MiB:{}", scratch.0.display());
     let cluster =
@@ -117,7 +119,7 @@ async fn what_fits_no_nearer_class_overflows_to_the_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that_goes() {
+async fn disk_class_survives_node_and_disk_failures() {
     let scratch = Scratch::new("failing");
     let cluster = Cluster::start(|up| with_policies(up, &scratch, "* class=disk")).await;
     let mut stored = Stored::new(&cluster, 1).await;
@@ -137,7 +139,7 @@ async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that
             .unwrap()
             .member;
         end(&node);
-        until("it is gone", async || {
+        until("the member is removed", async || {
             cluster
                 .pool()
                 .await
@@ -149,13 +151,14 @@ async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that
         .await;
         cluster.until_whole(stored.keys()).await;
     }
+    // Simulate a disk failure by truncating the node's open files.
     for open in fs::read_dir(format!("/proc/{}/fd", holder().await.pids[0])).unwrap() {
         let open = open.unwrap().path();
         if fs::read_link(&open).is_ok_and(|it| it.starts_with(&scratch.0)) {
             fs::write(open, "").unwrap();
         }
     }
-    until("the node tells", async || {
+    until("the node reports a disk error", async || {
         stored.assert_all().await;
         (cluster
             .metrics()
@@ -168,7 +171,7 @@ async fn values_on_disks_survive_a_disk_that_fails_a_node_that_dies_and_one_that
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_serves_and_evicts_while_a_larger_class_is_frozen() {
+async fn memory_class_works_while_a_larger_class_is_frozen() {
     let scratch = Scratch::new("far");
     let cluster = Cluster::start(|up| {
         with_policies(up, &scratch, "stored* class=disk")
@@ -188,20 +191,20 @@ async fn memory_serves_and_evicts_while_a_larger_class_is_frozen() {
     far.retain(|it| it.name.starts_with("disk"));
     far.iter().for_each(Node::freeze);
     let mut number = 0;
-    until("their leases have long ended", async || {
+    until("the leases of the disk nodes have expired", async || {
         number += 1;
         write_and_read(number).await;
-        let silent = cluster
+        let unresponsive = cluster
             .pool()
             .await
             .nodes
             .into_iter()
             .filter(|it| it.heard_ms > Some(6_000));
-        (number > 40 && silent.count() == 5).then_some(())
+        (number > 40 && unresponsive.count() == 5).then_some(())
     })
     .await;
     far.iter().for_each(Node::thaw);
-    until("they answer", async || {
+    until("the disk nodes respond", async || {
         cluster
             .pool()
             .await
@@ -215,7 +218,7 @@ async fn memory_serves_and_evicts_while_a_larger_class_is_frozen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_policy_gives_the_values_that_there_are_its_class_and_its_code() {
+async fn new_policy_applies_class_and_code_to_old_values() {
     let scratch = Scratch::new("placed");
     let cluster = Cluster::start(|up| with_policies(up, &scratch, "")).await;
     let mut stored = Stored::new(&cluster, 0).await;
@@ -226,7 +229,7 @@ async fn a_new_policy_gives_the_values_that_there_are_its_class_and_its_code() {
     )
     .unwrap();
     until_on(&cluster, "stored-0", "disk").await;
-    until("the code", async || {
+    until("the value is re-encoded", async || {
         (place(&cluster, "stored-1").await.1 == "1+2").then_some(())
     })
     .await;
@@ -234,7 +237,7 @@ async fn a_new_policy_gives_the_values_that_there_are_its_class_and_its_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_that_would_not_fit_into_memory_together_are_all_taken() {
+async fn concurrent_writes_may_exceed_the_memory_class() {
     let scratch = Scratch::new("overbooked");
     let cluster = Cluster::start(|up| with_disks(up, &scratch)).await;
     let (value, mut writers) = (Value::new(1, 6_000_000), Vec::new());
@@ -242,7 +245,7 @@ async fn writes_that_would_not_fit_into_memory_together_are_all_taken() {
         let mut raw = cluster.raw().await;
         raw.begin_set(&open.to_string(), 6_000_000).await;
         raw.send_part(&value, 0, 5_000_000).await;
-        until("nodes have it", async || {
+        until("the nodes hold the partial value", async || {
             let pending = cluster
                 .metrics()
                 .await
@@ -260,7 +263,7 @@ async fn writes_that_would_not_fit_into_memory_together_are_all_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_flag_and_a_policy_choose_for_how_many_bytes_a_value_gets_a_data_chunk() {
+async fn unit_min_is_set_by_flag_and_by_policy() {
     let scratch = Scratch::new("unit-min");
     let cluster = Cluster::start(|up| {
         with_policies(up, &scratch, "thin* unit-min=16KiB").env("INFINICACHE_UNIT_MIN", "128KiB")

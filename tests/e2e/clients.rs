@@ -1,4 +1,4 @@
-//! The Rust client, beside Redis clients.
+//! Tests that the Rust client and Redis clients interoperate.
 
 use std::{io::Cursor, time::Duration};
 
@@ -14,6 +14,7 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
+/// Reads a value as a stream and returns its identity.
 async fn streamed(client: &Client, key: &str) -> Value {
     let mut download = client.open(key).await.unwrap();
     let mut check = Check::default();
@@ -27,7 +28,7 @@ async fn streamed(client: &Client, key: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_kind_of_client_writes_the_other_reads_from_many_tasks() {
+async fn clients_read_each_others_writes_concurrently() {
     let cluster = Cluster::start(|up| up).await;
     let client = cluster.client().await;
     let redis = cluster.redis().await;
@@ -45,8 +46,8 @@ async fn what_one_kind_of_client_writes_the_other_reads_from_many_tasks() {
                     0 => redis.set(&key, value.bytes()).await.unwrap(),
                     1 => drop(client.put(&key, value.bytes()).await.unwrap()),
                     _ => {
-                        let untold = PutOptions::default();
-                        let options = *random.pick(&[untold, untold.size(value.size)]);
+                        let no_size = PutOptions::default();
+                        let options = *random.pick(&[no_size, no_size.size(value.size)]);
                         let reader = Cursor::new(value.bytes());
                         client.put_reader(&key, reader, options).await.unwrap();
                     }
@@ -69,7 +70,7 @@ async fn what_one_kind_of_client_writes_the_other_reads_from_many_tasks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_there_or_not_for_both_kinds_of_client() {
+async fn both_clients_agree_on_whether_a_key_exists() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
     let (client, mut redis) = (cluster.client().await, cluster.redis().await);
     assert!(client.get("key").await.unwrap_err().is_miss());
@@ -94,7 +95,7 @@ async fn a_key_is_there_or_not_for_both_kinds_of_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_time_to_live_of_one_kind_of_client_holds_for_the_other() {
+async fn ttl_set_by_one_client_applies_to_the_other() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let (client, mut redis) = (cluster.client().await, cluster.redis().await);
     // Values with a short TTL may expire before they can be inspected.
@@ -119,8 +120,8 @@ async fn a_time_to_live_of_one_kind_of_client_holds_for_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_was_read_and_then_deleted_makes_room_at_once() {
-    // A chunk is more than half a node: there is never room for two values.
+async fn delete_after_read_frees_space_immediately() {
+    // A chunk takes more than half a node, so two values never fit together.
     let cluster = Cluster::start(|up| up.nodes(3).code(2, 1).memory("2MiB")).await;
     let client = cluster.client().await;
     let mut value = Value::new(1, 2_400_000);

@@ -1,10 +1,10 @@
-//! A cache on this machine: started for a test, and gone with it.
+//! Runs a local cache for the duration of a test.
 //!
-//! - [`options`]: how it is started;
-//! - [`certificates`]: its TLS files;
-//! - [`nodes`]: its node processes, and what can happen to them;
-//! - [`run`]: the runs of its proxy;
-//! - [`stop`]: its end, which leaves nothing behind.
+//! - [`options`]: the command line and environment of `infinicache up`;
+//! - [`certificates`]: TLS files;
+//! - [`nodes`]: listing and signaling node processes;
+//! - [`run`]: finding, restarting and adding proxies;
+//! - [`stop`]: shutdown, and the check that no process is left behind.
 
 mod certificates;
 mod nodes;
@@ -48,19 +48,21 @@ pub(crate) use nodes::Node;
 pub(crate) use options::Options;
 pub(crate) use run::{Replica, SECRET};
 
-/// How long anything may take that is expected to happen: wakes and repairs
-/// with retries, on a machine that runs other tests beside.
+/// The timeout for anything that is expected to happen. It allows for wakes and repairs with
+/// retries, on a machine that runs other tests concurrently.
 pub(crate) const PATIENCE: Duration = DEADLINE.saturating_mul(2);
 
-/// How often is looked for it.
+/// How often [`until`] checks its condition.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(25);
 
-/// A cache that is ready.
+/// A running cache. Dropping it stops all its processes.
 pub(crate) struct Cluster {
     up: Child,
-    /// Kept open: what `up` prints must go somewhere.
+    /// Kept open so that `up` can keep writing to it.
+    // RENAME _said _stdout
     _said: BufReader<ChildStdout>,
-    /// What its processes log.
+    /// The file that all processes log to.
     log: PathBuf,
     redis: SocketAddr,
     admin: SocketAddr,
@@ -69,7 +71,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cache, with the options that `change` makes of the usual ones.
+    /// Starts a cache and waits until it is ready. `change` adjusts the default options.
     pub(crate) async fn start(change: impl FnOnce(Options) -> Options) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Relaxed);
@@ -86,15 +88,18 @@ impl Cluster {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(up.stdout.take().unwrap());
-        let ready = time::timeout(PATIENCE, activator_address(&mut said)).await;
+        let mut stdout = BufReader::new(up.stdout.take().unwrap());
+        let ready = time::timeout(PATIENCE, activator_address(&mut stdout)).await;
         let Ok(Some(activator)) = ready else {
-            panic!("no cache: {}", std::fs::read_to_string(&log).unwrap());
+            panic!(
+                "the cache did not start: {}",
+                std::fs::read_to_string(&log).unwrap()
+            );
         };
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             up,
-            _said: said,
+            _said: stdout,
             log,
             redis: local(redis),
             admin: local(admin),
@@ -103,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// The same with a wire between the nodes and the proxy.
+    /// Starts a cache whose nodes reach the proxy through a fault-injecting [`Wire`].
     pub(crate) async fn start_wired(
         random: Random,
         change: impl FnOnce(Options) -> Options,
@@ -114,7 +119,7 @@ impl Cluster {
         (cluster, wire)
     }
 
-    /// Where Redis clients connect.
+    /// Returns the address for Redis clients.
     pub(crate) fn address(&self) -> SocketAddr {
         self.redis
     }
@@ -124,22 +129,22 @@ impl Cluster {
         self.tls
     }
 
-    /// Where metrics and probes are.
+    /// Returns the address for metrics and probes.
     pub(crate) fn admin(&self) -> SocketAddr {
         self.admin
     }
 
-    /// A connection of the `redis` crate.
+    /// Opens a connection with the `redis` crate.
     pub(crate) async fn redis(&self) -> MultiplexedConnection {
         Self::connect(&self.redis_client()).await.unwrap()
     }
 
-    /// One who can make such connections.
+    /// Returns a `redis` crate client for this cache.
     pub(crate) fn redis_client(&self) -> redis::Client {
         redis::Client::open(format!("redis://{}", self.redis)).unwrap()
     }
 
-    /// Makes one, with the patience that tests have.
+    /// Connects `client`, with [`PATIENCE`] as the connection and response timeout.
     pub(crate) async fn connect(
         client: &redis::Client,
     ) -> redis::RedisResult<MultiplexedConnection> {
@@ -151,7 +156,7 @@ impl Cluster {
             .await
     }
 
-    /// A client of ours.
+    /// Connects the Rust client with default options.
     pub(crate) async fn client(&self) -> Client {
         self.client_with(ClientOptions::default()).await
     }
@@ -160,7 +165,7 @@ impl Cluster {
         options.connect([self.redis.to_string()]).await.unwrap()
     }
 
-    /// The proxy, for what only operators want to know.
+    /// Opens a low-level connection to the proxy, for pool status and chunk placement.
     pub(crate) async fn proxies(&self) -> ProxySet {
         self.try_proxies().await.unwrap()
     }
@@ -171,36 +176,36 @@ impl Cluster {
         connecting.await.map_err(|error| format!("{error:?}"))
     }
 
-    /// The pool as its proxy sees it.
+    /// Returns the proxy's view of the pool.
     pub(crate) async fn pool(&self) -> PoolStatus {
         let (_, pool) = self.proxies().await.pools().await.remove(0);
         pool.unwrap()
     }
 
-    /// A connection that sends what the test gives it, byte by byte.
+    /// Opens a connection that sends exactly the bytes that the test provides.
     pub(crate) async fn raw(&self) -> Raw {
         Raw::connect(self.redis).await
     }
 
-    /// What the proxy counts.
+    /// Returns the proxy's metrics.
     pub(crate) async fn metrics(&self) -> Metrics {
         let (status, text) = self.page("/metrics").await;
         assert_eq!(status, 200, "{text}");
         Metrics::parse(&text).unwrap_or_else(|wrong| panic!("{wrong}"))
     }
 
-    /// A page of the admin port: its status and its text.
+    /// Fetches a page from the admin port, and returns its status and body.
     pub(crate) async fn page(&self, path: &str) -> (u16, String) {
         let (status, body) = http::get(self.admin, path, PATIENCE).await.unwrap();
         (status.as_u16(), String::from_utf8(body.to_vec()).unwrap())
     }
 
-    /// Where nodes are woken: each at its name.
+    /// Returns the activator's address. Each node is woken at the path `/<name>`.
     pub(crate) fn activator(&self) -> SocketAddr {
         self.activator
     }
 
-    /// The process of the proxy.
+    /// Returns the process ID of the first proxy, waiting until it is running.
     pub(crate) async fn proxy(&self) -> u64 {
         until("the proxy is running", async || {
             self.told("/proxy").await["pid"].as_u64()
@@ -208,18 +213,19 @@ impl Cluster {
         .await
     }
 
-    /// Tells the activator what a node suffers from now on: a document of its `/faults`.
+    /// Sets the faults that the activator injects for a node. `faults` is a `/faults` document.
+    // RENAME harm set_faults
     pub(crate) async fn harm(&self, node: &str, faults: &Json) {
         self.post(&format!("/faults/{node}"), faults.to_string())
             .await;
     }
 
-    /// Has the activator replace a node, as the platform does.
+    /// Makes the activator replace a node, as Knative does.
     pub(crate) async fn replace(&self, node: &str) {
         self.post(&format!("/replace/{node}"), String::new()).await;
     }
 
-    /// Has the activator replace all nodes at once.
+    /// Makes the activator replace all nodes concurrently.
     pub(crate) async fn replace_all(&self) {
         self.post("/replace", String::new()).await;
     }
@@ -235,7 +241,7 @@ impl Cluster {
         assert_eq!(sent.unwrap().unwrap().status(), 204, "{path}");
     }
 
-    /// What its processes have logged.
+    /// Returns the log of all processes so far.
     pub(crate) fn logged(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
     }
@@ -259,14 +265,16 @@ impl Cluster {
         status.expect("up exits").unwrap().code()
     }
 
-    /// A page of the activator.
+    /// Fetches a JSON page from the activator.
+    // RENAME told activator_page
     async fn told(&self, path: &str) -> Json {
         let (_, body) = http::get(self.activator, path, PATIENCE).await.unwrap();
         serde_json::from_slice(&body).unwrap()
     }
 
-    /// Waits until every chunk of the values of these keys is on a node of its own that
-    /// takes part, and the proxy knows of no object that lacks one.
+    /// Waits until each key has all its chunks on distinct active nodes, and no object is
+    /// degraded. Missing keys are skipped.
+    // RENAME until_whole until_fully_redundant
     pub(crate) async fn until_whole(&self, keys: impl IntoIterator<Item = &str>) {
         for key in keys {
             until(
@@ -303,27 +311,34 @@ impl Cluster {
     }
 }
 
-/// Waits until `look` finds something.
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let give_up = Instant::now() + PATIENCE;
+/// Polls `check` until it returns a value.
+///
+/// # Panics
+///
+/// After [`PATIENCE`], with `what` as the description of the expected condition.
+pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = check().await {
             return found;
         }
-        assert!(Instant::now() < give_up, "not within {PATIENCE:?}: {what}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {PATIENCE:?} waiting until: {what}"
+        );
         time::sleep(LOOK).await;
     }
 }
 
-/// How many keys there are.
+/// Returns the number of keys.
 pub(crate) async fn dbsize(redis: &mut MultiplexedConnection) -> u64 {
     redis::cmd("DBSIZE").query_async(redis).await.unwrap()
 }
 
-/// Reads the address of the activator off what `up` prints when it is ready.
-async fn activator_address(said: &mut BufReader<ChildStdout>) -> Option<SocketAddr> {
+/// Parses the activator's address from the greeting that `up` prints when it is ready.
+async fn activator_address(stdout: &mut BufReader<ChildStdout>) -> Option<SocketAddr> {
     let mut line = String::new();
-    while said.read_line(&mut line).await.ok()? > 0 {
+    while stdout.read_line(&mut line).await.ok()? > 0 {
         if let Some(url) = line.strip_prefix("nodes") {
             let url = url.trim().trim_start_matches("http://");
             return url.trim_end_matches('/').parse().ok();

@@ -1,4 +1,4 @@
-//! More connections than there may be, and those whose peer vanishes.
+//! Tests connection limits and TCP keepalive.
 
 use std::{collections::HashSet, fs, net::SocketAddr};
 
@@ -12,30 +12,31 @@ use crate::{
     values::Value,
 };
 
-/// What the proxy answers a client that is one too many.
+/// The proxy's reply to a client beyond the limit.
 const TOO_MANY: &str = "-ERR max number of clients reached";
 
-/// Connects so many clients, and asks each for a sign of life; what the proxy answers them.
+/// Connects `count` clients and sends `PING` on each. Returns the clients and their replies.
+// RENAME crowd connect_many
 async fn crowd(cluster: &Cluster, count: usize) -> (Vec<Raw>, Vec<String>) {
-    let (mut clients, mut told) = (Vec::new(), Vec::new());
+    let (mut clients, mut replies) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let mut client = cluster.raw().await;
-        told.push(client.first_line("PING").await);
+        replies.push(client.first_line("PING").await);
         clients.push(client);
     }
-    (clients, told)
+    (clients, replies)
 }
 
 #[tokio::test]
-async fn more_clients_are_served_than_the_soft_limit_of_open_files() {
+async fn clients_may_exceed_the_soft_open_file_limit() {
     let cluster = Cluster::start(|up| up.open_files(256, 4096)).await;
-    let (_clients, told) = crowd(&cluster, 300).await;
-    assert!(told.iter().all(|line| line == "+PONG"), "{told:?}");
+    let (_clients, replies) = crowd(&cluster, 300).await;
+    assert!(replies.iter().all(|line| line == "+PONG"), "{replies:?}");
     assert_eq!(cluster.page("/readyz").await.0, 200);
 }
 
 #[tokio::test]
-async fn a_hard_limit_of_open_files_leaves_room_for_nodes_and_probes() {
+async fn hard_open_file_limit_reserves_nodes_and_probes() {
     let cluster = Cluster::start(|up| up.open_files(256, 256)).await;
     let mut first = cluster.raw().await;
     let value = Value::new(1, 1_000_000);
@@ -49,10 +50,10 @@ async fn a_hard_limit_of_open_files_leaves_room_for_nodes_and_probes() {
     ];
     assert_eq!(lines, ["$10", "maxclients", "$3", "128"]);
 
-    let (_clients, told) = crowd(&cluster, 200).await;
-    let served = told.iter().filter(|line| *line == "+PONG").count();
-    let refused = told.iter().filter(|line| *line == TOO_MANY).count();
-    assert_eq!((served, refused), (127, 73), "{told:?}");
+    let (_clients, replies) = crowd(&cluster, 200).await;
+    let served = replies.iter().filter(|line| *line == "+PONG").count();
+    let refused = replies.iter().filter(|line| *line == TOO_MANY).count();
+    assert_eq!((served, refused), (127, 73), "{replies:?}");
     assert_eq!(cluster.page("/readyz").await.0, 200);
     assert!(
         cluster
@@ -60,7 +61,7 @@ async fn a_hard_limit_of_open_files_leaves_room_for_nodes_and_probes() {
             .contains("the limit of open files allows fewer clients")
     );
 
-    // A node has to get in, too.
+    // Nodes must still be able to connect.
     let node = cluster.awake().await.remove(0);
     kill(*node.pids.last().unwrap(), Signal::KILL);
     cluster.until_woken_again(&[node]).await;
@@ -69,14 +70,14 @@ async fn a_hard_limit_of_open_files_leaves_room_for_nodes_and_probes() {
     assert_eq!((got.size, got.number), (value.size, value.number));
 }
 
-/// The connections of this machine that the system probes when they are silent, each by its own
-/// end and the other one.
+/// Returns the local and remote port of each connection on this machine that has an active
+/// keepalive timer.
 fn kept_alive() -> HashSet<(u16, u16)> {
     let table = fs::read_to_string("/proc/net/tcp").unwrap();
     let port = |end: &str| u16::from_str_radix(end.split_once(':')?.1, 16).ok();
     let line = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // Which timer runs: 2 is that of keep-alive.
+        // Field 5 names the active timer; 2 is keepalive.
         let is_kept_alive = fields.get(5)?.starts_with("02:");
         is_kept_alive.then_some((port(fields[1])?, port(fields[2])?))
     };
@@ -84,7 +85,7 @@ fn kept_alive() -> HashSet<(u16, u16)> {
 }
 
 #[tokio::test]
-async fn a_peer_that_vanishes_without_a_word_is_looked_for_on_every_port() {
+async fn tcp_keepalive_is_enabled_on_every_port() {
     let cluster = Cluster::start(|up| up).await;
     let mut raw = cluster.raw().await;
     raw.set("key", &Value::new(1, 1_000_000)).await;
@@ -102,7 +103,7 @@ async fn a_peer_that_vanishes_without_a_word_is_looked_for_on_every_port() {
 async fn until_kept_alive(what: &str, address: SocketAddr, stream: &TcpStream) {
     let ends = (address.port(), stream.local_addr().unwrap().port());
     until(
-        &format!("a connection of {what} is kept alive"),
+        &format!("keepalive is enabled on the port for {what}"),
         async || kept_alive().contains(&ends).then_some(()),
     )
     .await;

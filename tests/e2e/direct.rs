@@ -1,4 +1,4 @@
-//! Data goes straight between the Rust client and the nodes, where they reach each other.
+//! Tests that the Rust client exchanges data directly with the nodes that it can reach.
 
 use infinicache_client::{Client, ClientOptions};
 
@@ -14,7 +14,7 @@ async fn relayed(cluster: &Cluster) -> f64 {
     metrics.total("infinicache_proxy_relayed_bytes_total")
 }
 
-/// Stores and reads a value; how many bytes the proxy relayed for it.
+/// Writes and reads a value. Returns the number of bytes that the proxy relayed meanwhile.
 async fn round(cluster: &Cluster, client: &Client, number: u32) -> f64 {
     let before = relayed(cluster).await;
     let value = Value::new(number, 3 * MB);
@@ -24,7 +24,7 @@ async fn round(cluster: &Cluster, client: &Client, number: u32) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_a_client_has_reached_the_nodes_nothing_is_relayed() {
+async fn nothing_is_relayed_once_nodes_are_reached() {
     let cluster = Cluster::start(|up| up.nodes(12)).await;
     let client = cluster.client().await;
     let mut number = 0;
@@ -34,7 +34,7 @@ async fn once_a_client_has_reached_the_nodes_nothing_is_relayed() {
     })
     .await;
 
-    // A node that starts anew is reached as well; what it lost is made up for.
+    // The client also reaches a restarted node, and reconstructs the chunk that was lost.
     let victim = cluster.awake().await.remove(0);
     victim.kill();
     Value::new(number, 3 * MB).assert_is(&client.get("key").await.unwrap());
@@ -46,7 +46,7 @@ async fn once_a_client_has_reached_the_nodes_nothing_is_relayed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_does_not_want_to_or_cannot_goes_through_the_relay() {
+async fn relay_is_used_when_direct_access_is_off() {
     let cluster = Cluster::start(|up| up.nodes(12)).await;
     let client = cluster
         .client_with(ClientOptions::default().direct(false))

@@ -1,4 +1,4 @@
-//! Nodes get SIGTERM, and what they hold moves to others first.
+//! Tests that a node's chunks move to other nodes when it gets SIGTERM.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ fn assert_nothing_lost(metrics: &Metrics) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_of_all_nodes_loses_nothing_and_fails_no_request() {
+async fn rolling_restart_loses_no_value_or_request() {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 3).await;
     let traffic = traffic(&cluster, 3).await;
@@ -42,7 +42,7 @@ async fn a_rolling_restart_of_all_nodes_loses_nothing_and_fails_no_request() {
     }
     assert!(nodes.len() >= 36);
     for node in &nodes {
-        // As it is now: it may have been replaced since.
+        // Refresh the snapshot: the process may have been replaced since.
         let node = &cluster.node(&node.name).await;
         let began = Instant::now();
         node.terminate();
@@ -65,13 +65,13 @@ async fn a_rolling_restart_of_all_nodes_loses_nothing_and_fails_no_request() {
         tally.slowest
     );
     assert!(direct > 0.0 && relayed <= direct / 10.0);
-    // No node had to be waited for until its time was over.
+    // No node had to use up its drain timeout.
     assert!(longest < Duration::from_secs(15), "{longest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_all_replaced_at_once_hand_over_to_their_successors() {
-    // The front stops nodes much sooner than this proxy thinks: all of them, again and again.
+async fn nodes_replaced_together_hand_over_to_successors() {
+    // The activator stops idle nodes much sooner than this proxy expects, so all are replaced repeatedly.
     let cluster = Cluster::start(|up| up.idle_window("4s").env("INFINICACHE_SECRET", SECRET)).await;
     let env = [
         ("INFINICACHE_NODE_IDLE_WINDOW", "600s"),
@@ -102,8 +102,9 @@ async fn nodes_that_are_all_replaced_at_once_hand_over_to_their_successors() {
     assert!(direct > 0.0);
 }
 
-/// Sends SIGTERM to the processes of so many nodes at once, as an operator does who knows of
-/// nothing else.
+/// Sends SIGTERM to `count` nodes concurrently, without any coordination with the proxy, and
+/// checks that nothing is lost.
+// RENAME terminate_at_once terminate_concurrently
 async fn terminate_at_once(count: usize) {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 20).await;
@@ -118,7 +119,7 @@ async fn terminate_at_once(count: usize) {
     let metrics = cluster.metrics().await;
     let failed = metrics.total("infinicache_proxy_evacuation_failures_total");
     println!(
-        "{} nodes gone after {:?}, {failed} attempts failed",
+        "{} nodes exited after {:?}, {failed} attempts failed",
         nodes.len(),
         began.elapsed()
     );
@@ -127,17 +128,17 @@ async fn terminate_at_once(count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_to_more_nodes_than_can_be_spared_loses_nothing() {
+async fn sigterm_to_more_nodes_than_parity_loses_nothing() {
     terminate_at_once(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_to_all_nodes_at_once_loses_nothing() {
+async fn sigterm_to_all_nodes_loses_nothing() {
     terminate_at_once(usize::MAX).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_nodes_do_not_reach_each_other_chunks_move_through_the_proxy() {
+async fn chunks_are_relayed_without_direct_ports() {
     let cluster = Cluster::start(|up| up.env("INFINICACHE_DIRECT_PORT", "off")).await;
     let mut stored = Stored::new(&cluster, 2).await;
     for node in cluster.awake().await.iter().take(3) {

@@ -1,20 +1,20 @@
-//! Metrics in Prometheus's text format, read strictly.
+//! A strict parser for the Prometheus text format.
 //!
 //! ```text
-//! # HELP name_total what it is.
+//! # HELP name_total A description.
 //! # TYPE name_total counter
 //! name_total{reason="lost"} 3
 //! ```
 //!
-//! Lenient readers exist, and they are not the only ones. So all tests read
-//! metrics through this, and fail if any of it is not by the book.
+//! Not every scraper is lenient. All tests therefore read metrics through this parser, and fail if
+//! any line violates the format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The samples of a page.
+/// The samples of a metrics page.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    /// Family by name.
+    /// The metric families by name.
     families: BTreeMap<String, Family>,
     samples: Vec<Sample>,
 }
@@ -35,13 +35,13 @@ struct Sample {
 type Checked<T = ()> = Result<T, String>;
 
 impl Metrics {
-    /// Reads a page.
+    /// Parses a metrics page.
     ///
     /// # Errors
     ///
-    /// The first line that is wrong, and why.
+    /// Returns the first invalid line and the reason.
     pub(crate) fn parse(text: &str) -> Checked<Self> {
-        let body = text.strip_suffix('\n').ok_or("no end of its last line")?;
+        let body = text.strip_suffix('\n').ok_or("missing final newline")?;
         let mut metrics = Self::default();
         let mut current = String::new();
         let mut seen = BTreeSet::new();
@@ -50,7 +50,7 @@ impl Metrics {
                 Some(comment) => metrics.describe(comment, &mut current),
                 None => metrics.sample(line, &current, &mut seen),
             };
-            read.map_err(|wrong| format!("{wrong}: {line}"))?;
+            read.map_err(|error| format!("{error}: {line}"))?;
         }
         for (name, family) in &metrics.families {
             if family.kind.is_none() || !family.help {
@@ -61,22 +61,22 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// The names of all metrics.
+    /// Returns the names of all metric families.
     pub(crate) fn names(&self) -> BTreeSet<String> {
         self.families.keys().cloned().collect()
     }
 
-    /// The sum of all samples of a name.
+    /// Returns the sum of all samples named `name`.
     pub(crate) fn total(&self, name: &str) -> f64 {
         self.matching(name, &[])
     }
 
-    /// The sum of all samples of a name that have a label of this value.
+    /// Returns the sum of the samples named `name` whose `label` equals `value`.
     pub(crate) fn of(&self, name: &str, label: &str, value: &str) -> f64 {
         self.matching(name, &[(label, value)])
     }
 
-    /// The values of a label of all samples of a name.
+    /// Returns the value of `label` for each sample named `name`.
     pub(crate) fn labels(&self, name: &str, label: &str) -> Vec<&str> {
         let samples = self.samples.iter().filter(|sample| sample.name == name);
         samples
@@ -98,19 +98,19 @@ impl Metrics {
             .sum()
     }
 
-    /// A line about a family. All that belongs to a family stands together.
+    /// Parses a `HELP` or `TYPE` line. All lines of a family must be contiguous.
     fn describe(&mut self, comment: &str, current: &mut String) -> Checked {
         let mut words = comment.splitn(3, ' ');
         let (Some(word), Some(name), Some(text)) = (words.next(), words.next(), words.next())
         else {
-            return Err("not HELP or TYPE of anything".into());
+            return Err("not HELP or TYPE with a name and a text".into());
         };
         if !is_name(name, true) {
             return Err("illegal name".into());
         }
         if name != current {
             if self.families.contains_key(name) {
-                return Err("a family in two places".into());
+                return Err("the family is not contiguous".into());
             }
             name.clone_into(current);
         } else if self
@@ -121,7 +121,7 @@ impl Metrics {
             return Err("described after its samples".into());
         }
         let family = self.families.entry(name.to_owned()).or_default();
-        let again = match word {
+        let is_duplicate = match word {
             "HELP" => std::mem::replace(&mut family.help, true),
             "TYPE" if !["counter", "gauge", "histogram"].contains(&text) => {
                 return Err("unknown type".into());
@@ -132,8 +132,8 @@ impl Metrics {
             "TYPE" => family.kind.replace(text.to_owned()).is_some(),
             _ => return Err("not HELP or TYPE".into()),
         };
-        if again {
-            return Err("said twice".into());
+        if is_duplicate {
+            return Err("duplicate HELP or TYPE".into());
         }
         Ok(())
     }
@@ -148,19 +148,19 @@ impl Metrics {
         let value = rest.strip_prefix(' ').ok_or("no space before the value")?;
         let value: f64 = match value {
             "+Inf" => f64::INFINITY,
-            number => number.parse().map_err(|_| "no number")?,
+            number => number.parse().map_err(|_| "invalid number")?,
         };
         if !is_name(name, true) {
             return Err("illegal name".into());
         }
         if self.family_of(name) != Some(current) {
-            return Err(format!("not of {current}, which was described last"));
+            return Err(format!("not in the current family {current}"));
         }
         if !seen.insert(format!("{name}{labels:?}")) {
-            return Err("a sample twice".into());
+            return Err("duplicate sample".into());
         }
         if name.ends_with("_total") && (value.is_nan() || value < 0.0) {
-            return Err("a negative count".into());
+            return Err("negative counter".into());
         }
         let name = name.to_owned();
         self.samples.push(Sample {
@@ -171,7 +171,7 @@ impl Metrics {
         Ok(())
     }
 
-    /// The family that a sample belongs to, by its name and the type of the family.
+    /// Returns the family of a sample, based on its name and the family's type.
     fn family_of(&self, sample: &str) -> Option<&str> {
         let candidates = self.families.iter().filter_map(|(name, family)| {
             let suffix = sample.strip_prefix(name.as_str())?;
@@ -184,7 +184,7 @@ impl Metrics {
         candidates.max_by_key(|name| name.len())
     }
 
-    /// Buckets never fall, and the last one is the count.
+    /// Checks that buckets are cumulative and that the last one equals the count.
     fn check_buckets(&self, name: &str, family: &Family) -> Checked {
         if family.kind.as_deref() != Some("histogram") {
             return Ok(());
@@ -201,10 +201,10 @@ impl Metrics {
             } else {
                 bound.parse()
             };
-            let bound: f64 = bound.map_err(|_| format!("{bucket}: no bound"))?;
+            let bound: f64 = bound.map_err(|_| format!("{bucket}: invalid bound"))?;
             let before = last.insert(labels, (bound, sample.value));
             if before.is_some_and(|(least, count)| bound <= least || sample.value < count) {
-                return Err(format!("buckets of {name} fall"));
+                return Err(format!("buckets of {name} are not cumulative"));
             }
         }
         for sample in self
@@ -220,7 +220,7 @@ impl Metrics {
     }
 }
 
-/// Labels up to the brace that ends them, and what follows it.
+/// Parses labels up to the closing brace. Returns them and the rest of the line.
 fn parse_labels(mut text: &str) -> Checked<(BTreeMap<String, String>, &str)> {
     let mut labels = BTreeMap::new();
     loop {
@@ -237,19 +237,19 @@ fn parse_labels(mut text: &str) -> Checked<(BTreeMap<String, String>, &str)> {
         let mut value = String::new();
         let mut characters = rest.char_indices();
         let end = loop {
-            match characters.next().ok_or("a label without an end")? {
+            match characters.next().ok_or("unterminated label value")? {
                 (at, '"') => break at,
-                (_, '\\') => match characters.next().ok_or("nothing is escaped")?.1 {
+                (_, '\\') => match characters.next().ok_or("incomplete escape")?.1 {
                     'n' => value.push('\n'),
                     escaped @ ('"' | '\\') => value.push(escaped),
-                    _ => return Err("an unknown escape".into()),
+                    _ => return Err("unknown escape".into()),
                 },
                 (_, other) => value.push(other),
             }
         };
         text = &rest[end + 1..];
         if labels.insert(name.to_owned(), value).is_some() {
-            return Err(format!("label {name} twice"));
+            return Err(format!("duplicate label {name}"));
         }
     }
 }
@@ -260,7 +260,7 @@ fn is_name(name: &str, colons: bool) -> bool {
 }
 
 #[test]
-fn what_is_by_the_book_is_read() {
+fn valid_page_is_parsed() {
     let text = "# HELP a_total Things.\n# TYPE a_total counter\na_total{b=\"c\\\"d\"} 1\n\
                 a_total{b=\"e\"} 2\n";
     let metrics = Metrics::parse(text).unwrap();
@@ -270,17 +270,17 @@ fn what_is_by_the_book_is_read() {
 }
 
 #[test]
-fn what_is_not_by_the_book_is_refused() {
+fn invalid_pages_are_rejected() {
     let gauge = "# HELP a Things.\n# TYPE a gauge\n";
     for (body, why) in [
-        ("a 1\n", "not of"),
+        ("a 1\n", "not in the current family"),
         ("# TYPE a gauge\na 1\n", "no help"),
-        (&format!("{gauge}a 1\na 2\n"), "twice"),
+        (&format!("{gauge}a 1\na 2\n"), "duplicate"),
         (&format!("{gauge}a 1\n# HELP a b\n"), "after its samples"),
         ("# HELP a Things.\n# TYPE a counter\na 1\n", "only counters"),
-        (&format!("{gauge}{gauge}a 1\n"), "twice"),
-        (&format!("{gauge}a_total 1\n"), "not of"),
-        (&format!("{gauge}a one\n"), "no number"),
+        (&format!("{gauge}{gauge}a 1\n"), "duplicate"),
+        (&format!("{gauge}a_total 1\n"), "not in the current family"),
+        (&format!("{gauge}a one\n"), "invalid number"),
         (&format!("{gauge}a{{b=\"c\" 1\n"), "no comma"),
         (&format!("{gauge}a{{0=\"c\"}} 1\n"), "illegal label"),
         (&format!("{gauge}\na 1\n"), "no value"),
@@ -292,7 +292,10 @@ fn what_is_not_by_the_book_is_refused() {
         ),
     ] {
         let refused = Metrics::parse(body).unwrap_err();
-        assert!(refused.contains(why), "{refused}, not {why}: {body}");
+        assert!(
+            refused.contains(why),
+            "expected {why}, got {refused}: {body}"
+        );
     }
     assert!(Metrics::parse("# HELP a").is_err());
 }

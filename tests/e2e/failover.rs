@@ -1,4 +1,4 @@
-//! Clients of a front see a pause and no error when the proxy is lost.
+//! Tests that clients of a front see a pause, not an error, when the proxy is lost.
 
 use std::{
     net::SocketAddr,
@@ -16,42 +16,42 @@ use crate::{
     values::Value,
 };
 
-/// How often the proxy is killed.
+/// The number of times that the proxy is killed.
 const KILLS: usize = 3;
 
-/// Clients that ask all the time.
+/// The number of clients that send requests continuously.
 const CLIENTS: usize = 8;
 
-/// The error that a client gets whose command may have been run.
+/// The error prefix for a command that may or may not have been executed.
 const IN_DOUBT: &str = "-INDOUBT ";
 
-/// What clients do until they are to stop.
+/// The stop flag and counters that all clients of a test share.
 #[derive(Default)]
 pub(crate) struct Load {
     pub(crate) is_over: AtomicBool,
-    /// Rounds of all clients.
+    /// The rounds that all clients have completed in total.
     pub(crate) rounds: AtomicU64,
-    /// Commands that a front answered with `INDOUBT`.
+    /// The commands to which a front replied `INDOUBT`.
     pub(crate) in_doubt: AtomicU64,
 }
 
 impl Load {
-    /// Waits until clients have done so many more rounds.
+    /// Waits until the clients have completed `more` further rounds.
     pub(crate) async fn until_more_rounds(&self, more: u64) {
         let before = self.rounds.load(Relaxed);
-        until("clients go on", async || {
+        until("the clients make progress", async || {
             (self.rounds.load(Relaxed) >= before + more).then_some(())
         })
         .await;
     }
 }
 
-/// Writes and reads keys of its own; every answer has to be right.
+/// Writes and reads this client's own keys until the load stops, and checks every reply.
 pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
     let mut redis = Raw::connect(front).await;
     let (mut round, mut count) = (0, 0);
     while !load.is_over.load(Relaxed) {
-        // A key that there is, and one that is new.
+        // One existing key and one new key.
         for key in [format!("own:{client}"), format!("new:{client}:{round}")] {
             let set = redis.ask(&format!("SET {key} {round}")).await;
             assert_eq!(set, "+OK", "{key}");
@@ -71,7 +71,11 @@ pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
             count = now;
         } else {
             count += 1;
-            assert_eq!(counted, format!(":{count}"), "lost, or done twice");
+            assert_eq!(
+                counted,
+                format!(":{count}"),
+                "INCR was lost or applied twice"
+            );
         }
         round += 1;
         load.rounds.fetch_add(1, Relaxed);
@@ -79,7 +83,7 @@ pub(crate) async fn work(front: SocketAddr, client: usize, load: &Load) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_answer_is_wrong_and_no_read_fails_while_proxies_are_killed() {
+async fn replies_stay_correct_while_proxies_are_killed() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     let load = Load::default();
@@ -94,12 +98,12 @@ async fn no_answer_is_wrong_and_no_read_fails_while_proxies_are_killed() {
     tokio::join!(join_all(clients), killing);
     let in_doubt = load.in_doubt.load(Relaxed);
     eprintln!("{in_doubt} commands in doubt");
-    // Each client has one under way.
+    // Each client has at most one command in flight per kill.
     assert!(in_doubt <= (KILLS * CLIENTS) as u64);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_keep_what_clients_did_to_them() {
+async fn session_state_survives_a_failover() {
     let file = std::env::temp_dir().join(format!("infinicache-failover-{}", std::process::id()));
     let users = "user default on >secret ~* &* +@all\nuser app on >word ~* &* +@all\n";
     std::fs::write(&file, users).unwrap();
@@ -120,15 +124,15 @@ async fn sessions_keep_what_clients_did_to_them() {
     assert_eq!(client.ask("CLIENT SETNAME me").await, "+OK");
     assert_eq!(client.ask("SELECT 3").await, "+OK");
     assert_eq!(client.ask("SET here 1").await, "+OK");
-    for (command, answer) in [
+    for (command, expected) in [
         ("MULTI", "+OK"),
         ("SET queued 1", "+QUEUED"),
         ("INCR queued", "+QUEUED"),
     ] {
-        assert_eq!(queue.ask(command).await, answer);
+        assert_eq!(queue.ask(command).await, expected);
     }
-    for (command, answer) in [("WATCH w", "+OK"), ("MULTI", "+OK"), ("SET w 1", "+QUEUED")] {
-        assert_eq!(watcher.ask(command).await, answer);
+    for (command, expected) in [("WATCH w", "+OK"), ("MULTI", "+OK"), ("SET w 1", "+QUEUED")] {
+        assert_eq!(watcher.ask(command).await, expected);
     }
     assert_eq!(listener.ask("SUBSCRIBE news").await, "*3");
     for _ in 0..5 {
@@ -138,9 +142,9 @@ async fn sessions_keep_what_clients_did_to_them() {
     cluster.restart_proxy().await;
     assert_eq!(client.ask("GET here").await, "$1");
     assert_eq!(client.line().await, "1");
-    for (command, answer) in [("CLIENT GETNAME", "me"), ("ACL WHOAMI", "app")] {
+    for (command, expected) in [("CLIENT GETNAME", "me"), ("ACL WHOAMI", "app")] {
         client.ask(command).await;
-        assert_eq!(client.line().await, answer);
+        assert_eq!(client.line().await, expected);
     }
     assert_eq!(queue.ask("EXEC").await, "*2");
     assert_eq!(
@@ -148,25 +152,26 @@ async fn sessions_keep_what_clients_did_to_them() {
         ("+OK".into(), ":2".into())
     );
     assert_eq!(watcher.ask("EXEC").await, "*1");
-    until("the subscriber is back", async || {
+    until("the subscription is restored", async || {
         (client.ask("PUBLISH news hello").await == ":1").then_some(())
     })
     .await;
-    let heard = async { while listener.line().await != "hello" {} };
-    time::timeout(PATIENCE, heard).await.unwrap();
+    let receiving = async { while listener.line().await != "hello" {} };
+    time::timeout(PATIENCE, receiving).await.unwrap();
     std::fs::remove_file(&file).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_values_on_their_way_are_read_and_written_to_their_end() {
+async fn large_transfers_complete_across_a_failover() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     transfer_across(front.address, cluster.restart_proxy()).await;
 }
 
-/// While the proxy is `lost`, one long value is half read, one half written, and one waits for `EXEC`.
+/// Awaits `lost`, which must replace the proxy, while one large value is half read, one is half
+/// written and one is queued for `EXEC`. Checks that all three complete.
 pub(crate) async fn transfer_across(front: SocketAddr, lost: impl Future<Output = ()>) {
-    // Longer than a front may send before it asks the proxy for more room.
+    // Larger than a front may send before it has to reserve more space at the proxy.
     let [old, new] = [1, 2].map(|number| Value::new(number, 40_000_000));
     let queued = Value::new(3, 1_000_000);
     let connect = || Raw::connect(front);
@@ -195,7 +200,7 @@ pub(crate) async fn transfer_across(front: SocketAddr, lost: impl Future<Output 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_py_notices_nothing() {
+async fn redis_py_is_unaffected_by_a_failover() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     let address = front.address;
@@ -221,7 +226,7 @@ async fn redis_py_notices_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_tells_of_changes_at_either_proxy_and_of_nothing_else() {
+async fn watch_detects_only_real_changes_across_a_failover() {
     let cluster = Cluster::start(|up| up.nodes(3).code(2, 1)).await;
     let front = Front::start_with(&cluster, &[]).await;
     let mut other = front.raw().await;

@@ -1,27 +1,27 @@
-//! Everything that goes wrong, under load, with every answer checked.
+//! Injects faults under load and checks every reply.
 //!
-//! A *scenario* starts a cache with a wire between its nodes and its proxy,
-//! fills it, and lets both kinds of client do mixed work on a few dozen keys
-//! while something goes wrong, once or again and again. Then all is healed, the
-//! cache gets the time to be whole, every key is read once more, and the whole
-//! [history](crate::history) is checked. What it prints at its end:
+//! A *scenario* starts a cache with a fault-injecting wire between its nodes and its proxy, and
+//! fills it. Redis clients and Rust clients then run a mixed workload on a few dozen keys while
+//! faults occur, once or repeatedly. Afterwards the faults are removed, the cache regains full
+//! redundancy, every key is read once more, and the [history](crate::history) is checked. A
+//! scenario prints a summary:
 //!
 //! ```text
-//! resets: 1 rounds, 411 operations (0 failed), 14 harms on the wire, 0 wrong,
-//!     0 evicted, 0 lost, worst 204ms, whole after 95ms
+//! resets: 1 rounds, 411 operations (0 failed), 14 wire faults, 0 wrong,
+//!     0 evicted, 0 lost, worst 204ms, repaired after 95ms
 //!     worst: Get by redis: Read(...)
 //! ```
 //!
-//! `worst` is the longest operation; `whole after`, the longest time from the
-//! end of the harm until no object lacked a chunk.
+//! `worst` is the slowest operation. `repaired after` is the longest time from the end of a fault
+//! until no object was degraded.
 //!
-//! A scenario is one round long; `INFINICACHE_FAULTS_SECONDS` makes it as many
-//! rounds as begin within that time.
+//! A scenario runs one round. With `INFINICACHE_FAULTS_SECONDS`, it keeps starting rounds for that
+//! long.
 //!
-//! - [`stage`]: a scenario from its start to its verdict;
-//! - [`load`]: the work that goes on meanwhile;
-//! - [`way`]: one operation of either kind of client;
-//! - `nodes`, `network`, `platform`, `memory`, `proxy`: what goes wrong.
+//! - [`stage`]: runs a scenario and checks its outcome;
+//! - [`load`]: the workload;
+//! - [`way`]: runs one operation with either kind of client;
+//! - `nodes`, `network`, `platform`, `memory`, `proxy`: the scenarios.
 
 mod load;
 mod memory;

@@ -1,4 +1,4 @@
-//! A basic workload runs with every pair of features.
+//! Runs a basic workload with every pair of features.
 //!
 //! Six configurations cover each pair in all four on/off combinations. With
 //! `INFINICACHE_E2E_EACH_PAIR=1`, each of the 21 pairs also runs on its own.
@@ -52,7 +52,7 @@ fn pairs() -> impl Iterator<Item = [Feature; 2]> {
 }
 
 #[test]
-fn the_configurations_cover_every_pair_in_every_combination() {
+fn configurations_cover_every_pair() {
     assert_eq!(pairs().count(), 21);
     for pair in pairs() {
         for wanted in [[true, true], [true, false], [false, true], [false, false]] {

@@ -1,4 +1,4 @@
-//! Configuration files as people save them, and reloads of files that have become unusable.
+//! Tests configuration files in the formats that editors produce, and reloads of invalid files.
 
 use std::{fs, net::SocketAddr, path::PathBuf, process::Command};
 
@@ -73,7 +73,7 @@ async fn assert_closed(address: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_files_keep_their_users_and_policies_until_they_are_valid_again() {
+async fn emptied_files_keep_last_valid_content() {
     let files = Scratch::new("emptied-files");
     let users = write(&files, "users", USERS);
     let policies = write(&files, "policies", "a/* ttl=1h\n");
@@ -85,16 +85,16 @@ async fn emptied_files_keep_their_users_and_policies_until_they_are_valid_again(
     .await;
     let mut app = log_in(cluster.address(), "app secret").await;
     let first_line = USERS.split_inclusive('\n').next().unwrap();
-    for unusable in [
+    for invalid in [
         "\u{FEFF}\r\n",
         "# generated\n",
         first_line,
         &USERS[..15],
         "",
     ] {
-        write(&files, "users", unusable);
+        write(&files, "users", invalid);
         let reply = app.ask("ACL LOAD").await;
-        assert!(reply.starts_with("-ERR"), "{unusable:?}: {reply}");
+        assert!(reply.starts_with("-ERR"), "{invalid:?}: {reply}");
     }
     write(&files, "policies", "");
     let stale = [
@@ -137,7 +137,7 @@ async fn leader(replicas: &[Replica]) -> &Replica {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_takes_over_with_the_latest_valid_files() {
+async fn replica_takes_over_with_the_latest_valid_files() {
     let files = Scratch::new("takeover-files");
     let users = write(&files, "users", USERS);
     let policies = write(&files, "policies", "a/* ttl=1h\n");
@@ -164,7 +164,7 @@ async fn a_replica_takes_over_with_the_latest_valid_files() {
     write(&files, "policies", "b/* ttl=1h\n");
     until_metric(next.admin, "infinicache_files_stale", 0.0).await;
     until("the follower has reloaded both files", async || {
-        // Both replicas reload both files, and the leader's term the users.
+        // Both replicas reload both files, and the leader reloads its users a second time.
         (events(&cluster, "file_reloaded").len() >= 5).then_some(())
     })
     .await;
@@ -193,14 +193,14 @@ async fn a_replica_takes_over_with_the_latest_valid_files() {
 }
 
 #[test]
-fn a_proxy_does_not_start_with_an_empty_or_endless_file() {
-    let files = Scratch::new("unusable-files");
+fn proxy_rejects_empty_oversized_and_invalid_files() {
+    let files = Scratch::new("invalid-files");
     let empty = write(&files, "empty", "\u{FEFF}\r\n");
     let large = files.0.join("large");
     let sparse = fs::File::create(&large).unwrap();
     sparse.set_len(17 << 20).unwrap();
     let invalid = write(&files, "invalid", "# keys\r\n\r\na/* ttl=soon\r\n");
-    // A proxy that accepts its files fails later, on this port, instead of running on.
+    // A proxy that wrongly accepts its files then fails to bind this port instead of running forever.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let [admin] = ports();
     for (flag, file, reason) in [
@@ -222,15 +222,15 @@ fn a_proxy_does_not_start_with_an_empty_or_endless_file() {
                 .args(["--nodes", &format!("n=http://127.0.0.1:{admin}"), flag])
                 .arg(file),
         );
-        let said = outside::said(&output);
+        let text = outside::said(&output);
         assert!(!output.status.success());
-        assert!(said.contains(file.to_str().unwrap()), "{flag}: {said}");
-        assert!(said.contains(reason), "{flag}: {said}");
+        assert!(text.contains(file.to_str().unwrap()), "{flag}: {text}");
+        assert!(text.contains(reason), "{flag}: {text}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_policies_may_be_saved_on_windows_with_comments_and_any_unit() {
+async fn files_accept_utf16_comments_and_any_unit() {
     let files = Scratch::new("windows-files");
     let users = "# users\nUSER default OFF # nobody\n\n\
                  user\tapp\ton >se#cret ~* +@all\n\
@@ -274,7 +274,7 @@ async fn users_and_policies_may_be_saved_on_windows_with_comments_and_any_unit()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_byte_order_mark_is_not_part_of_a_password() {
+async fn byte_order_mark_is_not_part_of_a_password() {
     let files = Scratch::new("password-files");
     let password = write(&files, "password", "\u{FEFF}hunter2\r\n");
     let cluster =

@@ -1,4 +1,4 @@
-//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC`.
+//! Tests `FLUSHALL ASYNC` and `FLUSHDB ASYNC`.
 
 use redis::aio::MultiplexedConnection;
 
@@ -17,6 +17,7 @@ async fn fill(redis: &mut MultiplexedConnection, count: usize) {
     }
 }
 
+// RENAME figure proxy_metric
 async fn figure(cluster: &Cluster, name: &str) -> f64 {
     cluster
         .metrics()
@@ -25,7 +26,7 @@ async fn figure(cluster: &Cluster, name: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_asynchronous_flush_does_not_wait_for_deletes_and_survives_the_proxy() {
+async fn async_flush_returns_early_and_survives_a_restart() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     fill(&mut redis, 10_000).await;
@@ -60,7 +61,7 @@ async fn an_asynchronous_flush_does_not_wait_for_deletes_and_survives_the_proxy(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_asynchronous_flush_removes_only_its_database_and_tenant() {
+async fn async_flush_affects_only_its_database_and_tenant() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let (mut admin, mut tenant) = (cluster.redis().await, cluster.redis().await);
     let rules = ["on", ">secret", "~*", "+@all", "prefix=acme:"];
@@ -97,7 +98,7 @@ async fn an_asynchronous_flush_removes_only_its_database_and_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_backing_store_brings_back_no_flushed_value() {
+async fn flushed_values_do_not_return_from_the_store() {
     let store = Scratch::new("flush");
     let cluster = Cluster::start(|up| {
         let up = up

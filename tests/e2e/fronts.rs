@@ -1,4 +1,4 @@
-//! Clients of a front see what those of the proxy see, and their long values pass it by.
+//! Tests that a front behaves like the proxy, and that its large values bypass the proxy.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -20,7 +20,7 @@ use crate::{
 
 const MB: u64 = 1_000_000;
 
-/// A front of its own for a cluster.
+/// A standalone front process.
 pub(crate) struct Front {
     process: Child,
     pub(crate) address: SocketAddr,
@@ -31,12 +31,12 @@ impl Front {
         Self::start_with(cluster, &[]).await
     }
 
-    /// The same with variables besides.
+    /// Starts a front for `cluster` with additional environment variables.
     pub(crate) async fn start_with(cluster: &Cluster, env: &[(&str, &str)]) -> Self {
         Self::start_at(cluster.address(), env).await
     }
 
-    /// A front that is given this proxy.
+    /// Starts a front that connects to the proxy at this address.
     pub(crate) async fn start_at(proxy: SocketAddr, env: &[(&str, &str)]) -> Self {
         Self::start_by(&[format!("--server={proxy}")], env).await
     }
@@ -67,7 +67,7 @@ impl Front {
     }
 }
 
-/// Stores a value through a front, and reads it there; how many bytes the proxy relayed for it.
+/// Writes and reads a value through a front. Returns the number of bytes that the proxy relayed.
 async fn round(cluster: &Cluster, client: &mut Raw, number: u32) -> f64 {
     let relayed = async || {
         let metrics = cluster.metrics().await;
@@ -81,7 +81,7 @@ async fn round(cluster: &Cluster, client: &mut Raw, number: u32) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_values_pass_the_proxy_by_in_whichever_database() {
+async fn large_values_bypass_the_proxy_in_any_database() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     let mut client = front.raw().await;
@@ -92,7 +92,7 @@ async fn long_values_pass_the_proxy_by_in_whichever_database() {
         (round(&cluster, &mut client, number).await == 0.0).then_some(())
     })
     .await;
-    // Nor does the proxy send it from its own memory.
+    // The value is in database 3 for direct clients too.
     let mut direct = cluster.raw().await;
     assert_eq!(direct.ask("EXISTS key").await, ":0");
     assert_eq!(direct.ask("SELECT 3").await, "+OK");
@@ -102,11 +102,11 @@ async fn long_values_pass_the_proxy_by_in_whichever_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn front_and_proxy_say_alike_what_is_wrong_with_a_command() {
+async fn front_and_proxy_return_the_same_errors() {
     let cluster = Cluster::start(|up| up.max_object_bytes("4MiB")).await;
     let front = Front::start(&cluster).await;
     let value = Value::new(1, 200_000);
-    let long = async |mut client: Raw, words: &[&str], options: &[&str]| {
+    let send_large = async |mut client: Raw, words: &[&str], options: &[&str]| {
         let mut request = format!("*{}\r\n", words.len() + 1 + options.len()).into_bytes();
         let string = |word: &&str| format!("${}\r\n{word}\r\n", word.len()).into_bytes();
         request.extend(words.iter().flat_map(string));
@@ -115,10 +115,10 @@ async fn front_and_proxy_say_alike_what_is_wrong_with_a_command() {
         request.extend(b"\r\n");
         request.extend(options.iter().flat_map(string));
         client.send(&request).await;
-        let answer = client.line().await;
-        // It goes on after that.
+        let reply = client.line().await;
+        // The connection stays usable.
         assert_eq!(client.ask("PING").await, "+PONG");
-        answer
+        reply
     };
     for (words, options) in [
         (&["SET", "k"][..], &["FOO"][..]),
@@ -130,21 +130,21 @@ async fn front_and_proxy_say_alike_what_is_wrong_with_a_command() {
         (&["INCRBY", "k"], &[]),
         (&["NOTHING", "k"], &[]),
     ] {
-        let told = long(front.raw().await, words, options).await;
+        let reply = send_large(front.raw().await, words, options).await;
         assert_eq!(
-            told,
-            long(cluster.raw().await, words, options).await,
+            reply,
+            send_large(cluster.raw().await, words, options).await,
             "{words:?}"
         );
     }
     for address in [cluster.address(), front.address] {
         let mut client = Raw::connect(address).await;
         client.begin_set("k", 5 << 20).await;
-        let told = client.line().await;
-        assert!(told.contains("max-object-bytes"), "{told}");
+        let reply = client.line().await;
+        assert!(reply.contains("max-object-bytes"), "{reply}");
         let mut client = Raw::connect(address).await;
-        let told = client.first_line("*1\r\n!").await;
-        assert_eq!(told, "-ERR Protocol error: expected '$', got '!'");
+        let reply = client.first_line("*1\r\n!").await;
+        assert_eq!(reply, "-ERR Protocol error: expected '$', got '!'");
     }
     until("no write is open", async || {
         let metrics = cluster.metrics().await;
@@ -154,7 +154,7 @@ async fn front_and_proxy_say_alike_what_is_wrong_with_a_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_that_dies_leaves_neither_writes_nor_clients_behind() {
+async fn killed_front_leaves_no_writes_or_connections() {
     let cluster = Cluster::start(|up| up).await;
     let mut front = Front::start(&cluster).await;
     let value = Value::new(1, 8 * MB);
@@ -176,14 +176,14 @@ async fn a_front_that_dies_leaves_neither_writes_nor_clients_behind() {
     })
     .await;
     front.process.kill().await.unwrap();
-    until("nothing is left", async || {
+    until("no write or connection is left", async || {
         (open().await == (0.0, 0.0)).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_py_does_through_a_front_what_it_does_with_the_proxy() {
+async fn redis_py_works_through_a_front() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     other_clients::python_at("redis_sync.py", front.address);

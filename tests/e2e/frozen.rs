@@ -1,4 +1,4 @@
-//! A node is there, but does nothing.
+//! Tests nodes that stay connected but do not respond.
 
 use redis::AsyncCommands;
 
@@ -9,7 +9,8 @@ use crate::{
     values::Value,
 };
 
-/// Freezes a node, goes on reading and writing, thaws it.
+/// Freezes a node, reads and writes, and thaws it. With `until_lost`, the node stays frozen until
+/// the proxy declares it lost.
 async fn freeze(cluster: &Cluster, stored: &mut Stored, until_lost: bool) {
     let lost = async || {
         let metrics = cluster.metrics().await;
@@ -26,7 +27,7 @@ async fn freeze(cluster: &Cluster, stored: &mut Stored, until_lost: bool) {
         stored.add(Value::new(2000 + number, 5_000)).await;
     }
     if until_lost {
-        until("a node that is silent is given up", async || {
+        until("the frozen node is declared lost", async || {
             (lost().await > before).then_some(())
         })
         .await;
@@ -41,19 +42,19 @@ async fn freeze(cluster: &Cluster, stored: &mut Stored, until_lost: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_node_is_frozen_for_a_moment_everything_goes_on() {
+async fn briefly_frozen_node_fails_no_request() {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 2).await;
     freeze(&cluster, &mut stored, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_node_that_was_given_up_comes_back_and_does_no_harm() {
+async fn lost_node_rejoins_safely_after_a_freeze() {
     let cluster = Cluster::start(|up| up.lost_after("3s")).await;
     let mut stored = Stored::new(&cluster, 2).await;
     freeze(&cluster, &mut stored, true).await;
-    // Whatever it still holds of deleted and replaced values is not believed.
-    until("all nodes take part again", async || {
+    // Its leftover chunks of deleted and overwritten values must not be trusted.
+    until("all nodes are active again", async || {
         let metrics = cluster.metrics().await;
         let active = metrics.of("infinicache_proxy_nodes", "state", "active");
         (active == cluster.awake().await.len() as f64).then_some(())
@@ -63,8 +64,8 @@ async fn a_frozen_node_that_was_given_up_comes_back_and_does_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_values_cannot_do_without_are_waited_for_however_many_are_silent() {
-    // Long enough that all who fall silent at once are known to be before one is given up.
+async fn indispensable_frozen_nodes_are_not_declared_lost() {
+    // The timeout lets the proxy see all frozen nodes as unresponsive before it drops any.
     // Slow wakes in a larger pool could leave a member with so little data that it is expendable.
     let cluster = Cluster::start(|up| up.nodes(12).lost_after("4s")).await;
     let mut stored = Stored::new(&cluster, 3).await;
@@ -77,7 +78,7 @@ async fn nodes_that_values_cannot_do_without_are_waited_for_however_many_are_sil
         let before = suspected().await;
         let frozen = Random::new("silent").choose(count, &awake);
         frozen.iter().for_each(Node::freeze);
-        until("all that are silent were suspected twice", async || {
+        until("all frozen nodes were suspected twice", async || {
             (suspected().await >= before + 2.0 * count as f64).then_some(())
         })
         .await;
@@ -92,7 +93,7 @@ async fn nodes_that_values_cannot_do_without_are_waited_for_however_many_are_sil
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_pool_takes_writes_while_nodes_that_were_given_up_do_not_wake() {
+async fn full_pool_accepts_writes_with_lost_nodes_frozen() {
     let cluster = Cluster::start(|up| up.memory("2MiB").lost_after("3s")).await;
     let mut redis = cluster.redis().await;
     let mut fill = async |keys: std::ops::Range<u32>| {
@@ -102,16 +103,16 @@ async fn a_full_pool_takes_writes_while_nodes_that_were_given_up_do_not_wake() {
             value.assert_is(&redis.get::<_, Vec<u8>>(key).await.unwrap());
         }
     };
-    // More than the pool holds: from here on a write must make its room.
+    // More than the pool holds, so every later write must evict.
     fill(0..12).await;
     let nodes = Random::new("full").choose(2, &cluster.active_nodes().await);
     nodes.iter().for_each(Node::freeze);
-    until("frozen nodes are given up", async || {
+    until("frozen nodes are declared lost", async || {
         let metrics = cluster.metrics().await;
         let lost = metrics.total("infinicache_proxy_nodes_lost_total");
         (lost >= 2.0).then_some(())
     })
     .await;
-    // They are empty now as far as is known, and so more inviting than those that are full.
+    // The proxy now considers these nodes empty, so placement would prefer them to the full ones.
     fill(12..24).await;
 }

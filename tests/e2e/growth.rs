@@ -1,4 +1,4 @@
-//! A pool starts on few nodes, grows without evicting, and shrinks again.
+//! Tests that a pool starts on few nodes, grows without evicting, and shrinks again.
 
 use std::ops::Range;
 
@@ -38,7 +38,8 @@ async fn store(redis: &mut MultiplexedConnection, numbers: Range<u32>, size: u64
 async fn assert_stored(redis: &mut MultiplexedConnection, numbers: Range<u32>, size: u64) {
     for number in numbers {
         let found: Option<Vec<u8>> = redis.get(key(number)).await.unwrap();
-        Value::new(number, size).assert_is(&found.unwrap_or_else(|| panic!("{number} is gone")));
+        Value::new(number, size)
+            .assert_is(&found.unwrap_or_else(|| panic!("key {number} is missing")));
     }
 }
 
@@ -59,7 +60,7 @@ async fn until_width(cluster: &Cluster, width: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_grows_to_its_limit_without_evicting_and_shrinks_with_its_content() {
+async fn pool_grows_without_evicting_and_shrinks_again() {
     let options = |up| elastic(up).env("INFINICACHE_CONSOLIDATE_AFTER", "3s");
     let cluster = Cluster::start(options).await;
     let mut redis = cluster.redis().await;
@@ -90,7 +91,7 @@ async fn a_pool_grows_to_its_limit_without_evicting_and_shrinks_with_its_content
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_pool_survives_two_lost_nodes_together_with_its_leader() {
+async fn small_pool_survives_losing_two_nodes_and_leader() {
     let cluster = Cluster::start(elastic).await;
     store(&mut cluster.redis().await, 0..5, MIB).await;
     let holders = report(&cluster).await.nodes;
@@ -102,7 +103,7 @@ async fn a_small_pool_survives_two_lost_nodes_together_with_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_larger_than_a_node_widen_an_empty_pool_and_the_next_leader_keeps_the_width() {
+async fn large_values_widen_the_code_across_a_restart() {
     let cluster = Cluster::start(elastic).await;
     let size = 2 * NODE;
     let write = async |number| store(&mut cluster.redis().await, number..number + 1, size).await;
@@ -115,7 +116,7 @@ async fn values_larger_than_a_node_widen_an_empty_pool_and_the_next_leader_keeps
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_writes_that_overfill_the_first_nodes_all_succeed() {
+async fn concurrent_writes_succeed_while_the_pool_grows() {
     let cluster = Cluster::start(elastic).await;
     let size = NODE / 5;
     let write = async |number| store(&mut cluster.redis().await, number..number + 1, size).await;
@@ -124,7 +125,7 @@ async fn concurrent_writes_that_overfill_the_first_nodes_all_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_of_unknown_length_may_be_larger_than_a_node() {
+async fn value_of_unknown_length_may_exceed_a_node() {
     let cluster = Cluster::start(elastic).await;
     let value = Value::new(0, 2 * NODE).bytes();
     let client = cluster.client().await;
@@ -136,7 +137,7 @@ async fn a_value_of_unknown_length_may_be_larger_than_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_of_full_width_uses_all_its_nodes_before_it_evicts() {
+async fn full_width_pool_fills_all_nodes_before_evicting() {
     let cluster = Cluster::start(|up| up.memory("24MiB")).await;
     let mut redis = cluster.redis().await;
     let mut count = 0;

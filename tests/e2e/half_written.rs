@@ -1,4 +1,4 @@
-//! Clients that do not finish what they began.
+//! Tests that an incomplete write leaves the previous value intact.
 
 use std::{
     io,
@@ -21,7 +21,7 @@ use crate::{
 
 const SIZE: u64 = 8 << 20;
 
-/// The value before a write that is given up, which is then still the value.
+/// Stores and returns the value that must survive an aborted write.
 async fn old_value(cluster: &Cluster) -> Value {
     let value = Value::new(1, 2_000_000);
     let () = cluster
@@ -33,9 +33,10 @@ async fn old_value(cluster: &Cluster) -> Value {
     value
 }
 
-/// Waits until no write is under way, and nothing of it is left.
+/// Waits until the write is aborted and its chunks are freed, and checks that `old` is intact.
+// RENAME until_given_up until_aborted
 async fn until_given_up(cluster: &Cluster, old: &Value) {
-    until("the write is given up", async || {
+    until("the write is aborted", async || {
         let metrics = cluster.metrics().await;
         let open = metrics.total("infinicache_proxy_open_writes");
         let abandoned = metrics.total("infinicache_proxy_writes_aborted_total");
@@ -50,8 +51,8 @@ async fn until_given_up(cluster: &Cluster, old: &Value) {
         let metrics = cluster.metrics().await;
         metrics.total("infinicache_node_placed_bytes")
     };
-    // 10+2, and a little for bookkeeping.
-    until("what was sent is freed", async || {
+    // The 10+2 code, plus a margin for bookkeeping.
+    until("the partial value is freed", async || {
         let most = old.size as f64 * 1.2 + 100_000.0;
         (placed().await < most).then_some(())
     })
@@ -59,7 +60,7 @@ async fn until_given_up(cluster: &Cluster, old: &Value) {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_in_the_middle_of_a_value_leaves_the_old_one() {
+async fn disconnect_mid_value_keeps_the_old_value() {
     let cluster = Cluster::start(|up| up).await;
     let old = old_value(&cluster).await;
     let new = Value::new(2, SIZE);
@@ -72,19 +73,19 @@ async fn a_client_that_leaves_in_the_middle_of_a_value_leaves_the_old_one() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_at_the_very_end_of_a_value_leaves_the_old_one() {
+async fn disconnect_before_final_crlf_keeps_the_old_value() {
     let cluster = Cluster::start(|up| up).await;
     let old = old_value(&cluster).await;
     let mut raw = cluster.raw().await;
     raw.begin_set("key", SIZE).await;
-    // All but the line end that ends the command.
+    // Everything except the CRLF that ends the command.
     raw.send_part(&Value::new(2, SIZE), 0, SIZE).await;
     drop(raw);
     until_given_up(&cluster, &old).await;
 }
 
 #[tokio::test]
-async fn a_client_that_stalls_in_the_middle_of_a_value_is_dropped_and_leaves_the_old_one() {
+async fn stalled_writer_is_dropped_and_old_value_kept() {
     // Long enough that a pause of the test itself does not drop the other connections.
     let cluster = Cluster::start(|up| up.stall_timeout("5s")).await;
     let old = old_value(&cluster).await;
@@ -102,7 +103,7 @@ async fn a_client_that_stalls_in_the_middle_of_a_value_is_dropped_and_leaves_the
     assert_eq!(stalled, 1.0);
 }
 
-/// Gives half of a value, and then nothing more.
+/// A reader that yields its bytes and then stays pending forever.
 struct Half(Vec<u8>);
 
 impl AsyncRead for Half {
@@ -122,15 +123,15 @@ impl AsyncRead for Half {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_put_that_is_cancelled_leaves_the_old_value() {
+async fn cancelled_put_keeps_the_old_value() {
     let cluster = Cluster::start(|up| up).await;
     let old = old_value(&cluster).await;
     let client = cluster.client().await;
     let half = Half(Value::new(2, SIZE).part(0, SIZE / 2));
     let put = client.put_reader("key", half, PutOptions::default().size(SIZE));
     tokio::select! {
-        _ = put => panic!("half a value was put"),
-        () = until("the write is under way", async || {
+        _ = put => panic!("the put finished with half of its value"),
+        () = until("the write is in progress", async || {
             let metrics = cluster.metrics().await;
             let open = metrics.total("infinicache_proxy_open_writes");
             (open > 0.0).then_some(())
@@ -140,7 +141,7 @@ async fn a_put_that_is_cancelled_leaves_the_old_value() {
 }
 
 #[tokio::test]
-async fn a_smart_client_that_dies_in_a_put_leaves_the_old_value_and_no_trace() {
+async fn killed_smart_client_keeps_the_old_value() {
     let cluster = Cluster::start(|up| up).await;
     let old = old_value(&cluster).await;
     let mut put = Command::new(crate::outside::infinicache())
@@ -153,7 +154,7 @@ async fn a_smart_client_that_dies_in_a_put_leaves_the_old_value_and_no_trace() {
     let half = Value::new(2, SIZE).part(0, SIZE / 2);
     let mut input = put.stdin.take().unwrap();
     input.write_all(&half).await.unwrap();
-    until("the write is under way", async || {
+    until("the write is in progress", async || {
         let metrics = cluster.metrics().await;
         (metrics.total("infinicache_node_pending_bytes") > 0.0).then_some(())
     })

@@ -1,4 +1,4 @@
-//! An idle cache is a port, and nothing behind it until the first command.
+//! Tests that an idle cache stops all its processes, and that the first command restarts them.
 
 use std::{
     cell::Cell,
@@ -71,7 +71,7 @@ async fn ask(stream: &mut TcpStream, line: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_command_wakes_it_and_a_probe_does_not() {
+async fn first_command_wakes_the_cache_but_probes_do_not() {
     // Long enough that the cache does not hibernate again while the test is paused.
     let (cluster, ports) = asleep(1, "5s").await;
     let mut probe = TcpStream::connect(ports[0]).await.unwrap();
@@ -90,7 +90,7 @@ async fn the_first_command_wakes_it_and_a_probe_does_not() {
     println!("first reply {:?} after the first SYN", began.elapsed());
     assert_eq!(cluster.replicas().await.len(), 1);
 
-    // What the doorman has said is what the proxy says.
+    // The doorman's `HELLO` reply matches the proxy's.
     let mut second = TcpStream::connect(ports[0]).await.unwrap();
     let of_proxy = ask(&mut second, "HELLO 3").await;
     let without_id = |text: &str| {
@@ -99,7 +99,7 @@ async fn the_first_command_wakes_it_and_a_probe_does_not() {
     };
     assert_eq!(without_id(&hello), without_id(&of_proxy));
 
-    // What was said to the doorman holds at the proxy.
+    // Session state that was set at the doorman carries over to the proxy.
     assert_eq!(ask(&mut probe, "SET key value").await, "+OK\r\n");
     assert_eq!(ask(&mut second, "GET key").await, "_\r\n");
     assert_eq!(ask(&mut second, "SELECT 2").await, "+OK\r\n");
@@ -107,7 +107,7 @@ async fn the_first_command_wakes_it_and_a_probe_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_come_while_it_wakes_or_falls_asleep_are_served() {
+async fn clients_are_served_across_repeated_wakes() {
     let (cluster, ports) = asleep(2, "1s").await;
     for round in 0..3_u8 {
         let clients = (0..40).map(|number| {
@@ -128,7 +128,7 @@ async fn clients_that_come_while_it_wakes_or_falls_asleep_are_served() {
         let large = vec![round; 5 << 20];
         let () = redis.set("large", &large).await.unwrap();
         assert!(redis.get::<_, Vec<u8>>("large").await.unwrap() == large);
-        // A cache that holds something stays.
+        // A cache that holds values does not hibernate.
         let mut stream = TcpStream::connect(ports[0]).await.unwrap();
         assert_eq!(ask(&mut stream, "FLUSHALL").await, "+OK\r\n");
         cluster.until_asleep().await;
@@ -136,7 +136,7 @@ async fn clients_that_come_while_it_wakes_or_falls_asleep_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_on_every_port_is_held_while_the_store_delays_the_wake() {
+async fn many_clients_are_held_during_a_slow_wake() {
     infinicache_daemon::files::raise_limit();
     for proxies in [1, 3] {
         let scratch = Scratch::new("crowd");
@@ -179,7 +179,7 @@ async fn a_crowd_on_every_port_is_held_while_the_store_delays_the_wake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_connections_are_answered_all_the_time_while_it_falls_asleep() {
+async fn connections_are_served_while_falling_asleep() {
     let cluster = Cluster::start(|up| hibernating(up).proxies(3)).await;
     let is_asleep = Cell::new(false);
     let probes = cluster.client_addresses(false).await.into_iter();
@@ -205,7 +205,7 @@ async fn until_an_idle_cache_sleeps() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_wait_for_messages_keep_it_awake_until_they_leave() {
+async fn subscribers_prevent_hibernation_until_they_leave() {
     let cases = [
         ("SUBSCRIBE news", "leader"),
         ("PSUBSCRIBE n*", "follower"),
@@ -231,7 +231,7 @@ async fn clients_that_wait_for_messages_keep_it_awake_until_they_leave() {
         }
         let mut client = Raw::connect(address).await;
         assert!(client.ask(command).await.starts_with(['*', '+']));
-        // On a slow machine it may have slept before the client came.
+        // On a slow machine, the cache may have hibernated before the client connected.
         let slept = cluster.count_logged("hibernating");
         (cluster.proxy().await, slept, client, front, cluster)
     }))
@@ -251,7 +251,7 @@ async fn clients_that_wait_for_messages_keep_it_awake_until_they_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stalled_read_or_write_keeps_it_awake() {
+async fn stalled_read_or_write_prevents_hibernation() {
     let (store, value) = (Scratch::new("stalled-read"), Value::new(1, 24 << 20));
     let reading = Cluster::start(|up| {
         hibernating(up)
@@ -283,11 +283,11 @@ async fn a_stalled_read_or_write_keeps_it_awake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_client_of_a_front_lets_it_sleep_and_keeps_its_session() {
+async fn idle_front_client_keeps_session_over_hibernation() {
     let cluster = Cluster::start(|up| hibernating(up).env("INFINICACHE_SECRET", SECRET)).await;
     let front = Front::start_with(&cluster, &[("INFINICACHE_SECRET", SECRET)]).await;
     let mut client = front.raw().await;
-    // In one piece, so that the cache cannot fall asleep in between.
+    // Sent in one write, so that the cache cannot hibernate in between.
     let session = "SELECT 2\r\nCONFIG SET slowlog-max-len 7\r\nACL SETUSER app on >pw ~* +@all\r\nAUTH app pw";
     assert_eq!(client.ask(session).await, "+OK");
     for _ in 0..3 {
@@ -296,7 +296,7 @@ async fn an_idle_client_of_a_front_lets_it_sleep_and_keeps_its_session() {
     cluster.until_asleep().await;
     tokio::select! {
         () = until_an_idle_cache_sleeps() => {}
-        _ = until("it wakes", async || cluster.replicas().await.pop()) => panic!("it has woken"),
+        _ = until("the cache wakes", async || cluster.replicas().await.pop()) => panic!("the idle client woke the cache"),
     }
     assert_eq!(client.ask("SET key value").await, "+OK");
     let mut direct = cluster.raw().await;

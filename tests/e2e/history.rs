@@ -1,20 +1,18 @@
-//! What was asked of the cache and what it answered, and whether it may have.
+//! Records operations and their results, and checks them for linearizability.
 //!
-//! The rule: a read gives a value that was current at some moment between its
-//! invocation and its completion, or nothing where that is explained: by a
-//! delete, by expiry, or by a removal that the cache has counted. A write of
-//! unknown outcome may have taken effect at any moment after its invocation,
-//! or never.
+//! A read must return a value that was current at some point between its invocation and its
+//! completion. A miss must be explained by a delete, an expiry, or a removal that the cache has
+//! counted. A write with an unknown outcome may take effect at any time after its invocation, or
+//! never.
 //!
-//! Each value is written once and tells which it is. That makes the question
-//! an easy one (Gibbons and Korach, *Testing Shared Memories*, 1997): all
-//! operations that saw a value span a *zone*. From the first that is over to
-//! the last that begins the value was current all the time, and so nothing
-//! else was. If there is no such time, all of them overlap, and the value was
-//! current at one moment that they share.
+//! Each value is written once and identifies itself, which makes the check cheap (Gibbons and
+//! Korach, *Testing Shared Memories*, 1997). The operations that saw a value span a *zone*. The
+//! value was current from the earliest completion to the latest invocation among them, so no other
+//! value was. If that interval is empty, the operations all overlap, and the value was current at
+//! some point that they share.
 //!
-//! - [`check`]: the rule;
-//! - `tests`: what it must find; `simulated`: what it must accept.
+//! - [`check`]: the checker;
+//! - `tests`: histories that it must reject; `simulated`: histories that it must accept.
 
 mod check;
 mod simulated;
@@ -29,10 +27,10 @@ pub(crate) use check::{Violation, check};
 
 use crate::values::Value;
 
-/// Since the history began.
+/// The time since the start of the history.
 pub(crate) type Time = Duration;
 
-/// What was asked.
+/// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Set {
@@ -48,28 +46,29 @@ pub(crate) enum Operation {
 /// The condition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Only {
-    /// There is no value.
+    /// The key has no value.
     Absent,
-    /// There is one.
+    /// The key has a value.
     Present,
 }
 
-/// What was answered.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It was done: written, deleted, given another time to live.
+    /// The write, delete or TTL change was applied.
     Done,
-    /// Nothing was there, or the condition of the write did not hold.
+    /// The key was missing, or the condition of the write did not hold.
+    // RENAME Not NotApplied
     Not,
-    /// This was read, or bytes that are wrong: how.
+    /// The value that was read, or a description of how its bytes are wrong.
     Read(Result<Value, String>),
-    /// It was not done, and will not be.
+    /// The operation was not applied, and never will be.
     Failed,
-    /// The client does not know whether it was done.
+    /// The client does not know whether the operation was applied.
     Unknown,
 }
 
-/// An operation and its answer.
+/// A completed operation and its outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) key: String,
@@ -79,7 +78,7 @@ pub(crate) struct Event {
     pub(crate) outcome: Outcome,
 }
 
-/// All that happens from its creation on.
+/// A thread-safe log of events.
 #[derive(Debug)]
 pub(crate) struct History {
     begun: Instant,
@@ -94,12 +93,13 @@ impl History {
         }
     }
 
-    /// The time.
+    /// Returns the time since the start of the history.
     pub(crate) fn now(&self) -> Time {
         self.begun.elapsed()
     }
 
-    /// Notes what was answered now to what was asked at `invoked`.
+    /// Records an operation that started at `invoked` and has just completed.
+    // RENAME note record
     pub(crate) fn note(&self, key: &str, operation: Operation, invoked: Time, outcome: Outcome) {
         let event = Event {
             key: key.to_owned(),
@@ -111,7 +111,7 @@ impl History {
         self.events.lock().unwrap().push(event);
     }
 
-    /// What has happened so far.
+    /// Returns the events so far.
     pub(crate) fn events(&self) -> Vec<Event> {
         self.events.lock().unwrap().clone()
     }

@@ -1,4 +1,4 @@
-//! Jobs begin and end by the command line.
+//! Tests starting and ending jobs from the command line.
 
 use std::fs;
 
@@ -25,7 +25,7 @@ async fn job(words: String, file: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_proxy() {
+async fn job_warms_nodes_keeps_quota_and_survives_restart() {
     let scratch = Scratch::new("job");
     let file = empty_policies(&scratch);
     let cluster =
@@ -36,8 +36,8 @@ async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_pro
         (2..4).contains(&cluster.awake().await.len()).then_some(())
     })
     .await;
-    let shown = infinicache(&format!("policy --server {}", cluster.address()), &[]).await;
-    assert!(assert_succeeded(&shown).ends_with(&fs::read_to_string(&file).unwrap()));
+    let listed = infinicache(&format!("policy --server {}", cluster.address()), &[]).await;
+    assert!(assert_succeeded(&listed).ends_with(&fs::read_to_string(&file).unwrap()));
 
     let mut raw = cluster.raw().await;
     raw.ask("SET jobs/other 1").await;
@@ -52,7 +52,7 @@ async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_pro
     cluster.restart_proxy().await;
     job("end sort".into(), &file).await;
     let mut raw = cluster.raw().await;
-    until("its values go", async || {
+    until("the job's values are removed", async || {
         (raw.ask("DBSIZE").await == ":1").then_some(())
     })
     .await;
@@ -64,7 +64,7 @@ async fn a_job_gets_nodes_ahead_keeps_to_its_capacity_and_ends_under_another_pro
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_applies_from_when_it_has_started_until_it_has_ended() {
+async fn job_start_and_end_apply_immediately() {
     let scratch = Scratch::new("prompt-job");
     let file = empty_policies(&scratch);
     let with_jobs = |up: Options| up.nodes(6).code(3, 1).env("INFINICACHE_POLICY_FILE", &file);
@@ -93,7 +93,7 @@ async fn a_job_applies_from_when_it_has_started_until_it_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_or_lowered_quota_and_a_new_ttl_apply_to_earlier_values() {
+async fn new_quota_and_ttl_apply_to_existing_values() {
     let scratch = Scratch::new("late-job");
     let file = empty_policies(&scratch);
     let cluster =
@@ -119,7 +119,7 @@ async fn a_new_or_lowered_quota_and_a_new_ttl_apply_to_earlier_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_a_frozen_proxy_does_not_apply_is_an_error() {
+async fn job_start_fails_if_the_proxy_is_frozen() {
     let scratch = Scratch::new("frozen-job");
     let file = empty_policies(&scratch);
     let cluster =
@@ -133,7 +133,7 @@ async fn a_job_that_a_frozen_proxy_does_not_apply_is_an_error() {
 }
 
 #[tokio::test]
-async fn jobs_that_start_at_once_are_all_there() {
+async fn concurrent_job_starts_are_all_kept() {
     let scratch = Scratch::new("jobs");
     let file = empty_policies(&scratch);
     join_all((0..12).map(|number| job(format!("start job-{number}"), &file))).await;

@@ -1,10 +1,10 @@
-//! The cache on a cluster that is as little of one as can be: real processes with what the
-//! manifests in `deploy/` give them, and an API server that tells of them.
+//! Tests the cache on a minimal fake Kubernetes: real processes configured by the manifests in
+//! `deploy/`, and a fake API server that lists them.
 //!
-//! - [`store`]: documents, and what became of them since when;
-//! - [`api`]: how they are asked for;
-//! - [`platform`]: what is checked in becomes processes; [`proxies`]: several of those;
-//! - [`failover`]: what they do when hosts or the API fail;
+//! - [`store`]: API objects and their change history;
+//! - [`api`]: the API server;
+//! - [`platform`]: runs the manifests as processes; [`proxies`]: a pair of replicas;
+//! - [`failover`]: failures of hosts and of the API server;
 //! - [`growth`]: writes while the operator adds nodes.
 
 mod api;
@@ -38,7 +38,8 @@ async fn assert_nothing_lost(platform: &Platform) {
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
 }
 
-/// Waits until the proxy has answered so many commands more.
+/// Waits until the proxy has served `more` further commands.
+// RENAME until_answered until_served
 async fn until_answered(platform: &Platform, more: f64) {
     let commands = async || {
         let metrics = platform.metrics().await;
@@ -46,10 +47,10 @@ async fn until_answered(platform: &Platform, more: f64) {
     };
     let mut count = commands().await;
     let end = count + more;
-    // The deadline is for a lack of progress: a busy machine may take long for all of them.
+    // The timeout measures lack of progress, because a busy machine may need long for all of them.
     while count < end {
         let before = count;
-        count = until("clients go on", async || {
+        count = until("the clients make progress", async || {
             Some(commands().await).filter(|&now| now > before)
         })
         .await;
@@ -57,7 +58,7 @@ async fn until_answered(platform: &Platform, more: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_is_deleted_is_emptied_while_it_runs_and_another_takes_its_place() {
+async fn deleted_pod_is_evacuated_and_replaced() {
     let platform = Platform::start().await;
     let mut stored = stored(&platform, 2).await;
     let node = "infinicache-node-3";
@@ -68,17 +69,19 @@ async fn a_pod_that_is_deleted_is_emptied_while_it_runs_and_another_takes_its_pl
 
     let pod = platform.delete_pod(node).await;
     platform.until_empty(&pod).await;
-    assert!(is_running(pod.pid), "nobody has told it to go");
+    assert!(is_running(pod.pid), "the pod exited without SIGTERM");
     platform.end_pod(&pod).await;
-    // It is woken once something is placed on it.
+    // The replacement is only woken when a chunk is placed on it.
     let is_replaced = async || {
         let now = platform.node(node).await.unwrap();
         now.instance.is_some() && now.instance != before.instance && now.state == NodeState::Active
     };
-    // These would fill the other nodes.
+    // Enough values to fill the other nodes.
     let mut numbers = 100..750;
     while !is_replaced().await {
-        let number = numbers.next().expect("another instance is the node");
+        let number = numbers
+            .next()
+            .expect("the replacement joins before the pool is full");
         stored.add(Value::new(number, 1_000_000)).await;
     }
     stored.assert_all().await;
@@ -93,8 +96,8 @@ async fn a_pod_that_is_deleted_is_emptied_while_it_runs_and_another_takes_its_pl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_all_replaced_hand_over_and_are_let_go_though_their_pods_stay() {
-    // Until it wakes them again, the proxy does not know that there are others.
+async fn replaced_nodes_leave_the_view_while_pods_remain() {
+    // The proxy only learns about the new pods when it next wakes the nodes.
     let platform = Platform::start_with(&[("INFINICACHE_NODE_IDLE_WINDOW", "6s")]).await;
     let mut stored = stored(&platform, 2).await;
     let traffic = Traffic::start(vec![platform.redis().await, platform.redis().await]);
@@ -103,24 +106,21 @@ async fn nodes_that_are_all_replaced_hand_over_and_are_let_go_though_their_pods_
         platform.until_empty(pod).await;
         assert!(is_running(pod.pid));
     }
-    until(
-        "those that were replaced do not count any more",
-        async || {
-            let members = platform
-                .metrics()
-                .await
-                .total("infinicache_proxy_view_members");
-            (members == old.len() as f64).then_some(())
-        },
-    )
+    until("the replaced instances leave the view", async || {
+        let members = platform
+            .metrics()
+            .await
+            .total("infinicache_proxy_view_members");
+        (members == old.len() as f64).then_some(())
+    })
     .await;
     let metrics = platform.metrics().await;
     let unsafe_view_changes = metrics.total("infinicache_proxy_unsafe_view_changes");
     assert_eq!(
         unsafe_view_changes, 0.0,
-        "those who go agree to it while they are there"
+        "departing members should acknowledge the view change"
     );
-    // For longer than a lease.
+    // Keep running for longer than a lease.
     until_answered(&platform, 1500.0).await;
     traffic.stop().await.assert_clean();
     stored.assert_all().await;
@@ -128,7 +128,7 @@ async fn nodes_that_are_all_replaced_hand_over_and_are_let_go_though_their_pods_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_that_are_added_join_and_those_that_are_removed_are_emptied_and_leave() {
+async fn added_services_join_and_removed_ones_leave() {
     let platform = Platform::start().await;
     let mut stored = stored(&platform, 2).await;
     // Which nodes have received chunks depends on how quickly they woke.
@@ -151,7 +151,7 @@ async fn services_that_are_added_join_and_those_that_are_removed_are_emptied_and
     let mut new = old;
     new["metadata"]["name"] = json!("infinicache-node-14");
     platform.serve(new).await;
-    until("it has joined", async || {
+    until("the new node joins the pool", async || {
         platform.node("infinicache-node-14").await
     })
     .await;
@@ -160,11 +160,11 @@ async fn services_that_are_added_join_and_those_that_are_removed_are_emptied_and
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_no_client() {
+async fn api_server_outage_does_not_affect_clients() {
     let mut platform = Platform::start().await;
     let traffic = Traffic::start(vec![platform.redis().await, platform.redis().await]);
     platform.api.stop().await;
-    until("the proxy has noticed", async || {
+    until("the proxy notices the outage", async || {
         let metrics = platform.metrics().await;
         (metrics.of(FAILURES, "reason", "unreachable") >= 2.0).then_some(())
     })
@@ -181,7 +181,7 @@ async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_no_client() {
     assert!(platform.node("infinicache-node-14").await.is_none());
 
     platform.api.start_again().await;
-    until("what has changed is known", async || {
+    until("the proxy learns about the new node", async || {
         platform.node("infinicache-node-14").await
     })
     .await;
@@ -198,12 +198,12 @@ async fn an_api_server_that_is_gone_and_forgets_what_was_disturbs_no_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_is_started_anew_finds_all_nodes_and_values() {
+async fn restarted_proxy_finds_all_nodes_and_values() {
     let mut platform = Platform::start().await;
     let mut stored = stored(&platform, 2).await;
     let () = platform.redis().await.del("stored-0").await.unwrap();
     platform.kill_proxy().await;
-    // Of this one the next proxy learns when it starts.
+    // The next proxy learns about this deletion at startup.
     let pod = platform.delete_pod("infinicache-node-7").await;
     platform.start_proxy().await;
     stored.reconnect_by(platform.redis().await, platform.client().await);
@@ -215,7 +215,7 @@ async fn a_proxy_that_is_started_anew_finds_all_nodes_and_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_is_started_anew_while_all_nodes_sleep_wakes_one_of_them() {
+async fn restarted_proxy_wakes_few_nodes_of_an_idle_pool() {
     let mut platform = Platform::start().await;
     platform.kill_proxy().await;
     platform.end_pods().await;
@@ -226,7 +226,7 @@ async fn a_proxy_that_is_started_anew_while_all_nodes_sleep_wakes_one_of_them() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_all_deleted_are_let_go_with_what_they_hold() {
+async fn deleting_all_services_releases_all_nodes() {
     let platform = Platform::start().await;
     let _stored = stored(&platform, 1).await;
     let pods = platform.remove_all();
@@ -240,7 +240,7 @@ async fn nodes_that_are_all_deleted_are_let_go_with_what_they_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
+async fn secret_rotation_needs_no_restart() {
     const NEW: &str = "fedcba9876543210fedcba9876543210";
     let platform = Platform::start().await;
     let mut stored = stored(&platform, 1).await;
@@ -256,7 +256,7 @@ async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
         })
         .await;
     }
-    // It is the new one by which a pod joins, and others hand over to it.
+    // The replacement pod joins, and receives chunks, with the new secret.
     let pod = platform.delete_pod("infinicache-node-2").await;
     platform.until_empty(&pod).await;
     platform.end_pod(&pod).await;
@@ -266,7 +266,7 @@ async fn a_secret_that_is_rotated_restarts_no_process_and_fails_no_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxy_and_nodes_that_are_all_replaced_at_once_lose_nothing() {
+async fn replacing_proxy_and_all_nodes_loses_nothing() {
     let mut platform = Platform::start().await;
     let mut stored = stored(&platform, 2).await;
     platform.kill_proxy().await;
@@ -282,7 +282,8 @@ async fn proxy_and_nodes_that_are_all_replaced_at_once_lose_nothing() {
     assert_nothing_lost(&platform).await;
 }
 
-/// Has the doctor look: whether nothing is bad, and what is not good.
+/// Runs `infinicache doctor`. Returns whether it succeeded, and the findings that are not good.
+// RENAME examined run_doctor
 async fn examined(platform: &Platform) -> (bool, Vec<String>) {
     let output = Command::new(crate::outside::infinicache())
         .args(["doctor", "--json"])
@@ -292,17 +293,18 @@ async fn examined(platform: &Platform) -> (bool, Vec<String>) {
         .unwrap();
     let findings: Vec<Json> = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
-    let told = findings.iter().filter(|it| it["level"] != "good");
+    let problems = findings.iter().filter(|it| it["level"] != "good");
     let text = |it: &Json, field: &str| it[field].as_str().unwrap().to_owned();
-    let told = told.map(|it| {
+    let problems = problems.map(|it| {
         ["level", "subject", "found"]
             .map(|field| text(it, field))
             .join(" ")
     });
-    (output.status.success(), told.collect())
+    (output.status.success(), problems.collect())
 }
 
-/// What an administrator has installed.
+/// Adds the objects that an administrator would install: Knative, Kourier and the Secret.
+// RENAME administered install_prerequisites
 fn administered(platform: &Platform) {
     let about = |kind: &str, version: &str, namespace: &str, name: &str| {
         json!({
@@ -346,7 +348,7 @@ fn administered(platform: &Platform) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_doctor_finds_nothing_bad_in_what_is_checked_in_and_sees_what_is_broken() {
+async fn doctor_accepts_manifests_and_finds_missing_rights() {
     let platform = Platform::start().await;
     administered(&platform);
     let expected = [
@@ -362,8 +364,8 @@ async fn the_doctor_finds_nothing_bad_in_what_is_checked_in_and_sees_what_is_bro
     platform.api.change(&role, |role| {
         role["rules"][1]["verbs"] = json!(["get", "list"]);
     });
-    let (is_good, told) = examined(&platform).await;
+    let (is_good, problems) = examined(&platform).await;
     assert!(!is_good);
     let expected = "bad rights of the proxy it may not watch pods";
-    assert!(told.iter().any(|it| it == expected), "{told:?}");
+    assert!(problems.iter().any(|it| it == expected), "{problems:?}");
 }

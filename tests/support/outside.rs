@@ -1,4 +1,4 @@
-//! Programs that the tests run. A test fails if its program is missing; `scripts/install-tools`
+//! Runs external programs. A test fails if its program is missing; `scripts/install-tools`
 //! installs them all.
 
 use std::{
@@ -15,14 +15,15 @@ pub(crate) fn infinicache() -> PathBuf {
         .unwrap_or_else(|error| panic!("{path:?}: {error}; `just test-full` builds it"))
 }
 
-/// Runs a program to its end; gives what it wrote.
+/// Runs a program to completion and returns its output.
 pub(crate) fn run(command: &mut Command) -> Output {
     command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
-/// What a program wrote to both of its outputs.
+/// Returns a program's stdout followed by its stderr.
+// RENAME said output_text
 pub(crate) fn said(output: &Output) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     text(&output.stdout) + &text(&output.stderr)

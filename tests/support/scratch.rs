@@ -1,11 +1,11 @@
-//! A place for files.
+//! Temporary directories for tests.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// A directory that is gone when this is.
+/// A directory that is removed on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {

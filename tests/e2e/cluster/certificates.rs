@@ -53,7 +53,7 @@ impl Certificates {
         fs::write(&self.cert_file, certificate.pem()).unwrap();
     }
 
-    /// Turns TLS on for a cache.
+    /// Enables TLS for a cache.
     pub(crate) fn serve(&self, up: Options) -> Options {
         let port = up.tls_port;
         up.env("INFINICACHE_TLS_PORT", port)

@@ -1,4 +1,4 @@
-//! The node processes of a cache, and what can happen to them.
+//! Lists the node processes of a cache and sends them signals.
 
 use std::net::SocketAddr;
 
@@ -8,25 +8,25 @@ use rustix::process::Signal;
 use super::{Cluster, until};
 use crate::processes::kill;
 
-/// A node, as the activator knows it.
+/// A snapshot of a node, as reported by the activator.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    /// How many processes have been started for it.
+    /// The number of processes that have been started for it.
     pub(crate) started: u64,
-    /// Those that have not exited, oldest first.
+    /// The processes that have not exited, oldest first.
     pub(crate) pids: Vec<u64>,
-    /// Where the youngest of them takes wakes.
+    /// The address at which the newest process accepts wakes.
     pub(crate) address: Option<SocketAddr>,
-    /// Whether the youngest of them takes requests.
+    /// True if the newest process accepts requests.
     pub(crate) serves: bool,
 }
 
 impl Cluster {
-    /// All nodes.
+    /// Returns all nodes.
     pub(crate) async fn nodes(&self) -> Vec<Node> {
-        let told = self.told("/").await;
-        let nodes = told["nodes"].as_array().unwrap().iter();
+        let page = self.told("/").await;
+        let nodes = page["nodes"].as_array().unwrap().iter();
         nodes
             .map(|node| Node {
                 name: node["name"].as_str().unwrap().to_owned(),
@@ -50,7 +50,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The nodes that have a process that takes requests.
+    /// Returns the nodes that have a process that accepts requests.
     pub(crate) async fn awake(&self) -> Vec<Node> {
         let mut nodes = self.nodes().await;
         nodes.retain(|node| node.serves);
@@ -70,13 +70,13 @@ impl Cluster {
         nodes
     }
 
-    /// A node by its name.
+    /// Returns the node with this name.
     pub(crate) async fn node(&self, name: &str) -> Node {
         let nodes = self.nodes().await;
         nodes.into_iter().find(|node| node.name == name).unwrap()
     }
 
-    /// Waits until the nodes of these names have processes other than these.
+    /// Waits until each of the `killed` nodes is served by a new process.
     pub(crate) async fn until_woken_again(&self, killed: &[Node]) {
         for node in killed {
             until("a killed node is woken again", async || {
@@ -88,19 +88,19 @@ impl Cluster {
         }
     }
 
-    /// Waits until these processes are gone, and others of the same names take requests.
+    /// Waits until the processes of `nodes` have exited and their replacements accept requests.
     pub(crate) async fn until_left(&self, nodes: &[Node]) {
         for node in nodes {
-            until("a replaced process is gone", async || {
+            until("a replaced process exits", async || {
                 let now = self.node(&node.name).await;
-                let is_left = node.pids.iter().all(|pid| !now.pids.contains(pid));
-                (is_left && now.serves).then_some(())
+                let has_exited = node.pids.iter().all(|pid| !now.pids.contains(pid));
+                (has_exited && now.serves).then_some(())
             })
             .await;
         }
     }
 
-    /// Returns the sum of `infinicache_node_{name}` over the pages of the nodes that answer.
+    /// Returns the sum of the metric `infinicache_node_{name}` over the nodes that respond.
     pub(crate) async fn total_of_nodes(&self, name: &str) -> f64 {
         let mut total = 0.0;
         for address in self.awake().await.iter().filter_map(|node| node.address) {
@@ -117,22 +117,22 @@ impl Cluster {
 }
 
 impl Node {
-    /// Ends all its processes, without warning.
+    /// Sends SIGKILL to all its processes.
     pub(crate) fn kill(&self) {
         self.pids.iter().for_each(|pid| kill(*pid, Signal::KILL));
     }
 
-    /// Tells all its processes to go.
+    /// Sends SIGTERM to all its processes.
     pub(crate) fn terminate(&self) {
         self.pids.iter().for_each(|pid| kill(*pid, Signal::TERM));
     }
 
-    /// Stops its processes where they are.
+    /// Sends SIGSTOP to all its processes.
     pub(crate) fn freeze(&self) {
         self.pids.iter().for_each(|pid| kill(*pid, Signal::STOP));
     }
 
-    /// Lets them go on.
+    /// Sends SIGCONT to all its processes.
     pub(crate) fn thaw(&self) {
         self.pids.iter().for_each(|pid| kill(*pid, Signal::CONT));
     }

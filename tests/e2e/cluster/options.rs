@@ -1,4 +1,4 @@
-//! How a cache is started.
+//! Builds the command that starts a cache.
 
 use std::{env, net::SocketAddr};
 
@@ -8,14 +8,14 @@ use tokio::process::Command;
 pub(crate) struct Options {
     pub(super) args: Vec<String>,
     pub(super) env: Vec<(&'static str, String)>,
-    /// The soft and the hard limit of open files, if they are not those of the tests.
+    /// The soft and hard limits on open files, or `None` to inherit them.
     pub(super) open_files: Option<(u32, u32)>,
-    /// A free port, for tests that turn TLS on.
+    /// A free port, for tests that enable TLS.
     pub(super) tls_port: u16,
 }
 
 impl Options {
-    /// A small cache of the usual code; `INFINICACHE_LOG` says what it logs, if it is set.
+    /// Returns options for a small cache with the default code. `INFINICACHE_LOG` sets its log filter.
     pub(super) fn new(redis: u16, admin: u16, tls_port: u16) -> Self {
         let log = env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into());
         let options = Self {
@@ -38,7 +38,7 @@ impl Options {
         self.arg("--nodes", count)
     }
 
-    /// How many proxies serve it.
+    /// Sets the number of proxies.
     pub(crate) fn proxies(self, count: usize) -> Self {
         self.arg("--proxies", count)
     }
@@ -67,12 +67,12 @@ impl Options {
         self.arg("--idle-window", time)
     }
 
-    /// After how long the proxies of an idle cache end.
+    /// Sets the idle time after which the proxies exit.
     pub(crate) fn hibernate_after(self, time: &str) -> Self {
         self.arg("--hibernate-after", time)
     }
 
-    /// After how long a silent node is given up.
+    /// Sets the time after which an unresponsive node is considered lost.
     pub(crate) fn lost_after(self, time: &str) -> Self {
         self.env("INFINICACHE_NODE_LOST_AFTER", time)
     }
@@ -82,12 +82,12 @@ impl Options {
         self.env("INFINICACHE_FAILOVER_WAIT", "100s")
     }
 
-    /// After how long a client that makes no progress is dropped.
+    /// Sets the time after which a client that makes no progress is disconnected.
     pub(crate) fn stall_timeout(self, time: &str) -> Self {
         self.env("INFINICACHE_STALL_TIMEOUT", time)
     }
 
-    /// How many files each process may have open: the soft and the hard limit.
+    /// Sets the soft and hard limits on open files for each process.
     pub(crate) fn open_files(self, soft: u32, hard: u32) -> Self {
         Self {
             open_files: Some((soft, hard)),
@@ -95,18 +95,18 @@ impl Options {
         }
     }
 
-    /// The port where the proxy takes nodes, and where it tells them to dial instead.
+    /// Sets the port on which the proxy accepts nodes, and the address that it advertises to them.
     pub(super) fn dial(self, port: u16, advertised: SocketAddr) -> Self {
         self.arg("--node-port", port).arg("--advertise", advertised)
     }
 
-    /// How long a process is left in peace once it was decided that it goes, and
-    /// how long it may take to go.
+    /// Sets the delay between the decision to stop a node and its SIGTERM, and the grace period
+    /// after that.
     pub(crate) fn stop_after(self, term_delay: &str, grace: &str) -> Self {
         self.arg("--term-delay", term_delay).arg("--grace", grace)
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the cache.
     pub(super) fn command(&self) -> Command {
         let program = crate::outside::infinicache();
         let mut command = match self.open_files {
@@ -123,7 +123,7 @@ impl Options {
         command
     }
 
-    /// Sets an option; the last of a name counts.
+    /// Sets a flag, replacing any earlier value.
     fn arg(mut self, name: &str, value: impl ToString) -> Self {
         if let Some(at) = self.args.iter().position(|arg| arg == name) {
             self.args.drain(at..at + 2);

@@ -1,4 +1,4 @@
-//! Runs of the proxy: the one that `up` keeps going, and one beside it.
+//! Finds and restarts the proxies that `up` supervises, and starts competing ones.
 
 use std::{
     fs::File,
@@ -24,15 +24,15 @@ use crate::{
     processes::{kill, ports},
 };
 
-/// The secret of caches that a test starts another proxy for.
+/// The pool secret for tests that start an additional proxy or front.
 pub(crate) const SECRET: &str = "a secret that is only for tests";
 
 impl Cluster {
-    /// Ends the proxy without warning, and waits until another one answers.
+    /// Kills the first proxy, and waits until its replacement is ready.
     pub(crate) async fn restart_proxy(&self) {
         let old = self.proxy().await;
         kill(old, Signal::KILL);
-        until("the proxy is started again", async || {
+        until("the proxy is restarted", async || {
             let pid = self.told("/proxy").await["pid"].as_u64();
             pid.filter(|pid| *pid != old)
         })
@@ -40,9 +40,9 @@ impl Cluster {
         until("the proxy is ready", async || self.is_ready().await).await;
     }
 
-    /// All proxies that run.
+    /// Returns all running proxies.
     pub(crate) async fn replicas(&self) -> Vec<Replica> {
-        let told = self.told("/proxies").await;
+        let page = self.told("/proxies").await;
         let address = |of: &serde_json::Value| of.as_str()?.parse().ok();
         let replica = |of: &serde_json::Value| {
             Some(Replica {
@@ -51,7 +51,7 @@ impl Cluster {
                 admin: address(&of["admin"])?,
             })
         };
-        told.as_array()
+        page.as_array()
             .unwrap()
             .iter()
             .filter_map(replica)
@@ -66,7 +66,7 @@ impl Cluster {
         (0..count).map(address).collect()
     }
 
-    /// Waits for a proxy that leads, or is the only one and ready.
+    /// Waits for a proxy that is the leader, or is the only one and ready.
     pub(crate) async fn leader(&self) -> Replica {
         until("a proxy is the leader", async || self.find_leader().await).await
     }
@@ -101,27 +101,28 @@ impl Cluster {
 
     /// Waits until no proxy runs.
     pub(crate) async fn until_asleep(&self) {
-        until("all proxies end", async || {
+        until("all proxies exit", async || {
             self.replicas().await.is_empty().then_some(())
         })
         .await;
     }
 
-    /// How often the proxy was started again.
+    /// Returns how often the first proxy was restarted.
     pub(crate) async fn proxy_restarts(&self) -> u64 {
         self.told("/proxy").await["restarts"].as_u64().unwrap_or(0)
     }
 
+    /// Returns `Some` if the first proxy is ready, for use with [`until`].
     pub(crate) async fn is_ready(&self) -> Option<()> {
         let page = http::get(self.admin, "/readyz", super::PATIENCE).await;
         page.ok().filter(|(status, _)| *status == 200).map(drop)
     }
 
-    /// Starts another proxy of the same nodes, which knows nothing of the first, with `env` besides
-    /// the usual, and waits until it answers.
+    /// Starts a second, independent proxy for the same nodes, and waits until it serves requests.
+    /// `env` adds environment variables.
     pub(crate) async fn another_proxy(&self, env: &[(&str, &str)]) -> Rival {
         let rival = self.start_another_proxy(env).await;
-        until("the other proxy answers", async || {
+        until("the second proxy serves requests", async || {
             let mut redis = rival.try_redis().await.ok()?;
             let size = redis::cmd("DBSIZE").query_async::<u64>(&mut redis).await;
             size.ok().map(drop)
@@ -130,7 +131,7 @@ impl Cluster {
         rival
     }
 
-    /// The same without waiting.
+    /// Starts a second, independent proxy for the same nodes, without waiting for it.
     pub(crate) async fn start_another_proxy(&self, env: &[(&str, &str)]) -> Rival {
         let [redis, admin] = ports();
         let nodes = self.nodes().await;
@@ -172,7 +173,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// A client of ours that knows no other.
+    /// Connects the Rust client to this proxy only.
     pub(crate) async fn client(&self) -> Client {
         let options = ClientOptions::default();
         options.connect([self.redis.to_string()]).await.unwrap()
@@ -184,18 +185,18 @@ impl Replica {
         Metrics::parse(std::str::from_utf8(&page.unwrap().1).unwrap()).unwrap()
     }
 
-    /// Whether it says that it leads.
+    /// Returns whether it reports itself as the leader within two seconds.
     pub(crate) async fn leads(&self) -> bool {
         let page = http::get(self.admin, "/metrics", Duration::from_secs(2)).await;
-        let says = |text: &[u8]| {
+        let is_leader = |text: &[u8]| {
             let text = String::from_utf8_lossy(text);
             text.contains("infinicache_replica_role{role=\"leader\"} 1")
         };
-        page.is_ok_and(|(_, text)| says(&text))
+        page.is_ok_and(|(_, text)| is_leader(&text))
     }
 }
 
-/// A proxy that was started beside the one of a cache.
+/// A proxy that competes with the one that `up` started.
 pub(crate) struct Rival {
     process: Child,
     log: PathBuf,
@@ -204,22 +205,23 @@ pub(crate) struct Rival {
 }
 
 impl Rival {
-    /// A connection of the `redis` crate.
+    /// Opens a connection with the `redis` crate.
     pub(crate) async fn redis(&self) -> MultiplexedConnection {
         self.try_redis().await.unwrap()
     }
 
-    /// Waits for its end; whether it went well, and what it said.
+    /// Waits for it to exit. Returns whether it succeeded, and its log.
+    // RENAME ended wait_for_exit
     pub(crate) async fn ended(mut self) -> (bool, String) {
         let status = time::timeout(super::PATIENCE, self.process.wait()).await;
-        let status = status.expect("it ends by itself").unwrap();
+        let status = status.expect("the proxy exits by itself").unwrap();
         (
             status.success(),
             std::fs::read_to_string(&self.log).unwrap(),
         )
     }
 
-    /// What it counts.
+    /// Returns its metrics.
     pub(crate) async fn metrics(&self) -> Metrics {
         let page = http::get(self.admin, "/metrics", super::PATIENCE).await;
         let (_, text) = page.unwrap();

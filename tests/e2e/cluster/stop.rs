@@ -1,4 +1,4 @@
-//! The end of a cache: in good order, and nothing is left behind.
+//! Shuts a cache down, and checks that no process is left behind.
 
 use std::{
     fs, thread,
@@ -13,7 +13,7 @@ use crate::processes::{is_running, kill};
 /// How long a shutdown may take: longer than all grace periods of `up` and a final backup together.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How much of the log is shown if the test failed.
+/// The number of log lines that are printed if the test failed.
 const LAST_LINES: usize = 200;
 
 impl Cluster {
@@ -42,7 +42,7 @@ impl Drop for Cluster {
             last.iter().for_each(|line| println!("{line}"));
         }
         let _ = fs::remove_file(&self.log);
-        // Gone already, if it was reaped.
+        // There is no ID if the process was already reaped.
         let Some(up) = self.up.id().map(u64::from) else {
             return;
         };
@@ -56,17 +56,17 @@ impl Drop for Cluster {
         let left = if left { Vec::new() } else { children(up) };
         left.iter().for_each(|pid| kill(*pid, Signal::KILL));
         if !failed {
-            assert!(ended, "the cache does not end");
-            assert!(left.is_empty(), "processes are left behind: {left:?}");
+            assert!(ended, "the cache did not exit");
+            assert!(left.is_empty(), "processes were left behind: {left:?}");
         }
     }
 }
 
-/// Whether something is so, or becomes so in time.
-fn within(limit: Duration, mut is_so: impl FnMut() -> bool) -> bool {
-    let give_up = Instant::now() + limit;
-    while !is_so() {
-        if Instant::now() >= give_up {
+/// Returns whether `condition` becomes true within `limit`.
+fn within(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let deadline = Instant::now() + limit;
+    while !condition() {
+        if Instant::now() >= deadline {
             return false;
         }
         thread::sleep(Duration::from_millis(10));
@@ -74,11 +74,11 @@ fn within(limit: Duration, mut is_so: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// The processes that this one started on its leash and that run.
+/// Returns the running processes that `up` started, identified by the leash variable.
 fn children(up: u64) -> Vec<u64> {
     let mark = format!("{}={up}", infinicache::leash::PARENT);
     let is_child = |pid: &u64| {
-        // Not to be read: not ours, or gone.
+        // If it is unreadable, the process belongs to another user or has exited.
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment
             .split(|byte| *byte == 0)

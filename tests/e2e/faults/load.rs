@@ -1,4 +1,4 @@
-//! Clients of both kinds, at work on the same keys.
+//! A workload in which Redis clients and Rust clients use the same keys.
 
 use std::{
     sync::{
@@ -22,17 +22,17 @@ use crate::{
     values::Value,
 };
 
-/// Clients of each kind.
+/// The number of clients of each kind.
 const CLIENTS: u32 = 2;
 
 const SIZES: [u64; 8] = [
     100, 1_000, 5_000, 33_000, 100_000, 300_000, 700_000, 2_500_000,
 ];
 
-/// What a client does after a failure, lest it fails a thousand times a second.
+/// The pause after a failed operation, so that a client does not fail in a tight loop.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The work, and what has become of it so far.
+/// A running workload and its results so far.
 pub(super) struct Load {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
@@ -42,7 +42,7 @@ struct Shared {
     history: History,
     keys: u64,
     stop: AtomicBool,
-    /// Each client is a writer, and so is each that begins anew.
+    /// The next writer ID. Each worker gets its own, so that every written value is unique.
     writers: AtomicU32,
     operations: AtomicU64,
     failed: AtomicU64,
@@ -50,7 +50,7 @@ struct Shared {
     progress: Notify,
 }
 
-/// The operation that took longest.
+/// The slowest operation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Worst {
     pub(super) elapsed: Duration,
@@ -58,7 +58,7 @@ pub(super) struct Worst {
 }
 
 impl Load {
-    /// Writes each key once, and then begins to work.
+    /// Writes each key once, and then starts the workload.
     pub(super) async fn start(cluster: &Cluster, keys: u64, random: &mut Random) -> Self {
         let shared = Arc::new(Shared {
             history: History::new(),
@@ -93,7 +93,8 @@ impl Load {
         Self { shared, tasks }
     }
 
-    /// Waits until so many more operations have been done.
+    /// Waits until `operations` more operations have completed.
+    // RENAME goes_on until_progress
     pub(super) async fn goes_on(&self, operations: u64) {
         let enough = self.operations() + operations;
         let shared = &self.shared;
@@ -103,10 +104,10 @@ impl Load {
             }
         };
         let in_time = time::timeout(2 * PATIENCE, done).await;
-        in_time.expect("the cache does not get on with its work");
+        in_time.expect("the workload makes progress");
     }
 
-    /// Ends the work, and reads every key once more in both ways.
+    /// Stops the workload, and reads every key once more with each kind of client.
     pub(super) async fn stop(&mut self, cluster: &Cluster) {
         self.shared.stop.store(true, Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -132,12 +133,12 @@ impl Load {
         self.shared.operations.load(Relaxed)
     }
 
-    /// Those that were answered with an error, or not at all.
+    /// Returns the number of operations that got an error or no reply.
     pub(super) fn failed(&self) -> u64 {
         self.shared.failed.load(Relaxed)
     }
 
-    /// The operation that took longest.
+    /// Returns the slowest operation.
     pub(super) fn worst(&self) -> Worst {
         self.shared.worst.lock().unwrap().clone()
     }
@@ -147,7 +148,7 @@ fn name(key: u64) -> String {
     format!("key-{key}")
 }
 
-/// One client, that does one thing after another.
+/// A client that runs operations sequentially.
 struct Worker {
     way: Way,
     shared: Arc<Shared>,

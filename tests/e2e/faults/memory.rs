@@ -1,9 +1,9 @@
-//! The pool is smaller than what is to be held.
+//! A scenario in which the data does not fit in the pool.
 
 use super::stage::Scenario;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_that_is_too_small() {
+async fn pool_too_small() {
     Scenario::new("too small")
         .with(|up| up.memory("1MiB"))
         .play(async |stage| {

@@ -1,6 +1,6 @@
-//! Links are slow, broken, or not what they seem.
+//! Scenarios with slow, broken or corrupting links.
 //!
-//! Those of no more nodes than may be lost at once, unless said otherwise.
+//! Unless noted otherwise, faults affect no more nodes than parity tolerates.
 
 use std::time::Duration;
 
@@ -12,13 +12,15 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Lets the links of some nodes suffer while work is done.
+/// Injects `fault` into the links of some nodes under load, and returns those nodes.
+// RENAME harm inject
 async fn harm(stage: &mut Stage, fault: Fault) -> Vec<Node> {
     let victims = stage.victims().await;
     harm_these(stage, &victims, fault).await;
     victims
 }
 
+// RENAME harm_these inject_into
 async fn harm_these(stage: &mut Stage, victims: &[Node], fault: Fault) {
     let harmed = stage.wire.harmed();
     for node in victims {
@@ -34,9 +36,8 @@ async fn harm_these(stage: &mut Stage, victims: &[Node], fault: Fault) {
     .await;
 }
 
-/// Corrupts what some nodes and the proxy say to each other: those of the same
-/// nodes each time. What was stored corrupt is found when it is read and not
-/// before, so that with others more would be corrupt than the code bears.
+/// Corrupts the traffic between the proxy and the same nodes in every round. A corrupt chunk is
+/// only detected when it is read, so changing nodes could corrupt more chunks than parity repairs.
 async fn corrupt(name: &'static str, part: Part, one_in: u64) {
     let mut victims = None;
     Scenario::new(name)
@@ -44,14 +45,14 @@ async fn corrupt(name: &'static str, part: Part, one_in: u64) {
             if victims.is_none() {
                 victims = Some(stage.victims().await);
             }
-            let victims = victims.as_deref().expect("chosen");
+            let victims = victims.as_deref().expect("victims were chosen above");
             harm_these(stage, victims, Fault::Corrupt(part, one_in)).await;
             heal(stage).await;
         })
         .await;
 }
 
-/// They suffer no more.
+/// Removes all faults and waits for repair.
 async fn heal(stage: &mut Stage) {
     stage.wire.heal();
     stage.until_repaired().await;
@@ -103,7 +104,7 @@ async fn resets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_that_are_cut_off() {
+async fn truncated_frames() {
     Scenario::new("cut-off frames")
         .play(async |stage| {
             harm(stage, Fault::CutOff(MIB)).await;
@@ -123,7 +124,7 @@ async fn corrupted_headers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_links_break_again_and_again() {
+async fn all_links_break_repeatedly() {
     Scenario::new("all links")
         .play(async |stage| {
             stage.wire.harm_all(Fault::CutOff(2 * MIB));

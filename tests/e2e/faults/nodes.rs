@@ -1,4 +1,4 @@
-//! Nodes die, freeze, or are all gone.
+//! Scenarios in which nodes crash or freeze.
 
 use super::stage::Scenario;
 use crate::cluster::Node;
@@ -42,7 +42,7 @@ async fn freezes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_gone() {
+async fn all_nodes_killed() {
     Scenario::new("all gone")
         .that_may_lose()
         .play(async |stage| {

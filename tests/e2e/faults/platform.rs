@@ -1,4 +1,4 @@
-//! The platform does not wake, or replaces what it has.
+//! Scenarios in which the platform fails to wake nodes, or replaces them.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::stage::Scenario;
 use crate::cluster::{Node, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wakes_that_fail() {
+async fn failing_wakes() {
     let faults = [
         json!({"wakes": "refused"}),
         json!({"wakes": "garbage"}),
@@ -22,7 +22,7 @@ async fn wakes_that_fail() {
             let victims = stage.victims().await;
             for node in &victims {
                 let fault = stage.random.pick(&faults).clone();
-                println!("{} suffers {fault}", node.name);
+                println!("{}: injecting {fault}", node.name);
                 stage.cluster.harm(&node.name, &fault).await;
                 node.kill();
             }
@@ -37,7 +37,7 @@ async fn wakes_that_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart() {
+async fn rolling_restart() {
     Scenario::new("rolling restart")
         .with(|up| up.stop_after("200ms", "8s"))
         .play(async |stage| {
@@ -60,15 +60,18 @@ async fn two_instances_of_one_name() {
                 let fault = json!({"wakes": "refused"});
                 stage.cluster.harm(&node.name, &fault).await;
             }
-            // The platform takes them for idle, because no request comes.
+            // No request reaches them, so the activator considers them idle.
             for node in &victims {
-                until("a process that is used shall go", async || {
-                    let now = stage.cluster.node(&node.name).await;
-                    (!now.serves).then_some(())
-                })
+                until(
+                    "the activator starts to stop a node that is in use",
+                    async || {
+                        let now = stage.cluster.node(&node.name).await;
+                        (!now.serves).then_some(())
+                    },
+                )
                 .await;
             }
-            // The next wake finds none that it may be given to, and starts another.
+            // The next wake finds no process that accepts requests, so it starts a second one.
             for node in &victims {
                 stage.cluster.harm(&node.name, &json!({})).await;
             }
@@ -80,7 +83,7 @@ async fn two_instances_of_one_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_replaced_at_once() {
+async fn all_nodes_replaced_concurrently() {
     Scenario::new("all replaced")
         .with(|up| up.stop_after("500ms", "15s"))
         .play(async |stage| {

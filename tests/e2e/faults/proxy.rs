@@ -1,4 +1,4 @@
-//! The proxy dies, or freezes, alone or together with nodes.
+//! Scenarios in which the proxy crashes or freezes, alone or together with nodes.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use tokio::time;
 use super::stage::{Scenario, Stage};
 use crate::{cluster::Node, processes::kill};
 
-/// Longer than the lease of the caches in these scenarios.
+/// A pause that is longer than the lease in `frozen_proxies`.
 const LONG: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxies_that_are_killed() {
+async fn killed_proxies() {
     Scenario::new("killed proxies")
         .play(async |stage| {
             for _ in 0..3 {
@@ -25,7 +25,7 @@ async fn proxies_that_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxies_that_are_killed_with_nodes_that_die_and_freeze() {
+async fn killed_proxies_with_killed_and_frozen_nodes() {
     Scenario::new("killed proxies and nodes")
         .with(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", "5s"))
         .play(async |stage| {
@@ -50,7 +50,7 @@ async fn proxies_that_are_killed_with_nodes_that_die_and_freeze() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxies_that_freeze() {
+async fn frozen_proxies() {
     Scenario::new("frozen proxies")
         .with(|up| up.env("INFINICACHE_LEASE", "2s"))
         .play(async |stage| {
@@ -63,9 +63,9 @@ async fn proxies_that_freeze() {
         .await;
 }
 
-async fn freeze(stage: &Stage, how_long: Duration) {
+async fn freeze(stage: &Stage, duration: Duration) {
     let proxy = stage.cluster.proxy().await;
     kill(proxy, Signal::STOP);
-    time::sleep(how_long).await;
+    time::sleep(duration).await;
     kill(proxy, Signal::CONT);
 }

@@ -1,4 +1,4 @@
-//! A scenario from its start to its verdict.
+//! Runs a scenario and checks its outcome.
 
 use std::{env, time::Duration};
 
@@ -12,31 +12,34 @@ use crate::{
     wire::Wire,
 };
 
-/// How many nodes may be lost at once.
+/// The number of concurrent node failures that the cache tolerates.
 pub(super) const PARITY: usize = 2;
 
 const KEYS: u64 = 36;
 
-/// Operations that are done before, while and after something goes wrong.
+/// The number of operations before, during and after a fault.
+// RENAME SOME OPERATIONS_PER_PHASE
 const SOME: u64 = 100;
 
-/// A cache under load, to which something happens.
+/// A cache under load, into which a scenario injects faults.
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) wire: Wire,
     pub(super) random: Random,
     load: Load,
-    /// When the work ended that was done while something was wrong.
+    /// The end of the latest workload phase, which approximates the end of the fault.
+    // RENAME hurt_until fault_end
     hurt_until: Instant,
-    /// The longest time from there to full redundancy.
+    /// The longest time from the end of a fault to full redundancy.
+    // RENAME whole_after longest_repair
     whole_after: Duration,
 }
 
-/// What shall happen to which cache.
+/// The name and configuration of a scenario.
 pub(super) struct Scenario {
     name: &'static str,
     change: fn(Options) -> Options,
-    /// Whether more nodes fail than the code bears. Else nothing may be lost.
+    /// True if more nodes fail than parity tolerates. Otherwise no value may be lost.
     may_lose: bool,
 }
 
@@ -49,12 +52,13 @@ impl Scenario {
         }
     }
 
-    /// The same with a cache that differs from the usual one.
+    /// Adjusts the options of the cache.
     pub(super) fn with(self, change: fn(Options) -> Options) -> Self {
         Self { change, ..self }
     }
 
-    /// The same, with more losses than the code bears.
+    /// Allows values to be lost, because more nodes fail than parity tolerates.
+    // RENAME that_may_lose allow_loss
     pub(super) fn that_may_lose(self) -> Self {
         Self {
             may_lose: true,
@@ -62,7 +66,8 @@ impl Scenario {
         }
     }
 
-    /// Plays it: `round` is what goes wrong, and ends when nothing is wrong any more.
+    /// Runs the scenario. `round` injects faults, and must remove them before it returns.
+    // RENAME play run
     pub(super) async fn play(self, mut round: impl AsyncFnMut(&mut Stage)) {
         let mut stage = Stage::set(self.name, self.change).await;
         let end = Instant::now() + long();
@@ -77,7 +82,8 @@ impl Scenario {
     }
 }
 
-/// How long a scenario shall be, if longer than a round.
+/// Returns how long to keep starting new rounds.
+// RENAME long scenario_duration
 fn long() -> Duration {
     let seconds = env::var("INFINICACHE_FAULTS_SECONDS");
     seconds.map_or(Duration::ZERO, |seconds| {
@@ -86,7 +92,8 @@ fn long() -> Duration {
 }
 
 impl Stage {
-    /// A cache that is filled and at work.
+    /// Starts a cache, fills it and starts the workload.
+    // RENAME set start
     async fn set(name: &str, change: fn(Options) -> Options) -> Self {
         let mut random = Random::new(name);
         let (cluster, wire) = Cluster::start_wired(random.fork(), |up| {
@@ -105,13 +112,13 @@ impl Stage {
         }
     }
 
-    /// Waits until the clients have done some work.
+    /// Waits until the clients have completed one phase of operations.
     pub(super) async fn work(&mut self) {
         self.load.goes_on(SOME).await;
         self.hurt_until = Instant::now();
     }
 
-    /// Some of the nodes that are awake: as many as may be lost at once.
+    /// Picks as many random active nodes as parity tolerates.
     pub(super) async fn victims(&mut self) -> Vec<Node> {
         let cluster = &self.cluster;
         let nodes = until("enough nodes are active", async || {
@@ -121,11 +128,11 @@ impl Stage {
         self.random.choose(PARITY, &nodes)
     }
 
-    /// Waits until the cache has its full redundancy again.
+    /// Waits until the cache is fully redundant again.
     ///
-    /// The work goes on: an object may lack a chunk at any moment because it
-    /// has just been written beside a node that failed. So it is enough that
-    /// none does once. Those that were killed must have been noticed before.
+    /// The workload keeps running, and a write next to a failed node can leave an object degraded
+    /// at any moment. So it is enough to see each key complete once. The proxy must already have
+    /// noticed any killed nodes.
     pub(super) async fn until_repaired(&mut self) {
         // The gauge alone is not enough: a background task queues the repairs after a loss.
         let keys: Vec<String> = self.load.keys().collect();
@@ -135,20 +142,21 @@ impl Stage {
         self.whole_after = self.whole_after.max(self.hurt_until.elapsed());
     }
 
-    /// How many instances were lost so far.
+    /// Returns the number of instances lost so far.
     pub(super) async fn lost_nodes(&self) -> f64 {
         let metrics = self.cluster.metrics().await;
         metrics.total("infinicache_proxy_nodes_lost_total")
     }
 
-    /// Waits until so many more instances are lost than `before`.
+    /// Waits until `count` more instances are lost than `before`.
     pub(super) async fn until_lost(&self, before: f64, count: usize) {
-        until("nodes are given up", async || {
+        until("the nodes are declared lost", async || {
             (self.lost_nodes().await >= before + count as f64).then_some(())
         })
         .await;
     }
 
+    /// Stops the workload, checks its history and prints a summary.
     async fn conclude(mut self, scenario: Scenario, rounds: u32) {
         let Scenario { name, may_lose, .. } = scenario;
         let keys: Vec<String> = self.load.keys().collect();
@@ -166,8 +174,8 @@ impl Stage {
         let is_wrong = |it: &&Violation| matches!(it, Violation::Wrong { .. });
         let worst = self.load.worst();
         println!(
-            "{name}: {rounds} rounds, {} operations ({} failed), {} harms on the wire, {} wrong, \
-             {evicted} evicted, {lost} lost, worst {:?}, whole after {:?}\n    worst: {}",
+            "{name}: {rounds} rounds, {} operations ({} failed), {} wire faults, {} wrong, \
+             {evicted} evicted, {lost} lost, worst {:?}, repaired after {:?}\n    worst: {}",
             self.load.operations(),
             self.load.failed(),
             self.wire.harmed(),
@@ -184,7 +192,7 @@ impl Stage {
                 println!("    {event:?}");
             }
         }
-        assert!(violations.is_empty(), "{name}: it is not as it should be");
+        assert!(violations.is_empty(), "{name}: the history has violations");
         let counted = lost == 0.0 || may_lose;
         assert!(counted, "{name}: acknowledged values were lost");
     }

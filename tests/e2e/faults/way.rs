@@ -1,4 +1,4 @@
-//! One operation, as either kind of client does it, and what its answer says.
+//! Runs one operation with either kind of client, and classifies its result.
 
 use infinicache_client::{Client, Error, ErrorKind, PutOptions};
 use redis::{
@@ -12,20 +12,21 @@ use crate::{
     values::Value,
 };
 
-/// A client of either kind.
+/// A Redis client or a Rust client.
+// RENAME Way AnyClient
 pub(super) enum Way {
     Redis(Box<Redis>),
     Library(Client),
 }
 
-/// A Redis client that connects anew when its connection has broken.
+/// A Redis client that reconnects after a connection failure.
 pub(super) struct Redis {
     client: redis::Client,
     connection: Option<MultiplexedConnection>,
 }
 
 impl Way {
-    /// One client of each kind.
+    /// Returns one client of each kind.
     pub(super) async fn all(cluster: &Cluster) -> [Self; 2] {
         let redis = Redis {
             client: cluster.redis_client(),
@@ -37,7 +38,7 @@ impl Way {
         ]
     }
 
-    /// Which kind it is.
+    /// Describes the kind of client, for reports.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Redis(_) => "by redis",
@@ -45,7 +46,7 @@ impl Way {
         }
     }
 
-    /// Does an operation on a key, with the bytes of the value if it writes one.
+    /// Runs `operation` on `key`. `bytes` is the value to write, if any.
     pub(super) async fn run(&mut self, key: &str, operation: Operation, bytes: Vec<u8>) -> Outcome {
         match self {
             Self::Redis(redis) => redis.run(key, operation, bytes).await,
@@ -56,8 +57,8 @@ impl Way {
     }
 }
 
-fn found(is: bool) -> Outcome {
-    if is { Outcome::Done } else { Outcome::Not }
+fn found(exists: bool) -> Outcome {
+    if exists { Outcome::Done } else { Outcome::Not }
 }
 
 impl Redis {
@@ -106,7 +107,7 @@ impl Redis {
     }
 }
 
-/// What an error of the `redis` crate says of the operation.
+/// Returns the outcome that an error from the `redis` crate implies.
 fn redis_outcome(error: &RedisError) -> Outcome {
     match error.code() {
         Some("OOM" | "NOWRITE") => Outcome::Failed,
@@ -139,13 +140,13 @@ async fn by_library(
     })
 }
 
-/// What an error of the library says of the operation.
+/// Returns the outcome that an error from the Rust client implies.
 fn library_outcome(error: &Error) -> Outcome {
     match error.kind() {
-        // A value that is lost is a miss to Redis clients, and so it is here.
+        // Redis clients see a lost value as a miss, so treat it the same here.
         ErrorKind::NotFound | ErrorKind::Lost | ErrorKind::PreconditionFailed => Outcome::Not,
         ErrorKind::OutcomeUnknown => Outcome::Unknown,
-        // The library promises that nothing has changed.
+        // The client guarantees that any other error changed nothing.
         _ => Outcome::Failed,
     }
 }

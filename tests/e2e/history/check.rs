@@ -1,4 +1,4 @@
-//! The rule, one key at a time.
+//! Checks a history, one key at a time.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,28 +9,28 @@ use std::{
 use super::{Event, Only, Operation, Outcome, Time};
 use crate::values::Value;
 
-/// What the clocks of two processes may be apart, and how late an expiry may be noticed.
+/// The tolerance for clock skew between processes and for late expiry.
 const SKEW: Duration = Duration::from_millis(100);
 
-/// A time that does not come.
+/// A time that is never reached.
 const NEVER: Time = Duration::MAX;
 
-/// What must not be.
+/// A violation of the consistency guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Violation {
-    /// Bytes were read that are no value: how.
+    /// A read returned bytes that are not a valid value; `how` describes them.
     Wrong { key: String, how: String },
-    /// A value was read that no client wrote, or whose write was refused or came later.
+    /// A read returned a value that was never written, was rejected, or was written later.
     NeverWritten { key: String, value: Value },
-    /// A value was seen before and after something else was.
+    /// A value was seen both before and after a different state of the key.
     CameBack {
         key: String,
         value: Value,
         between: String,
     },
-    /// A value was read when its time was over.
+    /// A value was read after its expiry.
     Outlived { key: String, value: Value },
-    /// Something was there when nothing can have been.
+    /// A key was found when it cannot have had a value.
     FromNowhere { key: String, at: Time },
     /// More values vanished than the cache has counted.
     Unexplained {
@@ -41,7 +41,7 @@ pub(crate) enum Violation {
 }
 
 impl Violation {
-    /// Of which key, if of one.
+    /// Returns the affected key, if the violation concerns a single one.
     pub(crate) fn key(&self) -> Option<&str> {
         match self {
             Self::Wrong { key, .. }
@@ -58,18 +58,17 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Wrong { key, how } => write!(f, "{key}: wrong bytes: {how}"),
-            Self::NeverWritten { key, value } => write!(f, "{key}: nobody wrote {value:?}"),
+            Self::NeverWritten { key, value } => write!(f, "{key}: {value:?} was never written"),
             Self::CameBack {
                 key,
                 value,
                 between,
-            } => write!(f, "{key}: {value:?} was there before and after {between}"),
-            Self::Outlived { key, value } => write!(f, "{key}: {value:?} outlived its time"),
+            } => write!(f, "{key}: {value:?} was seen before and after {between}"),
+            Self::Outlived { key, value } => {
+                write!(f, "{key}: {value:?} was read after its expiry")
+            }
             Self::FromNowhere { key, at } => {
-                write!(
-                    f,
-                    "{key}: found at {at:?}, when nothing can have been there"
-                )
+                write!(f, "{key}: found at {at:?}, when it cannot have had a value")
             }
             Self::Unexplained {
                 vanished,
@@ -83,18 +82,18 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a history that is right has to tell.
+/// Statistics of a valid history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    /// Values that vanished without having been deleted or having expired: at least so many.
+    /// A lower bound on the values that vanished without being deleted or expiring.
     pub(crate) vanished: u64,
 }
 
-/// Checks a history in which the cache has counted so many removals of its own accord.
+/// Checks a history during which the cache counted `removals` evictions and losses.
 ///
 /// # Errors
 ///
-/// All violations.
+/// Returns all violations.
 pub(crate) fn check(events: &[Event], removals: u64) -> Result<Verdict, Vec<Violation>> {
     let mut by_key: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
     for event in events {
@@ -125,14 +124,16 @@ pub(crate) fn check(events: &[Event], removals: u64) -> Result<Verdict, Vec<Viol
     }
 }
 
-/// A value that was or may have been current, and all that saw it.
+/// A value that was or may have been current, and the operations that saw it.
 struct Version<'a> {
     value: Value,
     write: &'a Event,
     reads: Vec<&'a Event>,
-    /// When the first is over that saw it: it is in effect. Never, if no operation is known to have.
+    /// The earliest completion of an operation that saw the value, or [`NEVER`] if none is known to have.
+    // RENAME first_over first_completed
     first_over: Time,
-    /// When the last began that saw it.
+    /// The latest invocation of an operation that saw the value.
+    // RENAME last_begun last_invoked
     last_begun: Time,
 }
 
@@ -144,21 +145,21 @@ impl Version<'_> {
         }
     }
 
-    /// Whether it surely took effect after `time`, and before `end`.
+    /// Returns whether it certainly took effect after `time` and before `end`.
     fn is_between(&self, time: Time, end: Time) -> bool {
         self.write.invoked > time && self.first_over < end
     }
 }
 
-/// What happened to a key.
+/// The events of one key, classified.
 struct Key<'a> {
     name: &'a str,
     versions: Vec<Version<'a>>,
-    /// Those that found nothing.
+    /// Operations that found no value.
     absences: Vec<&'a Event>,
-    /// Those that found something, and did not tell what.
+    /// Operations that found a value without returning it.
     presences: Vec<&'a Event>,
-    /// Those that were or may have been done.
+    /// Deletes that were or may have been applied.
     deletes: Vec<&'a Event>,
     expires: Vec<(&'a Event, Duration)>,
 }
@@ -202,6 +203,7 @@ impl<'a> Key<'a> {
         key
     }
 
+    // RENAME sort classify
     fn sort(&mut self, event: &'a Event) {
         let may_be_done = matches!(event.outcome, Outcome::Done | Outcome::Unknown);
         match event.operation {
@@ -241,7 +243,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// While a value is current, nothing else is.
+    /// Checks that no other state was seen while a value was current.
     fn check_zones(&mut self, violations: &mut Vec<Violation>) {
         let mut came_back = |version: &Version<'_>, between: String| {
             violations.push(Violation::CameBack {
@@ -259,7 +261,7 @@ impl<'a> Key<'a> {
                 }
                 let (start, end) = (other.first_over, other.last_begun);
                 let is_wrong = if start < end {
-                    // Both lasted, at the same time; told once.
+                    // The zones overlap. The ordering reports each pair only once.
                     from.max(start) < to.min(end) && (from, start) <= (start, from)
                 } else {
                     from < end && start < to
@@ -276,12 +278,12 @@ impl<'a> Key<'a> {
             }
             let absences = self.absences.iter().filter(|event| !own(event));
             for absence in absences.filter(is_inside) {
-                came_back(version, format!("nothing at {:?}", absence.completed));
+                came_back(version, format!("a miss at {:?}", absence.completed));
             }
         }
     }
 
-    /// No value is read when its time is over.
+    /// Checks that no value was read after its expiry.
     fn check_times(&mut self, violations: &mut Vec<Violation>) {
         for version in &self.versions {
             let outlived = |read: &&&Event| self.latest_end(version, read) + SKEW < read.invoked;
@@ -294,10 +296,10 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// The latest time when a version can have ended that `read` saw.
+    /// Returns the latest possible expiry time of the version that `read` saw.
     fn latest_end(&self, version: &Version<'_>, read: &Event) -> Time {
         let after = |start: Time, ttl: Duration| start.checked_add(ttl).unwrap_or(NEVER - SKEW);
-        // Whether what was set by `time` was surely set anew since.
+        // True if an expiry that was set by `time` has certainly been replaced since.
         let is_superseded = |time: Time| {
             self.expires.iter().any(|(expire, _)| {
                 expire.outcome == Outcome::Done
@@ -326,7 +328,7 @@ impl<'a> Key<'a> {
         latest
     }
 
-    /// What finds something needs something that can be there.
+    /// Checks that a value can have existed for each operation that found one.
     fn check_presence(&mut self, violations: &mut Vec<Violation>) {
         for presence in &self.presences {
             let can_be_found = |version: &Version<'_>| {
@@ -351,13 +353,13 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// Whether a version surely took effect between these times.
+    /// Returns whether any version certainly took effect between `time` and `end`.
     fn versions_between(&self, time: Time, end: Time) -> bool {
         self.versions.iter().any(|it| it.is_between(time, end))
     }
 
-    /// The absences that only a removal explains. Those that one removal can
-    /// explain together are named once: so there were at least so many.
+    /// Returns the misses that only a removal explains. Misses that a single removal can explain
+    /// are listed once, so the length is a lower bound on the number of removals.
     fn vanished(&self) -> Vec<String> {
         let mut vanished = Vec::new();
         let mut last: Option<&Event> = None;
@@ -394,7 +396,8 @@ impl<'a> Key<'a> {
         was_never_set || was_deleted || has_expired
     }
 
-    /// The earliest time when a version can have expired, if it can before `absence` is over.
+    /// Returns the earliest possible expiry time of a version, given the operations that started
+    /// before `absence` completed.
     fn earliest_end(&self, version: &Version<'_>, absence: &Event) -> Option<Time> {
         let own = version.ttl().map(|ttl| version.write.invoked + ttl);
         let changed = self.expires.iter().filter_map(|(expire, ttl)| {

@@ -1,4 +1,4 @@
-//! Histories of a register that is right by construction are accepted.
+//! Tests that the checker accepts histories of a register that is correct by construction.
 
 use std::time::Duration;
 
@@ -7,15 +7,16 @@ use proptest::prelude::*;
 use super::{Event, Only, Operation, Outcome, check};
 use crate::values::Value;
 
-/// What one client asks, and how it fares.
+/// One simulated operation, with its timing in milliseconds and its fate.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     kind: Kind,
     ttl: Option<u64>,
     invoked: u64,
-    /// How much later it takes effect.
+    /// The delay from its invocation until it takes effect.
     effect: u64,
-    /// How much later than that it is answered.
+    /// The delay from its effect until the reply.
+    // RENAME answer reply_delay
     answer: u64,
     fate: Fate,
 }
@@ -26,15 +27,18 @@ enum Kind {
     Get,
     Delete,
     Expire,
-    /// No client asks for it: the cache removes the value.
+    /// The cache removes the value without a request from a client.
     Evict,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
+    // RENAME Told Acknowledged
     Told,
-    /// Takes effect so much after the client has given up.
+    /// The client gets no reply, and the operation takes effect this many milliseconds later.
+    // RENAME TakenUntold AppliedAfterTimeout
     TakenUntold(u64),
+    // RENAME LostUntold Dropped
     LostUntold,
 }
 
@@ -72,9 +76,9 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
     prop::collection::vec(plan, 1..60)
 }
 
-/// What a register that does one thing after another makes of the plans, and how often it evicted.
+/// Runs the plans on a sequential register. Returns its events and the number of evictions.
 fn run(plans: &[Plan]) -> (Vec<Event>, u64) {
-    // No two effects at once, and all of them between the times that their events record.
+    // The index breaks ties. An acknowledged operation takes effect within its recorded interval.
     let effect = |index: usize, plan: &Plan| {
         let late = match plan.fate {
             Fate::TakenUntold(late) => plan.answer + late,
@@ -151,14 +155,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_a_register_does_is_right(plans in plans()) {
+    fn register_histories_are_accepted(plans in plans()) {
         let (events, evicted) = run(&plans);
         let checked = check(&events, evicted);
         prop_assert!(checked.is_ok(), "{checked:?} of {events:#?}");
     }
 
     #[test]
-    fn a_value_that_is_read_though_no_client_wrote_it_is_found_in_any_of_them(
+    fn unwritten_value_is_detected_in_any_history(
         plans in plans(),
         at in any::<prop::sample::Index>(),
     ) {

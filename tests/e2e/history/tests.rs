@@ -1,11 +1,12 @@
-//! Histories that must not be, and some that may.
+//! Tests the checker on small valid and invalid histories.
 
 use std::time::Duration;
 
 use super::{check::Violation, *};
 
-/// A history of one key, written by hand in milliseconds.
+/// A builder for the history of one key, with times in milliseconds.
 #[derive(Default)]
+// RENAME Story HistoryBuilder
 struct Story(Vec<Event>);
 
 impl Story {
@@ -47,11 +48,12 @@ impl Story {
     }
 
     #[track_caller]
+    // RENAME is_right assert_valid
     fn is_right(&self) {
         assert_eq!(check(&self.0, 0).map(drop), Ok(()));
     }
 
-    /// The one violation that there is.
+    /// Returns the violation, and asserts that there is exactly one.
     #[track_caller]
     fn violation(&self) -> Violation {
         let mut violations = check(&self.0, 0).expect_err("a violation");
@@ -60,6 +62,7 @@ impl Story {
     }
 
     #[track_caller]
+    // RENAME came_back assert_came_back
     fn came_back(&self) {
         let violation = self.violation();
         let came_back = matches!(violation, Violation::CameBack { .. });
@@ -104,7 +107,7 @@ fn begin() -> Story {
 }
 
 #[test]
-fn a_read_gives_the_value_before_a_write_or_after_it_while_it_is_under_way() {
+fn read_during_a_write_may_return_either_value() {
     begin()
         .set((20, 60), 2, Outcome::Done)
         .get((22, 30), 1)
@@ -115,7 +118,7 @@ fn a_read_gives_the_value_before_a_write_or_after_it_while_it_is_under_way() {
 }
 
 #[test]
-fn a_stale_read_after_an_acknowledged_overwrite_is_found() {
+fn stale_read_after_overwrite_is_detected() {
     begin()
         .set((20, 30), 2, Outcome::Done)
         .get((40, 50), 1)
@@ -123,7 +126,7 @@ fn a_stale_read_after_an_acknowledged_overwrite_is_found() {
 }
 
 #[test]
-fn an_older_value_after_a_newer_one_was_read_is_found_though_its_write_goes_on() {
+fn old_value_after_new_value_is_detected() {
     begin()
         .set((20, 100), 2, Outcome::Done)
         .get((30, 40), 2)
@@ -132,7 +135,7 @@ fn an_older_value_after_a_newer_one_was_read_is_found_though_its_write_goes_on()
 }
 
 #[test]
-fn a_read_after_an_acknowledged_delete_is_found() {
+fn read_after_delete_is_detected() {
     begin()
         .delete((20, 30), Outcome::Done)
         .get((40, 50), 1)
@@ -140,7 +143,7 @@ fn a_read_after_an_acknowledged_delete_is_found() {
 }
 
 #[test]
-fn a_value_that_returns_after_a_miss_is_found() {
+fn value_returning_after_a_miss_is_detected() {
     begin()
         .delete((20, 200), Outcome::Done)
         .miss((40, 50))
@@ -149,7 +152,7 @@ fn a_value_that_returns_after_a_miss_is_found() {
 }
 
 #[test]
-fn a_value_that_no_client_wrote_is_found() {
+fn unwritten_value_is_detected() {
     let violation = begin().get((20, 30), 7).violation();
     assert!(matches!(violation, Violation::NeverWritten { .. }));
     let early = Story::default()
@@ -159,7 +162,7 @@ fn a_value_that_no_client_wrote_is_found() {
 }
 
 #[test]
-fn mixed_bytes_and_short_values_are_found() {
+fn mixed_and_truncated_values_are_detected() {
     let (one, two) = (value(1).bytes(), value(2).bytes());
     let mixed = [&one[..500], &two[500..]].concat();
     for bytes in [&mixed[..], &one[..999], &one[..10], &[]] {
@@ -169,7 +172,7 @@ fn mixed_bytes_and_short_values_are_found() {
 }
 
 #[test]
-fn a_miss_is_explained_by_what_came_before_or_at_the_same_time_or_was_counted() {
+fn miss_needs_a_delete_or_a_counted_removal() {
     Story::default().miss((0, 10)).is_right();
     begin().miss((5, 20)).is_right();
     begin()
@@ -187,14 +190,14 @@ fn a_miss_is_explained_by_what_came_before_or_at_the_same_time_or_was_counted() 
         Violation::Unexplained { vanished: 1, .. }
     ));
     assert_eq!(check(&unexplained.0, 1).unwrap().vanished, 1);
-    // Written anew and gone anew takes another.
+    // If the key is rewritten and vanishes again, that needs a second removal.
     let twice = unexplained.set((60, 70), 2, Outcome::Done).miss((80, 90));
     assert!(check(&twice.0, 1).is_err());
     assert!(check(&twice.0, 2).is_ok());
 }
 
 #[test]
-fn a_delete_before_a_write_does_not_explain_a_miss_after_it() {
+fn delete_before_a_write_does_not_explain_a_miss() {
     let violation = Story::default()
         .delete((0, 5), Outcome::Not)
         .set((10, 20), 1, Outcome::Done)
@@ -204,7 +207,7 @@ fn a_delete_before_a_write_does_not_explain_a_miss_after_it() {
 }
 
 #[test]
-fn an_expired_value_that_comes_back_is_found() {
+fn read_after_expiry_is_detected() {
     let story = Story::default().then((0, 10), set_for(1, 500), Outcome::Done);
     story.get((1000, 1010), 1).violation();
     let story = Story::default()
@@ -237,7 +240,7 @@ fn an_expired_value_that_comes_back_is_found() {
 }
 
 #[test]
-fn a_value_whose_time_is_not_over_does_not_explain_a_miss() {
+fn unexpired_ttl_does_not_explain_a_miss() {
     let violation = Story::default()
         .then((0, 10), set_for(1, 5_000), Outcome::Done)
         .miss((600, 610))
@@ -246,7 +249,7 @@ fn a_value_whose_time_is_not_over_does_not_explain_a_miss() {
 }
 
 #[test]
-fn a_refused_or_failed_write_that_appears_is_found() {
+fn read_of_a_rejected_write_is_detected() {
     let refused = set_only_if(2, Only::Absent);
     let violation = begin()
         .then((20, 30), refused, Outcome::Not)
@@ -261,7 +264,7 @@ fn a_refused_or_failed_write_that_appears_is_found() {
 }
 
 #[test]
-fn a_condition_that_cannot_have_held_is_found() {
+fn impossible_condition_is_detected() {
     let violation = begin()
         .then((20, 30), set_only_if(2, Only::Absent), Outcome::Done)
         .violation();
@@ -278,7 +281,7 @@ fn a_condition_that_cannot_have_held_is_found() {
 }
 
 #[test]
-fn a_write_of_unknown_outcome_may_appear_late_or_never() {
+fn write_with_unknown_outcome_may_appear_or_not() {
     let story = || begin().set((20, 30), 2, Outcome::Unknown);
     story().get((40, 50), 1).get((60, 70), 1).is_right();
     story().get((40, 50), 1).get((60, 70), 2).is_right();

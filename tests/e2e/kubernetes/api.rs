@@ -1,8 +1,8 @@
-//! An API server for clients of other projects: TLS with a CA of its own, a
-//! token, documents, lists and watches. What documents mean it does not know,
-//! but for rights, which it gives as the roles that it was given say.
+//! A fake API server for real Kubernetes clients, with TLS from its own CA, a bearer token, and
+//! get, list and watch requests. It does not interpret objects, except that it answers access
+//! reviews from the stored roles and checks versions when a `Lease` is written.
 //!
-//! Certificates and key in `tls` protect nothing, and are good until 2120.
+//! The certificates and the key in `tls` are for tests only, and are valid until 2120.
 
 use std::{
     collections::HashMap,
@@ -40,10 +40,10 @@ use tokio_rustls::{
 use super::store::{Gone, Selector, Store, path};
 use crate::processes::ports;
 
-/// What clients prove themselves by.
+/// The bearer token that clients must send.
 const TOKEN: &str = "a-token-that-is-only-for-tests";
 
-/// An API server, and all that it knows.
+/// A running API server and its objects.
 pub(crate) struct Api {
     address: SocketAddr,
     kubeconfig: PathBuf,
@@ -59,12 +59,12 @@ struct Shared {
     outage: watch::Sender<Option<Outage>>,
 }
 
-/// How the server treats new requests while it accepts connections.
+/// A failure mode in which the server still accepts connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
-    /// It does not answer until the outage is over.
+    /// Requests hang until the outage ends.
     Hanging,
-    /// It answers 403.
+    /// Requests fail with 403.
     Forbidding,
 }
 
@@ -75,7 +75,7 @@ impl Shared {
 }
 
 impl Api {
-    /// Starts one that knows of nothing, and writes into `directory` what clients need.
+    /// Starts an empty server, and writes its kubeconfig, CA certificate and token to `directory`.
     pub(crate) async fn start(directory: &Path) -> Self {
         let [port] = ports();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -106,24 +106,25 @@ impl Api {
         }
     }
 
-    /// What tells clients where it is.
+    /// Returns the path of the kubeconfig for this server.
     pub(crate) fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
 
-    /// It is gone, and all connections with it.
+    /// Stops the server and closes all its connections.
     pub(crate) async fn stop(&mut self) {
         self.serving.abort();
         let _ = (&mut self.serving).await;
     }
 
-    /// It is there again, and does not know any more what has changed when.
+    /// Restarts the server without its change history, so that existing watches expire.
+    // RENAME start_again restart
     pub(crate) async fn start_again(&mut self) {
         self.shared.store().forget();
         self.serving = serve(self.address, &self.tls, &self.shared).await;
     }
 
-    /// Begins an outage, or ends it.
+    /// Starts an outage, or ends it with `None`.
     pub(crate) fn set_outage(&self, outage: Option<Outage>) {
         self.shared.outage.send_replace(outage);
     }
@@ -133,26 +134,31 @@ impl Api {
         self.shared.store().get(path).cloned()
     }
 
-    /// Enters a document, new or in place of the one that is there.
+    /// Creates or replaces a document.
     pub(crate) fn apply(&self, document: Value) {
         self.put(&path(&document), document);
     }
 
-    /// Enters something at a path.
+    /// Stores a document at an explicit path.
     pub(crate) fn put(&self, path: &str, document: Value) {
         self.shared.store().put(path, document);
         self.shared.changed.send_replace(());
     }
 
-    /// Changes the document that is at the path of `document`.
+    /// Modifies the stored document that has the same path as `document`.
     pub(crate) fn change(&self, document: &Value, change: impl FnOnce(&mut Value)) {
         let path = path(document);
-        let mut document = self.shared.store().get(&path).expect("it is there").clone();
+        let mut document = self
+            .shared
+            .store()
+            .get(&path)
+            .expect("the document exists")
+            .clone();
         change(&mut document);
         self.put(&path, document);
     }
 
-    /// Removes the document that is at the path of `document`.
+    /// Removes the stored document that has the same path as `document`.
     pub(crate) fn remove(&self, document: &Value) {
         self.shared.store().remove(&path(document));
         self.shared.changed.send_replace(());
@@ -165,7 +171,7 @@ impl Drop for Api {
     }
 }
 
-/// A server that the CA vouches for.
+/// Returns a TLS acceptor whose certificate is signed by the test CA.
 fn tls() -> TlsAcceptor {
     let certificate = CertificateDer::from_pem_slice(include_bytes!("tls/server.crt")).unwrap();
     let key = PrivateKeyDer::from_pem_slice(include_bytes!("tls/server.key")).unwrap();
@@ -178,7 +184,7 @@ fn tls() -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Serves until the task is aborted, which cuts all connections.
+/// Spawns the server task. Aborting it closes all connections.
 async fn serve(address: SocketAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) -> JoinHandle<()> {
     let listener = TcpListener::bind(address).await.unwrap();
     let (tls, shared) = (tls.clone(), shared.clone());
@@ -200,6 +206,7 @@ async fn serve(address: SocketAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) -> 
     })
 }
 
+// RENAME answer handle
 async fn answer(
     shared: Arc<Shared>,
     request: Request<Incoming>,
@@ -256,7 +263,7 @@ async fn write_lease(shared: &Shared, request: Request<Incoming>) -> Response<Bo
     document(store.get(&path).unwrap())
 }
 
-/// `/apis/apps/v1/namespaces/n/deployments`, without a name behind it.
+/// Returns whether `path` names a collection, such as `/apis/apps/v1/namespaces/n/deployments`.
 fn is_collection(path: &str) -> bool {
     let parts = path.split('/').skip_while(|part| *part != "namespaces");
     parts.count() == 3
@@ -276,7 +283,8 @@ fn refusal(status: StatusCode) -> Response<Body> {
     response.body(document.to_string().into()).unwrap()
 }
 
-/// What changes in a collection after `version`, line by line, until the client has enough of it.
+/// Streams the changes to a collection after `version`, one per line, until the client disconnects.
+// RENAME watched watch_stream
 fn watched(shared: Arc<Shared>, path: &str, selector: Selector, version: u64) -> Body {
     let collection = path.to_owned();
     let changed = shared.changed.subscribe();
@@ -309,7 +317,7 @@ fn watched(shared: Arc<Shared>, path: &str, selector: Selector, version: u64) ->
     Body::from_stream(lines)
 }
 
-/// Whether the roles of a namespace let an account do what a review asks about.
+/// Returns whether the namespace's roles allow the action in a `SubjectAccessReview`.
 fn is_allowed(store: &Store, review: &Value) -> bool {
     let asked = &review["spec"]["resourceAttributes"];
     let namespace = asked["namespace"].as_str().unwrap();

@@ -1,4 +1,4 @@
-//! Several proxies on a cluster whose API, hosts or scheduler fail.
+//! Tests replicas on a cluster whose API server, hosts or scheduler fail.
 
 use infinicache_wire::cache_report::CacheReport;
 use rustix::process::Signal;
@@ -16,13 +16,14 @@ use crate::{
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/infinicache/leases/infinicache";
 
-/// The numbers of the long values that [`fill`] stores, beside as many short ones.
+/// The numbers of the values that [`fill`] stores: one large and one small value each.
 const VALUES: std::ops::Range<u32> = 0..5;
 
 fn node(number: usize) -> String {
     format!("infinicache-node-{number}")
 }
 
+// RENAME long large_value
 fn long(number: u32) -> Value {
     Value::new(number, 2_000_000)
 }
@@ -44,11 +45,11 @@ async fn assert_filled(proxy: &Proxy) {
     assert_eq!(client.ask("DBSIZE").await, ":10");
 }
 
-/// Fills the cache, and waits until the follower has heard of all values.
+/// Fills the cache, and waits until the follower knows the number of keys.
 async fn fill_for(proxies: &mut [Proxy; 2]) {
     fill(&proxies[0]).await;
     until("the follower knows the number of keys", async || {
-        // On a loaded machine the lead may have changed hands.
+        // On a loaded machine, leadership may have changed.
         if proxies[1].leads().await {
             proxies.reverse();
         }
@@ -66,7 +67,7 @@ fn recorded_epoch(platform: &Platform) -> u64 {
     record["epoch"].as_u64().unwrap()
 }
 
-/// Freezes the leader and the first `nodes` nodes, as the death of their host does.
+/// Freezes the leader and the first `nodes` nodes, to simulate the failure of their host.
 fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<Seen> {
     kill(leader.pid(), Signal::STOP);
     let pods: Vec<Seen> = (0..nodes).map(|it| platform.pod(&node(it))).collect();
@@ -83,7 +84,7 @@ async fn until_losses_are_counted(leader: &Proxy) -> CacheReport {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_opens_with_the_nodes_that_can_be_scheduled() {
+async fn cache_opens_with_the_schedulable_nodes() {
     let platform = Platform::without_proxy(2).await;
     (2..6).for_each(|number| platform.serve_unschedulable(&node(number)));
     let [leader, follower] = Proxy::pair(&platform, &[]).await;
@@ -92,7 +93,7 @@ async fn a_cache_opens_with_the_nodes_that_can_be_scheduled() {
     assert!(!leader.report().await.restarted_empty);
 }
 
-/// Kills one leader after the other during an outage; without one, the API is down.
+/// Kills two leaders in turn during an outage. With `None`, the API server is stopped.
 async fn fail_over_during(outage: Option<Outage>) {
     let mut platform = Platform::without_proxy(3).await;
     let mut proxies = Proxy::pair(&platform, &[]).await;
@@ -140,7 +141,7 @@ async fn failovers_work_while_the_api_forbids_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_survive_a_dead_host_with_the_leader_and_two_of_three_nodes() {
+async fn values_survive_losing_leader_and_two_of_three_nodes() {
     let platform = Platform::without_proxy(3).await;
     let mut proxies = Proxy::pair(&platform, &[]).await;
     fill_for(&mut proxies).await;
@@ -154,7 +155,7 @@ async fn values_survive_a_dead_host_with_the_leader_and_two_of_three_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_host_with_most_nodes_makes_proxies_unready_and_its_loss_is_reported() {
+async fn losing_most_nodes_fails_readiness_and_is_reported() {
     let platform = Platform::without_proxy(6).await;
     let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_FAILOVER_WAIT", "2s")]).await;
     fill_for(&mut proxies).await;
@@ -175,7 +176,7 @@ async fn a_dead_host_with_most_nodes_makes_proxies_unready_and_its_loss_is_repor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_lost_with_the_leader_are_counted_although_a_quorum_is_left() {
+async fn losses_are_counted_when_a_quorum_remains() {
     let platform = Platform::without_proxy(8).await;
     let mut proxies = Proxy::pair(&platform, &[]).await;
     fill_for(&mut proxies).await;
@@ -190,14 +191,14 @@ async fn values_lost_with_the_leader_are_counted_although_a_quorum_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_clients_without_state_are_sent_on_when_a_lost_proxy_is_back() {
+async fn idle_stateless_clients_are_rebalanced() {
     let platform = Platform::without_proxy(3).await;
     let mut proxies = Proxy::pair(&platform, &[("INFINICACHE_REBALANCE_IDLE", "1s")]).await;
     fill_for(&mut proxies).await;
     let [lost, survivor] = &mut proxies;
     lost.kill().await;
     let (mut stateless, mut stateful) = (Vec::new(), Vec::new());
-    // Before the takeover the survivor's front accepts clients, and afterwards its term.
+    // The survivor accepts clients as a front before the takeover, and as the leader after it.
     for _ in 0..2 {
         for command in ["PING", "PING", "MULTI", "SELECT 1", "WATCH key"] {
             let client = survivor.connect().await;
@@ -223,7 +224,7 @@ async fn idle_clients_without_state_are_sent_on_when_a_lost_proxy_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_do_not_wait_again_for_nodes_that_were_lost() {
+async fn writes_do_not_wait_for_lost_nodes() {
     for (nodes, lost) in [(6, 2), (3, 1)] {
         let platform = Platform::without_proxy(nodes).await;
         // A write that waited for these wakes would outlast the test.
@@ -245,7 +246,7 @@ async fn writes_do_not_wait_again_for_nodes_that_were_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_cannot_reach_its_store_is_not_ready_so_a_rollout_stops() {
+async fn follower_without_store_access_is_not_ready() {
     let platform = Platform::without_proxy(3).await;
     let [leader, mut follower] = Proxy::pair(&platform, &[]).await;
     let [closed] = ports();

@@ -1,4 +1,4 @@
-//! Writes to a full pool for which the operator may still create nodes.
+//! Tests writes to a full pool to which the operator may still add nodes.
 
 use infinicache_wire::cache_report::MAX_NODES_ANNOTATION;
 use redis::AsyncCommands;
@@ -8,10 +8,10 @@ use tokio::task::JoinHandle;
 use super::platform::Platform;
 use crate::cluster::{dbsize, until};
 
-/// Values of 1 MiB: more than three nodes hold, and fewer than five do.
+/// The number of 1 MiB values to write: too many for three nodes, but not for five.
 const VALUES: u64 = 80;
 
-/// Starts three nodes, of at most five, and a client that overfills them.
+/// Starts three nodes out of a maximum of five, and a client that overfills them.
 async fn overfill(scale_up_wait: &str) -> (Platform, JoinHandle<()>) {
     let entries = [
         ("INFINICACHE_MIN_NODES", "0"),
@@ -42,7 +42,7 @@ async fn overfill(scale_up_wait: &str) -> (Platform, JoinHandle<()>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_waits_for_the_nodes_that_the_proxy_asks_for() {
+async fn write_waits_for_requested_nodes() {
     let (platform, writing) = overfill("50s").await;
     until("the proxy asks for five nodes", async || {
         (platform.report().await.wanted_nodes >= Some(5)).then_some(())
@@ -56,7 +56,7 @@ async fn a_write_waits_for_the_nodes_that_the_proxy_asks_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_evict_when_no_node_comes() {
+async fn writes_evict_if_no_node_is_added() {
     let (platform, writing) = overfill("50ms").await;
     writing.await.unwrap();
     assert!(dbsize(&mut platform.redis().await).await < VALUES);

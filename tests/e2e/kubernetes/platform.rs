@@ -1,10 +1,9 @@
-//! A cluster on this machine: what is checked in for one becomes processes.
+//! Emulates a cluster by running the checked-in manifests as local processes.
 //!
-//! Each pod is a process with the arguments and the environment that its
-//! manifest gives it; only ports, addresses and paths are those of one machine.
-//! It learns all that it knows of the cluster from the [`Api`]. Wakes come
-//! through an ingress, which knows a node by the first part of the path and
-//! passes them to its youngest pod that is not about to go.
+//! Each pod is a process with the arguments and environment from its manifest; only ports,
+//! addresses and paths are adapted to this machine. It learns about the cluster only through the
+//! [`Api`]. Wakes pass through an ingress, which takes the node name from the first path segment
+//! and forwards the request to that node's newest pod that is not terminating.
 
 use std::{
     collections::BTreeSet,
@@ -47,26 +46,28 @@ use crate::{
     processes::{kill, ports, until_gone},
 };
 
-/// Where pods find the Secret.
+/// The path at which pods mount the Secret.
 const MOUNT: &str = "/etc/infinicache/secret";
 
-/// The version of Services that are nodes.
+/// The API version of Knative Services.
 const KNATIVE: &str = "serving.knative.dev/v1";
 
-/// What a node tells of itself: complete chunks.
+/// The node metric for the number of complete chunks.
 const CHUNKS: &str = "infinicache_node_chunks";
 
-/// Hosts that there are.
+/// The number of emulated hosts.
 const HOSTS: usize = 4;
 
-/// A cluster, and a cache on it.
+/// An emulated cluster that runs a cache.
 pub(crate) struct Platform {
     pub(crate) api: Api,
-    /// What is applied to it.
+    /// The checked-in manifests.
     documents: Vec<Value>,
     pods: Pods,
+    // RENAME asked requested
     asked: Asked,
     ingress: SocketAddr,
+    // RENAME passing ingress_task
     passing: JoinHandle<()>,
     proxy: Option<Child>,
     redis: SocketAddr,
@@ -77,7 +78,8 @@ pub(crate) struct Platform {
 
 type Pods = Arc<Mutex<Vec<Pod>>>;
 
-/// Nodes that were asked for and have no pod.
+/// The nodes that got a wake while they had no pod.
+// RENAME Asked RequestedNodes
 type Asked = Arc<Mutex<BTreeSet<String>>>;
 
 /// The process of a node.
@@ -89,8 +91,9 @@ struct Pod {
     leaving: bool,
 }
 
-/// A pod by name, and what has to be known to look at it.
+/// The name, process ID and address of a pod.
 #[derive(Clone, Debug)]
+// RENAME Seen PodHandle
 pub(crate) struct Seen {
     pub(crate) name: String,
     pub(crate) pid: u64,
@@ -101,7 +104,7 @@ fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// All documents of a directory of manifests.
+/// Returns all documents in a subdirectory of `deploy/`.
 fn checked_in(directory: &str) -> Vec<Value> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let files = fs::read_dir(root.join(directory)).unwrap();
@@ -114,12 +117,12 @@ fn checked_in(directory: &str) -> Vec<Value> {
 }
 
 impl Platform {
-    /// Applies what is checked in, and waits until the cache is ready.
+    /// Applies the checked-in manifests, and waits until the cache is ready.
     pub(crate) async fn start() -> Self {
         Self::start_with(&[]).await
     }
 
-    /// The same with other entries in the proxy's configuration.
+    /// Starts a cache with additional entries in the proxy's configuration, and waits until it is ready.
     pub(crate) async fn start_with(entries: &[(&str, &str)]) -> Self {
         let mut platform = Self::without_proxy(usize::MAX).await;
         platform.configure(entries);
@@ -137,7 +140,7 @@ impl Platform {
         self.api.apply(map.clone());
     }
 
-    /// Applies what is checked in, with at most `count` nodes, and starts no proxy.
+    /// Applies the checked-in manifests with at most `count` nodes, but starts no proxy.
     pub(crate) async fn without_proxy(count: usize) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Relaxed);
@@ -176,7 +179,7 @@ impl Platform {
         platform
     }
 
-    /// A document by kind and name.
+    /// Returns a checked-in document by API version, kind and name.
     pub(crate) fn document(&self, version: &str, kind: &str, name: &str) -> Value {
         let is_it = |it: &&Value| {
             it["apiVersion"] == version && it["kind"] == kind && it["metadata"]["name"] == name
@@ -185,19 +188,19 @@ impl Platform {
         found.unwrap_or_else(|| panic!("{kind} {name}")).clone()
     }
 
-    /// The Knative Service of a node.
+    /// Returns the Knative Service of a node.
     pub(crate) fn service(&self, name: &str) -> Value {
         self.document(KNATIVE, "Service", name)
     }
 
-    /// Does what Knative does with a Service: a pod, and once that is ready a URL.
+    /// Applies a Service as Knative does: starts a pod, and assigns a URL once the pod is ready.
     pub(crate) async fn serve(&self, service: Value) {
         self.api.apply(service.clone());
         self.run_pod(&service).await;
         self.route(service);
     }
 
-    /// Adds a Service whose pod finds no host.
+    /// Adds a Service whose pod cannot be scheduled.
     pub(crate) fn serve_unschedulable(&self, node: &str) {
         let mut pod = pod_document(&format!("{node}-pending"));
         pod["metadata"]["labels"] = json!({ "serving.knative.dev/service": node });
@@ -207,7 +210,7 @@ impl Platform {
         self.route(self.service(node));
     }
 
-    /// Marks a pod as Kubernetes does when its host has been silent for a long time.
+    /// Marks a pod as Kubernetes does when its host has been unreachable for a long time.
     pub(crate) fn mark_unreachable(&self, pod: &Seen) {
         self.api.change(&pod_document(&pod.name), |pod| {
             let since = "2020-01-01T00:00:00Z";
@@ -244,11 +247,11 @@ impl Platform {
             command.env(text("name"), self.here(text("value")));
         }
         let process = command
-            // What Knative and Kubernetes add.
+            // Variables that Knative and Kubernetes add.
             .env("PORT", port.to_string())
             .env("K_SERVICE", node)
             .env("HOSTNAME", &name)
-            // They share one address, and the memory of one machine.
+            // All pods share one IP address and the memory of one machine.
             .env("INFINICACHE_LISTEN_ADDRESS", "127.0.0.1")
             .env("INFINICACHE_DIRECT_PORT", "0")
             .env("INFINICACHE_NODE_MEMORY", "64MiB")
@@ -279,7 +282,8 @@ impl Platform {
         });
     }
 
-    /// Does what Knative's activator does: nodes that were asked for get a pod.
+    /// Starts a pod for each node that got a wake, as Knative's activator does.
+    // RENAME run_asked start_requested_pods
     async fn run_asked(&self) {
         let asked = std::mem::take(&mut *self.asked.lock().unwrap());
         for node in asked {
@@ -287,19 +291,19 @@ impl Platform {
         }
     }
 
-    /// All nodes fall asleep.
+    /// Stops all pods, as when every node scales to zero.
     pub(crate) async fn end_pods(&self) {
         let pods = std::mem::take(&mut *self.pods.lock().unwrap());
         for pod in pods {
-            let pid = pod.process.id().expect("it runs").into();
+            let pid = pod.process.id().expect("the process is running").into();
             kill(pid, Signal::TERM);
             until_gone(pid).await;
             self.api.remove(&pod_document(&pod.name));
         }
     }
 
-    /// Deletes the pod of a node, as far as the API does: the next one is started at once, and
-    /// the process has got no signal yet.
+    /// Marks a node's pod as terminating and starts its replacement. The old process gets no
+    /// signal yet.
     pub(crate) async fn delete_pod(&self, node: &str) -> Seen {
         let seen = self.pod(node);
         let is_it = |pod: &&mut Pod| pod.name == seen.name;
@@ -317,7 +321,7 @@ impl Platform {
         seen
     }
 
-    /// Deletes the Services of all nodes; the pods that they had, whose processes run on.
+    /// Deletes the Services of all nodes. Returns their pods, which keep running.
     pub(crate) fn remove_all(&self) -> Vec<Seen> {
         let nodes = self.documents.iter();
         let nodes = nodes.filter(|it| it["apiVersion"] == KNATIVE);
@@ -329,8 +333,8 @@ impl Platform {
             .collect()
     }
 
-    /// A new revision of all nodes: each gets another pod, and the one that it had is left where
-    /// it is, as Knative leaves it for about a minute.
+    /// Rolls out a new revision of all nodes, and returns the old pods. They keep running, as they
+    /// do on Knative for about a minute.
     pub(crate) async fn revise_all(&self) -> Vec<Seen> {
         let nodes = self
             .documents
@@ -344,30 +348,30 @@ impl Platform {
         old
     }
 
-    /// Sends SIGTERM to the process of a pod, and the pod is gone with it.
+    /// Sends SIGTERM to a pod, waits for it to exit, and removes it from the API.
     pub(crate) async fn end_pod(&self, pod: &Seen) {
         kill(pod.pid, Signal::TERM);
         until_gone(pod.pid).await;
         self.api.remove(&pod_document(&pod.name));
     }
 
-    /// How many pods there are.
+    /// Returns the number of pods.
     pub(crate) fn pods(&self) -> usize {
         self.pods.lock().unwrap().len()
     }
 
-    /// The pod that requests for a node go to.
+    /// Returns the pod that receives a node's requests.
     pub(crate) fn pod(&self, node: &str) -> Seen {
         let pods = self.pods.lock().unwrap();
-        let pod = youngest(&pods, node).expect("it has a pod");
+        let pod = youngest(&pods, node).expect("the node has a pod");
         Seen {
             name: pod.name.clone(),
-            pid: pod.process.id().expect("it runs").into(),
+            pid: pod.process.id().expect("the process is running").into(),
             address: pod.address,
         }
     }
 
-    /// Waits until a pod holds nothing that counts, by its own account.
+    /// Waits until a pod's own metrics show no complete chunks.
     pub(crate) async fn until_empty(&self, pod: &Seen) {
         until("a pod is empty", async || {
             let page = self.page(pod.address, "/metrics").await?;
@@ -378,13 +382,13 @@ impl Platform {
         .await;
     }
 
-    /// Starts the proxy as its Deployment says, and waits until it is ready.
+    /// Starts the proxy as its Deployment specifies, and waits until it is ready.
     pub(crate) async fn start_proxy(&mut self) {
         let mut deployment = self.document("apps/v1", "Deployment", "infinicache");
         let configuration = self.document("v1", "ConfigMap", "infinicache");
         let container = &deployment["spec"]["template"]["spec"]["containers"][0];
         let arguments = container["args"].as_array().unwrap().iter();
-        // It is alone here: there are no names under which others would be found.
+        // Run a single proxy: there is no DNS here through which it could find peers.
         let is_of_peers = |it: &&str| it.starts_with("--peers=") || it.starts_with("--witness=");
         let arguments = arguments.filter_map(|it| it.as_str().filter(|it| !is_of_peers(it)));
         let arguments = arguments.map(|it| match it {
@@ -416,14 +420,14 @@ impl Platform {
         self.api.apply(deployment);
     }
 
-    /// Ends the proxy without warning.
+    /// Kills the proxy.
     pub(crate) async fn kill_proxy(&mut self) {
-        let mut proxy = self.proxy.take().expect("it runs");
+        let mut proxy = self.proxy.take().expect("the proxy is running");
         proxy.kill().await.unwrap();
     }
 
-    /// Pods find these keys of the Secret from now on, all at once: as kubelet does it, what is
-    /// above the files is turned.
+    /// Replaces the mounted Secret with these keys atomically, by swapping a symlink as the
+    /// kubelet does.
     pub(crate) fn mount(&self, keys: &[(&str, &str)]) {
         let mounts = fs::read_dir(&self.directory).unwrap().count();
         let files = self.directory.join(format!("secret-{mounts}"));
@@ -436,7 +440,7 @@ impl Platform {
         fs::rename(link, self.directory.join("secret")).unwrap();
     }
 
-    /// How often something was logged, by all processes together.
+    /// Returns how often `text` occurs in the logs of all processes.
     pub(crate) fn logged(&self, text: &str) -> usize {
         let files = fs::read_dir(&self.directory).unwrap();
         let paths = files.map(|file| file.unwrap().path());
@@ -445,19 +449,19 @@ impl Platform {
             .sum()
     }
 
-    /// A connection of the `redis` crate.
+    /// Opens a connection with the `redis` crate.
     pub(crate) async fn redis(&self) -> MultiplexedConnection {
         let client = redis::Client::open(format!("redis://{}", self.redis)).unwrap();
         Cluster::connect(&client).await.unwrap()
     }
 
-    /// A client of ours.
+    /// Connects the Rust client.
     pub(crate) async fn client(&self) -> Client {
         let server = self.redis.to_string();
         ClientOptions::default().connect([server]).await.unwrap()
     }
 
-    /// What the proxy counts.
+    /// Returns the proxy's metrics.
     pub(crate) async fn metrics(&self) -> Metrics {
         Metrics::parse(&self.page(self.admin, "/metrics").await.unwrap()).unwrap()
     }
@@ -467,7 +471,7 @@ impl Platform {
         serde_json::from_str(&self.page(self.admin, "/report").await.unwrap()).unwrap()
     }
 
-    /// A node, as the proxy sees it; `None` if it is not in the pool.
+    /// Returns the proxy's view of a node, or `None` if it is not in the pool.
     pub(crate) async fn node(&self, name: &str) -> Option<NodeStatus> {
         let addresses = vec![self.redis.into()];
         let connecting = ProxySet::connect(addresses, ProxyOptions::default(), None, 1 << 20);
@@ -476,14 +480,15 @@ impl Platform {
         view.nodes.into_iter().find(|node| node.name == name)
     }
 
-    /// A page of a process, if it can be had and is as it should be.
+    /// Fetches a page. Returns `None` unless the response has status 200.
     async fn page(&self, address: SocketAddr, path: &str) -> Option<String> {
         let (status, page) = http::get(address, path, PATIENCE).await.ok()?;
         let is_good = status == StatusCode::OK;
         is_good.then(|| String::from_utf8(page.to_vec()).unwrap())
     }
 
-    /// A text of a manifest, as it is on this machine.
+    /// Rewrites the Secret's mount path in a manifest value to the local directory.
+    // RENAME here localize
     fn here(&self, text: &str) -> String {
         let secret = self.directory.join("secret");
         text.replace(MOUNT, secret.to_str().unwrap())
@@ -523,7 +528,8 @@ fn youngest<'a>(pods: &'a [Pod], node: &str) -> Option<&'a Pod> {
     pods.find(|pod| pod.node == node && !pod.leaving)
 }
 
-/// Passes a request for `/node/...` on to the node's pod.
+/// Forwards a request for `/node/...` to that node's pod.
+// RENAME pass forward
 async fn pass(State((pods, asked)): State<(Pods, Asked)>, mut request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let (node, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
@@ -533,8 +539,8 @@ async fn pass(State((pods, asked)): State<(Pods, Asked)>, mut request: Request) 
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     *request.uri_mut() = format!("/{rest}").parse().unwrap();
-    let answered = async { http::exchange(http::connect(address).await?, request).await };
-    match answered.await {
+    let forwarding = async { http::exchange(http::connect(address).await?, request).await };
+    match forwarding.await {
         Ok(response) => response.map(Body::new),
         Err(_) => StatusCode::BAD_GATEWAY.into_response(),
     }

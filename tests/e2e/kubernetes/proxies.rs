@@ -1,4 +1,4 @@
-//! Two proxies beside each other on a [`Platform`], each of which a test starts and kills.
+//! A pair of replicas on a [`Platform`] that tests can start and kill individually.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -78,7 +78,7 @@ impl Proxy {
         self.until_readiness(200).await;
     }
 
-    /// Restarts the process with further variables, and does not wait for it.
+    /// Restarts the process with additional variables, without waiting for it.
     pub(super) async fn restart_with(&mut self, variables: &[(&str, &str)]) {
         self.kill().await;
         self.command.envs(variables.iter().copied());
@@ -86,24 +86,29 @@ impl Proxy {
     }
 
     pub(super) async fn kill(&mut self) {
-        self.process.take().expect("it runs").kill().await.unwrap();
+        self.process
+            .take()
+            .expect("the proxy is running")
+            .kill()
+            .await
+            .unwrap();
     }
 
     pub(super) fn pid(&self) -> u64 {
         let process = self.process.as_ref().and_then(Child::id);
-        process.expect("it runs").into()
+        process.expect("the proxy is running").into()
     }
 
-    /// Waits until `/readyz` answers with this status.
+    /// Waits until `/readyz` returns this status.
     pub(super) async fn until_readiness(&self, expected: u16) {
-        until("the readiness is as expected", async || {
+        until("/readyz returns the expected status", async || {
             let (status, _) = http::get(self.admin, "/readyz", PATIENCE).await.ok()?;
             (status == expected).then_some(())
         })
         .await;
     }
 
-    /// Waits until it leads, and returns its report.
+    /// Waits until it serves as the leader, and returns its report.
     pub(super) async fn until_leading(&self) -> CacheReport {
         until("the proxy is the leader", async || {
             // A follower's report is a placeholder, and is marked as closed.

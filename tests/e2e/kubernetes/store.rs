@@ -1,18 +1,18 @@
-//! Documents by path, and what became of them since when.
+//! Stores API objects by path, with their change history.
 //!
-//! As an API server keeps them: every change has a number, and a watcher
-//! goes on from the last that it has seen. What happened long ago is forgotten.
+//! As in a real API server, every change has a version, and a watch resumes from the last version
+//! that it saw. Old history can be discarded.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// All documents.
+/// The stored documents and their changes.
 #[derive(Default)]
 pub(super) struct Store {
-    /// The number of the last change.
+    /// The version of the latest change.
     version: u64,
-    /// The store has forgotten what changed before this one.
+    /// Changes before this version have been discarded.
     forgotten: u64,
     documents: BTreeMap<String, Value>,
     changes: Vec<Change>,
@@ -25,16 +25,16 @@ struct Change {
     document: Value,
 }
 
-/// What has been forgotten cannot be told.
+/// The error for a watch that starts in discarded history (HTTP 410).
 #[derive(Debug)]
 pub(super) struct Gone;
 
-/// Labels that a document has to have: with a value, or with any.
+/// A label selector. Each label must be present, with a specific value or any value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Selector(Vec<(String, Option<String>)>);
 
 impl Selector {
-    /// Reads `key=value,key`.
+    /// Parses `key=value,key`.
     pub(super) fn parse(text: &str) -> Self {
         let terms = text.split(',').filter(|term| !term.is_empty());
         let read = |term: &str| match term.split_once('=') {
@@ -52,9 +52,9 @@ impl Selector {
     }
 }
 
-/// Where the API has a document.
+/// Returns the API path of a document.
 pub(super) fn path(document: &Value) -> String {
-    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    let text = |value: &Value| value.as_str().expect("the field is a string").to_owned();
     let (version, kind) = (text(&document["apiVersion"]), text(&document["kind"]));
     let root = if version.contains('/') {
         "/apis"
@@ -76,11 +76,11 @@ pub(super) fn path(document: &Value) -> String {
 }
 
 fn collection(path: &str) -> &str {
-    path.rsplit_once('/').expect("a path has parts").0
+    path.rsplit_once('/').expect("the path contains a slash").0
 }
 
 impl Store {
-    /// Enters a document, new or in place of the one that is there.
+    /// Creates or replaces a document.
     pub(super) fn put(&mut self, path: &str, mut document: Value) {
         self.version += 1;
         document["metadata"]["resourceVersion"] = json!(self.version.to_string());
@@ -91,7 +91,7 @@ impl Store {
 
     /// Removes a document.
     pub(super) fn remove(&mut self, path: &str) {
-        let mut document = self.documents.remove(path).expect("it is there");
+        let mut document = self.documents.remove(path).expect("the document exists");
         self.version += 1;
         document["metadata"]["resourceVersion"] = json!(self.version.to_string());
         self.changed(path, "DELETED", document);
@@ -106,19 +106,19 @@ impl Store {
         });
     }
 
-    /// Forgets what has changed so far.
+    /// Discards the change history.
     pub(super) fn forget(&mut self) {
         self.changes.clear();
         self.version += 1;
         self.forgotten = self.version;
     }
 
-    /// A document.
+    /// Returns the document at `path`.
     pub(super) fn get(&self, path: &str) -> Option<&Value> {
         self.documents.get(path)
     }
 
-    /// The documents of a collection that a selector selects.
+    /// Returns a `List` of the documents in `collection` that match `selector`.
     pub(super) fn list(&self, collection: &str, selector: &Selector) -> Value {
         let is_in = |path: &str| self::collection(path) == collection;
         let documents = self.documents.iter().filter(|(path, _)| is_in(path));
@@ -132,8 +132,8 @@ impl Store {
         })
     }
 
-    /// The first change of a collection after `version`, as a watch tells it; `None` if there has
-    /// been none yet.
+    /// Returns the first change to `collection` after `version` as a watch event, or `None` if
+    /// there is none yet.
     pub(super) fn next(
         &self,
         collection: &str,
