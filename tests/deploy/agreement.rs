@@ -1,4 +1,4 @@
-//! What one document says about another is so: names, ports, times and sizes.
+//! Checks that the manifests agree with each other on names, ports, durations and sizes.
 
 use std::time::Duration;
 
@@ -20,13 +20,15 @@ fn proxy(all: &[Value]) -> &Value {
     &one(all, "Deployment", "infinicache")["spec"]["template"]
 }
 
-/// A variable of the proxy.
+/// Returns the value of one of the proxy's environment variables.
+// RENAME of_proxy proxy_variable
 fn of_proxy<'a>(all: &'a [Value], name: &str) -> &'a str {
     let value = &one(all, "ConfigMap", "infinicache")["data"][name];
     value.as_str().unwrap_or_else(|| panic!("{name}"))
 }
 
-/// A variable of a node.
+/// Returns the value of one of a node's environment variables.
+// RENAME of_node node_variable
 fn of_node<'a>(all: &'a [Value], name: &str) -> &'a str {
     let variables = node(all)["spec"]["containers"][0]["env"]
         .as_array()
@@ -50,7 +52,7 @@ fn port(address: &str) -> u64 {
 }
 
 #[test]
-fn the_proxy_keeps_nodes_awake_within_the_window_that_they_have() {
+fn proxy_idle_window_matches_knative_window() {
     for name in OVERLAYS {
         let all = overlay(name);
         let window = &node(&all)["metadata"]["annotations"]["autoscaling.knative.dev/window"];
@@ -60,7 +62,7 @@ fn the_proxy_keeps_nodes_awake_within_the_window_that_they_have() {
 }
 
 #[test]
-fn nodes_outlive_a_proxy_that_is_gone_for_ten_minutes() {
+fn nodes_outlive_a_ten_minute_proxy_outage() {
     for name in OVERLAYS {
         let all = overlay(name);
         let annotation = |name: &str| {
@@ -71,14 +73,14 @@ fn nodes_outlive_a_proxy_that_is_gone_for_ten_minutes() {
                     .unwrap(),
             )
         };
-        // It may go just before it would have woken them again: a third of the window after it did.
+        // Worst case: the proxy dies just before the next wake, a third of the window after the last.
         let left = annotation("window") * 2 / 3 + annotation("scale-to-zero-pod-retention-period");
         assert!(left > Duration::from_mins(10), "{left:?}");
     }
 }
 
 #[test]
-fn the_proxy_takes_a_node_to_hold_what_it_does() {
+fn assumed_node_memory_matches_the_limit() {
     for name in OVERLAYS {
         let all = overlay(name);
         let limit = &node(&all)["spec"]["containers"][0]["resources"]["limits"]["memory"];
@@ -88,7 +90,7 @@ fn the_proxy_takes_a_node_to_hold_what_it_does() {
 }
 
 #[test]
-fn values_that_pass_through_the_proxy_leave_it_room_for_metadata() {
+fn buffers_take_at_most_half_of_proxy_memory() {
     for name in OVERLAYS {
         let all = overlay(name);
         let limit = &proxy(&all)["spec"]["containers"][0]["resources"]["limits"]["memory"];
@@ -98,7 +100,7 @@ fn values_that_pass_through_the_proxy_leave_it_room_for_metadata() {
 }
 
 #[test]
-fn a_large_value_finds_as_many_nodes_as_its_code_needs_and_two_more() {
+fn pool_has_two_nodes_more_than_the_code_width() {
     for name in OVERLAYS {
         let all = overlay(name);
         let count = |name| of_proxy(&all, name).parse::<usize>().unwrap();
@@ -108,12 +110,12 @@ fn a_large_value_finds_as_many_nodes_as_its_code_needs_and_two_more() {
 }
 
 #[test]
-fn a_node_has_gone_before_it_is_killed_and_uses_most_of_its_grace() {
+fn node_drain_fits_the_grace_period() {
     for name in OVERLAYS {
         let all = overlay(name);
         let grace = node(&all)["spec"]["timeoutSeconds"].as_u64().unwrap();
         let drain = time(of_node(&all, "INFINICACHE_DRAIN")).as_secs();
-        // SIGTERM comes 30 s after the deletion.
+        // SIGTERM arrives 30 s after the pod is deleted.
         assert!(
             30 + drain < grace && grace < 30 + drain + 30,
             "{drain} of {grace}"
@@ -122,7 +124,7 @@ fn a_node_has_gone_before_it_is_killed_and_uses_most_of_its_grace() {
 }
 
 #[test]
-fn the_proxy_is_found_by_clients_when_it_is_ready_and_by_nodes_before() {
+fn services_and_probes_match_the_proxy_ports() {
     for name in OVERLAYS {
         let all = overlay(name);
         let labels = proxy(&all)["metadata"]["labels"].as_object().unwrap();
@@ -187,7 +189,7 @@ fn the_proxy_is_found_by_clients_when_it_is_ready_and_by_nodes_before() {
         ] {
             assert!(arguments.iter().any(|argument| *argument == *expected));
         }
-        // Both use the admin port; the names of Services and of nodes are in one space.
+        // All probes use the admin port.
         let probes = ["startupProbe", "readinessProbe", "livenessProbe"];
         let container = &proxy(&all)["spec"]["containers"][0];
         assert!(
@@ -199,7 +201,7 @@ fn the_proxy_is_found_by_clients_when_it_is_ready_and_by_nodes_before() {
 }
 
 #[test]
-fn annotations_lead_prometheus_to_the_metrics_of_the_proxy_and_of_no_node() {
+fn prometheus_scrapes_the_proxy_but_no_node() {
     for name in OVERLAYS {
         let all = overlay(name);
         let metadata = &proxy(&all)["metadata"];
@@ -218,7 +220,7 @@ fn annotations_lead_prometheus_to_the_metrics_of_the_proxy_and_of_no_node() {
 }
 
 #[test]
-fn a_rollout_starts_the_next_proxy_before_it_ends_one() {
+fn rollout_starts_a_proxy_before_stopping_one() {
     for name in OVERLAYS {
         let all = overlay(name);
         let proxy = &one(&all, "Deployment", "infinicache")["spec"];
@@ -228,21 +230,21 @@ fn a_rollout_starts_the_next_proxy_before_it_ends_one() {
 }
 
 #[test]
-fn the_autoscaler_starts_more_of_the_proxies_that_there_are() {
+fn autoscaler_targets_the_proxy_deployment() {
     let all = overlay("production");
     let scaler = &of_kind(&all, "autoscaling/v2", "HorizontalPodAutoscaler")[0]["spec"];
     let target = &scaler["scaleTargetRef"];
     let deployment = one(&all, target["kind"].as_str().unwrap(), "infinicache");
     assert_eq!(target["name"], deployment["metadata"]["name"]);
     assert_eq!(scaler["minReplicas"], 2);
-    // Each apply would reset it, and end the proxies that the autoscaler added.
+    // Each apply would reset the count and remove the proxies that the autoscaler added.
     assert_eq!(deployment["spec"].get("replicas"), None);
     let container = &deployment["spec"]["template"]["spec"]["containers"][0];
     assert!(container["resources"]["requests"]["cpu"].is_string());
 }
 
 #[test]
-fn the_proxy_finds_the_nodes_by_a_label_that_it_does_not_have_itself() {
+fn selector_matches_nodes_but_not_the_proxy() {
     for name in OVERLAYS {
         let all = overlay(name);
         let arguments = proxy(&all)["spec"]["containers"][0]["args"]
@@ -257,14 +259,14 @@ fn the_proxy_finds_the_nodes_by_a_label_that_it_does_not_have_itself() {
             assert_eq!(service["metadata"]["labels"][key], value);
             assert_eq!(
                 service["spec"]["template"]["metadata"]["labels"][key], value,
-                "pods have it too"
+                "pods need the label too"
             );
         }
     }
 }
 
 #[test]
-fn both_read_the_secret_where_it_is_mounted() {
+fn secret_paths_match_the_mounts() {
     for name in OVERLAYS {
         let all = overlay(name);
         let (node, proxy) = (&node(&all)["spec"], &proxy(&all)["spec"]);
@@ -282,22 +284,22 @@ fn both_read_the_secret_where_it_is_mounted() {
     }
 }
 
-/// The variables that a program knows.
+/// Returns the environment variables that a program reads.
 fn variables<Config: Args>() -> Vec<String> {
     let command = Config::augment_args(Command::new("program"));
     let names = command
         .get_arguments()
         .filter_map(|argument| argument.get_env());
-    // Of the logs, which are no flags.
-    let of_logs = ["INFINICACHE_LOG", "INFINICACHE_LOG_FORMAT"].map(str::to_owned);
+    // The logging variables have no flags.
+    let logging = ["INFINICACHE_LOG", "INFINICACHE_LOG_FORMAT"].map(str::to_owned);
     names
         .map(|name| name.to_str().unwrap().to_owned())
-        .chain(of_logs)
+        .chain(logging)
         .collect()
 }
 
 #[test]
-fn both_know_every_variable_that_they_are_given() {
+fn proxy_and_node_know_all_their_variables() {
     for name in OVERLAYS {
         let all = overlay(name);
         let known = variables::<infinicache_proxy::replica::ReplicaOptions>();
@@ -321,7 +323,7 @@ fn both_know_every_variable_that_they_are_given() {
 }
 
 #[test]
-fn images_are_those_of_this_version() {
+fn image_tags_match_the_crate_version() {
     for name in OVERLAYS {
         let all = overlay(name);
         for spec in [node(&all), proxy(&all)] {
@@ -336,13 +338,13 @@ fn images_are_those_of_this_version() {
 }
 
 #[test]
-fn budgets_let_one_pod_of_each_sort_be_evicted_at_a_time() {
+fn budgets_allow_one_eviction_per_component() {
     for name in OVERLAYS {
         let all = overlay(name);
         let budgets = of_kind(&all, "policy/v1", "PodDisruptionBudget");
         for template in [node(&all), proxy(&all)] {
             let labels = template["metadata"]["labels"].as_object().unwrap();
-            let of_it: Vec<_> = budgets
+            let matching: Vec<_> = budgets
                 .iter()
                 .filter(|budget| {
                     let selector = budget["spec"]["selector"]["matchLabels"]
@@ -353,15 +355,15 @@ fn budgets_let_one_pod_of_each_sort_be_evicted_at_a_time() {
                         .all(|(key, value)| labels.get(key) == Some(value))
                 })
                 .collect();
-            // With two of them Kubernetes evicts nothing.
-            assert_eq!(of_it.len(), 1);
-            assert_eq!(of_it[0]["spec"]["maxUnavailable"], 1);
+            // Kubernetes refuses to evict a pod that two budgets select.
+            assert_eq!(matching.len(), 1);
+            assert_eq!(matching[0]["spec"]["maxUnavailable"], 1);
         }
     }
 }
 
 #[test]
-fn the_proxy_takes_the_arguments_that_it_is_given() {
+fn proxy_accepts_its_arguments() {
     for name in OVERLAYS {
         let all = overlay(name);
         let arguments = proxy(&all)["spec"]["containers"][0]["args"]
@@ -371,11 +373,11 @@ fn the_proxy_takes_the_arguments_that_it_is_given() {
         let command = infinicache_proxy::replica::ReplicaOptions::augment_args(
             Command::new("program").no_binary_name(true),
         );
-        let taken = command
+        let matches = command
             .try_get_matches_from(arguments)
             .unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(
-            taken.get_one::<String>("selector").unwrap(),
+            matches.get_one::<String>("selector").unwrap(),
             "infinicache.io/pool=default"
         );
     }

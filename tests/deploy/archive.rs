@@ -1,5 +1,5 @@
-//! The images that `docker/archive` makes without an engine: that they hold all that their
-//! program needs, and say how it is run.
+//! Checks that the images which `docker/archive` builds without a container engine have the right
+//! configuration and everything their program needs.
 
 use std::{fs, path::Path, process::Command};
 
@@ -38,10 +38,10 @@ fn read(path: &Path) -> Value {
 }
 
 #[test]
-fn an_image_that_was_made_without_an_engine_holds_all_that_its_program_needs() {
+fn image_has_everything_its_program_needs() {
     let scratch = Scratch::new("archive");
     let at = |name: &str| scratch.0.join(name);
-    // The release build has no debug information that could be stripped.
+    // Add a debug section, because the release build has none to strip.
     let (section, binary) = (
         format!(".debug_info={}", repository("LICENSE").display()),
         at("infinicache"),
@@ -80,7 +80,7 @@ fn an_image_that_was_made_without_an_engine_holds_all_that_its_program_needs() {
     let certificates = fs::read_to_string(inside("/etc/ssl/certs/ca-certificates.crt")).unwrap();
     assert!(certificates.contains("BEGIN CERTIFICATE"));
 
-    // By the loader and the libraries that are in it, and no others.
+    // Run the program with only the image's loader and libraries.
     let [loader, libraries] = match std::env::consts::ARCH {
         "x86_64" => ["/lib64/ld-linux-x86-64.so.2", "/lib/x86_64-linux-gnu"],
         _ => ["/lib/ld-linux-aarch64.so.1", "/lib/aarch64-linux-gnu"],
@@ -96,19 +96,19 @@ fn an_image_that_was_made_without_an_engine_holds_all_that_its_program_needs() {
 }
 
 #[test]
-fn the_same_binary_is_the_same_image() {
+fn archive_is_reproducible() {
     assert!(archive() == archive());
 }
 
 #[test]
-fn a_call_that_does_not_say_what_the_image_is_of_prints_the_usage() {
+fn missing_arguments_print_the_usage() {
     let output = outside::run(&mut Command::new(repository("docker/archive")));
     assert_eq!(output.status.code(), Some(2));
     assert!(outside::said(&output).contains("Usage: docker/archive BINARY NAME:TAG"));
 }
 
 #[test]
-fn an_archive_is_written_to_the_file_that_is_named() {
+fn archive_is_written_to_the_given_file() {
     let scratch = Scratch::new("archive-file");
     let file = scratch.0.join("image.tar");
     let mut script = Command::new(repository("docker/archive"));
@@ -119,7 +119,7 @@ fn an_archive_is_written_to_the_file_that_is_named() {
 }
 
 #[test]
-fn a_binary_that_was_not_built_is_named_with_what_builds_it_and_leaves_no_archive() {
+fn missing_binary_reports_the_build_command() {
     let scratch = Scratch::new("no-archive");
     let file = scratch.0.join("image.tar");
     let mut script = Command::new(repository("docker/archive"));
@@ -136,9 +136,9 @@ fn a_binary_that_was_not_built_is_named_with_what_builds_it_and_leaves_no_archiv
     assert!(!file.exists());
 }
 
-/// Cargo accepts `--features infinicache/kubernetes`, for example, and ignores it.
+/// Cargo silently ignores some feature flags, such as `--features infinicache/kubernetes`.
 #[test]
-fn the_documented_build_has_all_four_programs_with_kubernetes() {
+fn documented_build_has_all_programs_and_features() {
     let page = fs::read_to_string(repository("docs/install.md")).unwrap();
     let build = page
         .lines()

@@ -1,7 +1,7 @@
-//! `tests/cluster/run` on a cluster that is a test: whatever it asks for is so at once.
+//! Runs `tests/cluster/run` against a fake cluster in which every request takes effect immediately.
 //!
-//! `cluster/bin` has a `kubectl` that fails where the real one does, and the other programs that
-//! reach a cluster. Its `sleep` refuses: where all is so at once the script must not wait.
+//! `cluster/bin` has fakes of the programs that reach a cluster, including a `kubectl` that fails
+//! where the real one does. Its `sleep` rejects long waits, which the script must not need here.
 
 use std::{
     env, fs,
@@ -11,12 +11,12 @@ use std::{
 
 use crate::{outside, repository, scratch::Scratch};
 
-/// The programs that stand in for those that reach a cluster.
+/// Returns the directory of the fake programs.
 fn programs() -> PathBuf {
     repository("tests/deploy/cluster/bin")
 }
 
-/// A cluster of nodes that the script is run on.
+/// A fake cluster, whose state is a directory.
 struct Cluster(Scratch);
 
 impl Cluster {
@@ -24,7 +24,7 @@ impl Cluster {
         Self(Scratch::new(name))
     }
 
-    /// One on which the cache has been installed.
+    /// Creates a cluster on which the cache is already installed.
     fn with_nodes(name: &str) -> Self {
         let cluster = Self::new(name);
         fs::write(cluster.0.0.join("nodes"), "").unwrap();
@@ -45,19 +45,20 @@ impl Cluster {
         script
     }
 
-    /// What the API was asked, a line for each call.
+    /// Returns the `kubectl` calls, one per line.
     fn calls(&self) -> String {
         fs::read_to_string(self.0.0.join("calls")).unwrap()
     }
 }
 
-fn said_by(output: &Output, is_good: bool) -> String {
+// RENAME said_by checked_output
+fn said_by(output: &Output, should_succeed: bool) -> String {
     let said = outside::said(output);
-    assert_eq!(output.status.success(), is_good, "{said}");
+    assert_eq!(output.status.success(), should_succeed, "{said}");
     said
 }
 
-/// Where each of these is said first, all of them in this order.
+/// Asserts that the first occurrences of the `expected` texts are in that order.
 fn assert_in_order(said: &str, expected: &[&str]) {
     let places = expected.iter().map(|text| said.find(text));
     let places: Option<Vec<usize>> = places.collect();
@@ -65,14 +66,14 @@ fn assert_in_order(said: &str, expected: &[&str]) {
 }
 
 #[test]
-fn every_step_passes_on_a_cluster_in_which_all_is_well() {
+fn all_steps_pass_on_a_healthy_cluster() {
     let cluster = Cluster::new("all-steps");
     let said = said_by(&outside::run(&mut cluster.script()), true);
     assert!(
         said.contains("done: install values doctor pods rolling"),
         "{said}"
     );
-    // How long the proxy was away is not hidden by how long revisions take.
+    // The proxy's downtime is reported before the wait for revisions, which would inflate it.
     let upgraded = &said[said.find("== upgraded").unwrap()..];
     assert_in_order(
         upgraded,
@@ -84,7 +85,7 @@ fn every_step_passes_on_a_cluster_in_which_all_is_well() {
 }
 
 #[test]
-fn a_list_of_pods_that_is_longer_than_a_pipe_does_not_end_the_script() {
+fn pod_list_larger_than_a_pipe_buffer_works() {
     let cluster = Cluster::with_nodes("long-list");
     let output = outside::run(cluster.script().env("NODES", "4000").arg("refused"));
     let said = said_by(&output, true);
@@ -95,7 +96,7 @@ fn a_list_of_pods_that_is_longer_than_a_pipe_does_not_end_the_script() {
 }
 
 #[test]
-fn a_step_that_fails_says_which_it_was_and_what_there_is() {
+fn failed_step_prints_its_name_and_diagnostics() {
     for (refused, step, expected) in [
         ("patch *", "rolling", "FAILED: rolling ended with status 1"),
         (
@@ -107,20 +108,20 @@ fn a_step_that_fails_says_which_it_was_and_what_there_is() {
         let cluster = Cluster::with_nodes(step);
         let output = outside::run(cluster.script().env("REFUSES", refused).arg(step));
         let said = said_by(&output, false);
-        let there = [
+        let diagnostics = [
             "infinicache-node-13 ",
             "infinicache-node-13-00001-deployment-abc ",
             "FailedMount",
-            "what the proxy says",
+            "fake proxy log",
         ];
-        for text in [&[expected], &there[..]].concat() {
+        for text in [&[expected], &diagnostics[..]].concat() {
             assert!(said.contains(text), "{text}: {said}");
         }
     }
 }
 
 #[test]
-fn the_namespace_is_whichever_is_named() {
+fn script_uses_the_given_namespace() {
     let cluster = Cluster::new("namespace");
     let output = outside::run(cluster.script().env("NAMESPACE", "other"));
     said_by(&output, true);

@@ -1,4 +1,4 @@
-//! The optional components of `deploy/components`, added to the production overlay.
+//! Tests the optional components of `deploy/components` on top of the production overlay.
 
 use std::{fs, process::Command};
 
@@ -16,7 +16,7 @@ use crate::{
 
 fn with_component(name: &str) -> Vec<Value> {
     let scratch = Scratch::new(name);
-    // kustomize takes only relative paths.
+    // kustomize accepts only relative paths.
     let depth = scratch.0.canonicalize().unwrap().components().count();
     let deploy = repository("deploy").canonicalize().unwrap();
     let deploy = format!("{}{}", vec![".."; depth].join("/"), deploy.display());
@@ -57,7 +57,7 @@ fn connects(all: &[Value], from: &Endpoint, to: &Endpoint, number: u64) -> bool 
 }
 
 #[test]
-fn the_store_component_opens_http_and_minio() {
+fn store_component_opens_http_and_minio_ports() {
     let (without, with) = (overlay("production"), with_component("store"));
     let (proxy, store) = (proxy(&with), host("192.0.2.1"));
     for port in [80, 9000] {
@@ -67,7 +67,7 @@ fn the_store_component_opens_http_and_minio() {
 }
 
 #[test]
-fn the_load_balancer_component_admits_its_range_to_the_client_port_only() {
+fn load_balancer_exposes_only_the_client_port() {
     let all = with_component("load-balancer");
     let proxy = proxy(&all);
     assert!(connects(&all, &host("192.0.2.7"), &proxy, 6379));
@@ -81,7 +81,7 @@ fn the_load_balancer_component_admits_its_range_to_the_client_port_only() {
 }
 
 #[test]
-fn the_tolerations_component_reaches_every_node() {
+fn tolerations_component_patches_every_node() {
     let all = with_component("node-tolerations");
     let nodes = of_kind(&all, "serving.knative.dev/v1", "Service");
     assert!(!nodes.is_empty());

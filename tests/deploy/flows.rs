@@ -1,5 +1,5 @@
-//! The table of flows in docs/operations.md against the policies: each flow of it
-//! is let through, and nothing else is that comes from or goes to our pods.
+//! Compares the table of network flows in docs/operations.md with the network policies. They must
+//! allow every listed flow, and no other flow to or from the cache's pods.
 
 use std::{collections::BTreeSet, fs};
 
@@ -11,13 +11,13 @@ use crate::{
     repository,
 };
 
-/// Every port that a party listens on, and some where none does.
+/// Every port that a party listens on, and some unused ones.
 const PORTS: [u64; 25] = [
     22, 53, 80, 443, 988, 5353, 6378, 6379, 6380, 6381, 6382, 6383, 6443, 8008, 8012, 8013, 8022,
     8080, 8081, 8112, 8443, 9000, 9090, 9091, 16443,
 ];
 
-/// A sender or receiver in the cluster, and the names by which the table speaks of it.
+/// A sender or receiver, with the roles by which the table refers to it.
 struct Party {
     name: &'static str,
     roles: Vec<&'static str>,
@@ -28,7 +28,7 @@ fn is_ours(party: &Party) -> bool {
     ["proxy", "node"].contains(&party.name)
 }
 
-/// From whom to whom, by the names of parties.
+/// The names of a flow's source and destination, and its port.
 type Flow = (&'static str, &'static str, Port);
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
@@ -42,7 +42,7 @@ fn read(labels: &Value) -> Labels {
     serde_json::from_value(labels.clone()).unwrap()
 }
 
-/// All parties that matter for an overlay.
+/// Returns all parties that matter for an overlay.
 fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
     let mut home = read(&one(all, "Namespace", "infinicache")["metadata"]["labels"]);
     home.insert("kubernetes.io/metadata.name".into(), "infinicache".into());
@@ -80,7 +80,7 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
         ),
         pod("pod elsewhere", &[], &of("elsewhere"), Labels::new()),
         pod(
-            "pod elsewhere with a label of ours",
+            "pod elsewhere with the direct client label",
             &[],
             &of("elsewhere"),
             direct,
@@ -112,7 +112,7 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
             labels(&[("app.kubernetes.io/name", "prometheus")]),
         ),
         pod(
-            "pod beside prometheus",
+            "other pod in the monitoring namespace",
             &[],
             &of("monitoring"),
             Labels::new(),
@@ -158,11 +158,11 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
     }
     let policies = of_kind(all, "networking.k8s.io/v1", "NetworkPolicy");
     for party in &mut parties {
-        // Ours let in only the parties that the other rows name.
+        // The cache's own pods accept only the parties that the other rows name.
         if !is_ours(party) {
             party.roles.push("any address");
         }
-        // There every pod is a client that is not told whom it may connect to.
+        // In the local overlay, every pod without an egress policy is a client.
         let is_free = party.endpoint.pod.is_some() && !is_restricted(&policies, &party.endpoint);
         if is_local && is_free {
             party.roles.push("client");
@@ -171,7 +171,7 @@ fn parties(all: &[Value], is_local: bool) -> Vec<Party> {
     parties
 }
 
-/// The rows of the table: from whom, to whom, and where.
+/// Returns the source, destination and ports of each row of the table.
 fn table() -> Vec<(String, String, Vec<Port>)> {
     let text = fs::read_to_string(repository("docs/operations.md")).unwrap();
     let (_, rest) = text
@@ -196,7 +196,8 @@ fn table() -> Vec<(String, String, Vec<Port>)> {
     .collect()
 }
 
-/// The flows of the table, between all who have its roles.
+/// Returns the flows that the table lists, expanded to all parties with each role.
+// RENAME told documented
 fn told(parties: &[Party]) -> BTreeSet<Flow> {
     let mut flows = BTreeSet::new();
     for (from, to, ports) in table() {
@@ -219,7 +220,7 @@ fn told(parties: &[Party]) -> BTreeSet<Flow> {
     flows
 }
 
-/// The flows that the policies let through to or from a pod of ours.
+/// Returns the flows that the policies allow to or from the cache's pods.
 fn allowed(all: &[Value], parties: &[Party]) -> BTreeSet<Flow> {
     let policies = of_kind(all, "networking.k8s.io/v1", "NetworkPolicy");
     let mut flows = BTreeSet::new();
@@ -242,29 +243,29 @@ fn allowed(all: &[Value], parties: &[Party]) -> BTreeSet<Flow> {
 }
 
 #[test]
-fn the_policies_let_through_what_the_table_tells_and_nothing_else() {
+fn policies_allow_exactly_the_documented_flows() {
     for name in OVERLAYS {
         let all = overlay(name);
         let parties = parties(&all, name == "local");
-        let (told, allowed) = (told(&parties), allowed(&all, &parties));
-        let missing: Vec<_> = told.difference(&allowed).collect();
+        let (expected, allowed) = (told(&parties), allowed(&all, &parties));
+        let missing: Vec<_> = expected.difference(&allowed).collect();
         assert!(
             missing.is_empty(),
-            "{name}: told, but not let through: {missing:#?}"
+            "{name}: documented but not allowed: {missing:#?}"
         );
-        let beyond: Vec<_> = allowed.difference(&told).collect();
+        let beyond: Vec<_> = allowed.difference(&expected).collect();
         assert!(
             beyond.is_empty(),
-            "{name}: let through, but not told: {beyond:#?}"
+            "{name}: allowed but not documented: {beyond:#?}"
         );
     }
 }
 
 #[test]
-fn without_any_rule_of_a_policy_a_flow_of_the_table_is_missing() {
+fn every_policy_rule_is_needed() {
     let all = overlay("production");
     let parties = parties(&all, false);
-    let told = told(&parties);
+    let expected = told(&parties);
     for (index, policy) in all
         .iter()
         .enumerate()
@@ -279,7 +280,7 @@ fn without_any_rule_of_a_policy_a_flow_of_the_table_is_missing() {
                     .remove(rule);
                 let allowed = allowed(&fewer, &parties);
                 assert!(
-                    !told.is_subset(&allowed),
+                    !expected.is_subset(&allowed),
                     "{direction} rule {rule} of {}",
                     policy["metadata"]["name"]
                 );

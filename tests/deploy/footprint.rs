@@ -1,10 +1,10 @@
-//! How little the local overlay asks of its host.
+//! Checks the resources that the local overlay requests.
 
 use serde_json::Value;
 
 use crate::kustomize::{of_kind, overlay};
 
-/// An amount of CPU, in thousandths of one.
+/// Parses a CPU quantity into millicores.
 pub(crate) fn millicores(text: &str) -> Option<u64> {
     match text.strip_suffix('m') {
         Some(thousandths) => thousandths.parse().ok(),
@@ -12,7 +12,7 @@ pub(crate) fn millicores(text: &str) -> Option<u64> {
     }
 }
 
-/// An amount of memory, in bytes.
+/// Parses a memory quantity into bytes.
 pub(crate) fn bytes(text: &str) -> Option<u64> {
     let scaled = [("Ki", 10), ("Mi", 20), ("Gi", 30)]
         .into_iter()
@@ -21,7 +21,7 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// CPU in thousandths, and memory in bytes.
+/// CPU in millicores and memory in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Amount {
     cpu: u64,
@@ -46,7 +46,8 @@ impl Amount {
     }
 }
 
-/// What the containers of a pod request.
+/// Returns the sum of the requests of a pod's containers.
+// RENAME of_pod pod_requests
 fn of_pod(spec: &Value) -> Amount {
     let containers = spec["containers"].as_array().unwrap();
     containers.iter().fold(Amount::default(), |sum, container| {
@@ -55,7 +56,8 @@ fn of_pod(spec: &Value) -> Amount {
     })
 }
 
-/// The same for a node, with the sidecar that Knative adds.
+/// Returns the requests of a node's pod, including Knative's sidecar.
+// RENAME of_node node_requests
 fn of_node(service: &Value) -> Amount {
     let template = &service["spec"]["template"];
     let sidecar = |what: &str| {
@@ -65,7 +67,7 @@ fn of_node(service: &Value) -> Amount {
     of_pod(&template["spec"]).plus(Amount::read(sidecar("cpu"), sidecar("memory")), 1)
 }
 
-/// What an overlay requests with `pods` pods to a node.
+/// Returns the total requests of an overlay with `pods` pods per node.
 fn requested(name: &str, pods: u64) -> Amount {
     let all = overlay(name);
     let sum = Amount::default();
@@ -88,11 +90,12 @@ fn requested(name: &str, pods: u64) -> Amount {
 }
 
 #[test]
-fn the_local_overlay_fits_in_one_core_and_three_gibibytes_while_all_nodes_are_replaced_at_once() {
+fn local_overlay_fits_one_core_and_3_gib() {
+    // Each node has two pods while all nodes are being replaced.
     for pods in [1, 2] {
         let sum = requested("local", pods);
         eprintln!(
-            "local, {pods} pods to a node: {}m CPU, {} MiB",
+            "local, {pods} pods per node: {}m CPU, {} MiB",
             sum.cpu,
             sum.memory >> 20
         );
@@ -102,7 +105,7 @@ fn the_local_overlay_fits_in_one_core_and_three_gibibytes_while_all_nodes_are_re
 }
 
 #[test]
-fn amounts_are_read_as_kubernetes_reads_them() {
+fn quantities_parse_as_in_kubernetes() {
     assert_eq!(
         (millicores("25m"), millicores("2"), millicores("1.5")),
         (Some(25), Some(2000), None)

@@ -1,4 +1,4 @@
-//! The chart, as the real Helm renders it.
+//! Tests the chart as the real Helm renders it.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::{kustomize::one, outside, repository};
 
 #[test]
-fn tolerations_of_the_user_come_before_those_for_a_dead_host() {
+fn user_tolerations_precede_the_defaults() {
     let own = json!({ "key": "dedicated", "operator": "Exists" });
     for (value, before) in [(json!([]), 0), (Value::Null, 0), (json!([own]), 1)] {
         let mut helm = Command::new("helm");

@@ -1,4 +1,4 @@
-//! What the Dockerfiles must agree with. `scripts/check-images` builds and runs the images.
+//! Checks the Dockerfiles against the workspace. `scripts/check-images` builds and runs the images.
 
 use std::{fs, process::Command};
 
@@ -20,7 +20,7 @@ fn assert_contains(name: &str, text: &str) {
 }
 
 #[test]
-fn base_images_have_our_rust_version_and_one_debian_release() {
+fn base_images_match_rust_and_debian_versions() {
     let rust = env!("CARGO_PKG_RUST_VERSION");
     for (name, _) in IMAGES {
         assert_contains(name, &format!("/rust:{rust}-bookworm\nARG RUNTIME_IMAGE="));
@@ -29,7 +29,7 @@ fn base_images_have_our_rust_version_and_one_debian_release() {
 }
 
 #[test]
-fn images_run_as_an_unprivileged_user_and_tell_their_version() {
+fn images_are_unprivileged_and_labeled() {
     for (name, program) in IMAGES {
         for text in [
             "\nUSER 65532:65532\n",
@@ -45,7 +45,7 @@ fn images_run_as_an_unprivileged_user_and_tell_their_version() {
 }
 
 #[test]
-fn no_code_of_the_proxy_is_in_the_image_of_a_node() {
+fn node_image_contains_no_proxy_code() {
     let mut tree = Command::new(env!("CARGO"));
     tree.args([
         "tree",

@@ -1,9 +1,8 @@
-//! Which fields a Knative Service may have without feature flags, and what may be in them.
+//! Validates a Knative Service against the fields and values allowed without feature flags.
 //!
-//! From the field masks and validation of Knative Serving 1.20 to 1.23, less
-//! what nodes have no use for. `topologySpreadConstraints` and the like are not
-//! in it: they need flags. Nor are fields that make a Service of more than one
-//! port, container or pod.
+//! The schema follows the field masks and validation of Knative Serving 1.20 to 1.23, without the
+//! fields that nodes do not need. It omits fields that require a flag, such as
+//! `topologySpreadConstraints`, and those that give a Service more than one port, container or pod.
 
 mod container;
 
@@ -19,10 +18,10 @@ use crate::{
     },
 };
 
-/// The longest request, and a pod's longest grace, unless Knative's configuration is changed.
+/// Knative's default limit on a request's timeout, and so on a pod's grace period, in seconds.
 const MAX_TIMEOUT: i64 = 600;
 
-/// Ports of Knative's sidecar.
+/// The ports of Knative's sidecar.
 const RESERVED_PORTS: [i64; 7] = [8008, 8012, 8013, 8022, 8112, 9090, 9091];
 
 const NAME: Shape = Spelt("a DNS label", |text| {
@@ -37,12 +36,14 @@ const LABELS: Shape = Map(&Text);
 const CPU: Shape = Spelt("an amount of CPU", |text| millicores(text).is_some());
 const MEMORY: Shape = Spelt("an amount of memory", |text| bytes(text).is_some());
 
+// RENAME whole is_integer_in
 fn whole(text: &str, low: i64, high: i64) -> bool {
     text.parse()
         .is_ok_and(|number: i64| (low..=high).contains(&number))
 }
 
-/// A duration of whole seconds, as both Go and we read it.
+/// Returns whether `text` is a whole number of seconds in `low..=high`, in a format that both Go
+/// and infinicache parse.
 fn seconds(text: &str, low: u64, high: u64) -> bool {
     text.ends_with(['s', 'm', 'h'])
         && parse_duration(text)
@@ -106,7 +107,7 @@ const ANNOTATIONS: Shape = Fields(&[
 const SERVICE: Shape = Fields(&[
     ("apiVersion", Must, OneOf(&["serving.knative.dev/v1"])),
     ("kind", Must, OneOf(&["Service"])),
-    // No annotations: the webhook refuses those of autoscaling here, and there are no others.
+    // No annotations: the webhook rejects autoscaling annotations here, and no others are needed.
     (
         "metadata",
         Must,
@@ -147,7 +148,9 @@ const TEMPLATE: Shape = Fields(&[
     ),
 ]);
 
-/// What Knative would refuse about a Service, or do otherwise than we mean it: a line for each thing.
+/// Returns one line for each part of `service` that Knative would reject or that would not work as
+/// intended.
+// RENAME complaints violations
 pub(crate) fn complaints(service: &Value) -> Vec<String> {
     let mut complaints = SERVICE.complaints("", service);
     let template = &service["spec"]["template"];
@@ -158,7 +161,9 @@ pub(crate) fn complaints(service: &Value) -> Vec<String> {
         .as_i64()
         .unwrap_or_default();
     if RESERVED_PORTS.contains(&port) {
-        complaints.push(format!("containerPort: {port} is of Knative's sidecar"));
+        complaints.push(format!(
+            "containerPort: {port} is reserved for Knative's sidecar"
+        ));
     }
     let timeout = spec["timeoutSeconds"].as_i64().unwrap_or_default();
     for part in ["responseStartTimeoutSeconds", "idleTimeoutSeconds"] {
@@ -198,7 +203,7 @@ pub(crate) fn complaints(service: &Value) -> Vec<String> {
     if mounts.iter().any(|mount| !volumes.contains(mount))
         || volumes.iter().any(|volume| !mounts.contains(volume))
     {
-        complaints.push("volumes: other ones than are mounted".into());
+        complaints.push("volumes: do not match volumeMounts".into());
     }
     complaints
 }

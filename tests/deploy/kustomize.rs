@@ -1,4 +1,4 @@
-//! The overlays, as `kubectl kustomize` renders them.
+//! Renders the overlays with `kubectl kustomize`.
 
 use std::{fs, path::Path, process::Command};
 
@@ -6,16 +6,16 @@ use serde_json::Value;
 
 use crate::{outside, repository};
 
-/// The overlays that there are.
+/// The names of all overlays.
 pub(crate) const OVERLAYS: [&str; 2] = ["local", "production"];
 
-/// The documents of a file of ours.
+/// Parses the documents of a YAML file.
 pub(crate) fn documents(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
     serde_saphyr::from_multiple(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"))
 }
 
-/// All documents of an overlay.
+/// Renders an overlay and returns its documents.
 pub(crate) fn overlay(name: &str) -> Vec<Value> {
     let directory = repository("deploy/overlays").join(name);
     let output = outside::run(Command::new("kubectl").arg("kustomize").arg(directory));
@@ -23,22 +23,22 @@ pub(crate) fn overlay(name: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
 }
 
-/// Those of one kind.
+/// Returns the documents with this API version and kind.
 pub(crate) fn of_kind<'a>(documents: &'a [Value], version: &str, kind: &str) -> Vec<&'a Value> {
-    let is_it = |document: &&Value| document["apiVersion"] == version && document["kind"] == kind;
-    documents.iter().filter(is_it).collect()
+    let matches = |document: &&Value| document["apiVersion"] == version && document["kind"] == kind;
+    documents.iter().filter(matches).collect()
 }
 
-/// The one document of a kind with a name.
+/// Returns the only document with this kind and name.
 pub(crate) fn one<'a>(documents: &'a [Value], kind: &str, name: &str) -> &'a Value {
-    let is_it =
+    let matches =
         |document: &&Value| document["kind"] == kind && document["metadata"]["name"] == name;
-    let found: Vec<&Value> = documents.iter().filter(is_it).collect();
+    let found: Vec<&Value> = documents.iter().filter(matches).collect();
     assert_eq!(found.len(), 1, "{kind} {name}");
     found[0]
 }
 
-/// What tells a document from all others.
+/// Returns the fields that identify a document.
 fn identity(document: &Value) -> [String; 4] {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let metadata = &document["metadata"];
@@ -51,7 +51,7 @@ fn identity(document: &Value) -> [String; 4] {
 }
 
 #[test]
-fn no_two_documents_of_an_overlay_are_the_same_thing() {
+fn overlay_documents_are_unique_and_labeled() {
     for name in OVERLAYS {
         let all = overlay(name);
         let mut identities: Vec<_> = all.iter().map(identity).collect();
@@ -69,7 +69,7 @@ fn no_two_documents_of_an_overlay_are_the_same_thing() {
     }
 }
 
-/// The places of a document at which a namespace is named: `/metadata/namespace` and the like.
+/// Returns the paths in `value` that mention `namespace`, such as `/metadata/namespace`.
 fn places_of(namespace: &str, value: &Value, path: &str) -> Vec<String> {
     match value {
         Value::Object(fields) => fields
@@ -83,17 +83,17 @@ fn places_of(namespace: &str, value: &Value, path: &str) -> Vec<String> {
         Value::String(text) => {
             let is_key = path.ends_with("/namespace") || path.ends_with("metadata.name");
             let is_named = is_key && text == namespace;
-            // As part of the name of a Service.
+            // The namespace may also be part of a Service's DNS name.
             let is_in_name = text.contains(&format!(".{namespace}.svc"));
-            let is_it = is_named || is_in_name;
-            is_it.then(|| path.to_owned()).into_iter().collect()
+            let is_mentioned = is_named || is_in_name;
+            is_mentioned.then(|| path.to_owned()).into_iter().collect()
         }
         _ => Vec::new(),
     }
 }
 
 #[test]
-fn the_namespace_is_named_only_where_kustomize_can_put_another() {
+fn namespace_appears_only_where_kustomize_sets_it() {
     for name in OVERLAYS {
         for document in overlay(name) {
             let mut places = places_of("infinicache", &document, "");

@@ -1,30 +1,31 @@
-//! What is in `deploy/` and `docker/`, without a cluster.
+//! Tests `deploy/` and `docker/` without a cluster.
 //!
-//! A developer who changes a manifest seldom has a cluster at hand. So these tests check that a
-//! cluster would take it, and that it does what it is for:
+//! A developer who changes a manifest rarely has a cluster available. These tests check that a
+//! cluster would accept the manifest, and that it has the intended effect.
 //!
-//! - [`kustomize`]: an overlay as `kubectl apply -k` would send it;
-//! - [`shape`]: which fields there may be, as data;
-//! - [`knative`]: which a Knative Service may have without feature flags;
-//! - [`policy`]: what network policies let through;
-//! - [`outside`]: programs that others wrote;
-//! - [`scratch`]: a place for files.
+//! Support modules:
 //!
-//! And the tests:
+//! - [`kustomize`]: renders an overlay as `kubectl apply -k` would;
+//! - [`shape`]: a small schema language;
+//! - [`knative`]: the schema of a Knative Service without feature flags;
+//! - [`policy`]: evaluates network policies;
+//! - [`outside`]: runs external programs;
+//! - [`scratch`]: temporary directories.
 //!
-//! - `nodes`: the checked-in set is what `infinicache manifests` writes;
-//! - `operator`: what the operator makes of a cache, and what it is installed by;
-//! - `proxy`: the checked-in proxy is what the operator makes, but for names;
-//! - `refusals`: bad manifests, each refused for what is bad about it;
-//! - `agreement`: what one document says about another is so;
-//! - `flows`: the table in docs/operations.md against the policies;
-//! - `components`, `helm`: the optional components, and the chart;
-//! - `footprint`, `rights`: how little the cache asks for;
+//! Tests:
+//!
+//! - `nodes`: the checked-in nodes match the output of `infinicache manifests`;
+//! - `operator`: the operator's installation manifests and the objects it generates are valid;
+//! - `proxy`: the checked-in proxy matches the operator's, except for names;
+//! - `refusals`: invalid manifests are rejected for the right reason;
+//! - `agreement`: the manifests agree with each other;
+//! - `flows`: the network policies match the table in docs/operations.md;
+//! - `components`, `helm`: the optional components and the chart;
+//! - `footprint`, `rights`: resource requests and permissions are minimal;
 //! - `monitoring`: alerts and dashboards;
-//! - `images`: what the Dockerfiles must agree with (`scripts/check-images` builds them);
-//! - `archive`: images that were made without an engine;
-//! - `scripts`: the scripts, as far as they can be looked at;
-//! - `cluster`: the script for a cluster, on one that is a test.
+//! - `images`: the Dockerfiles match the workspace (`scripts/check-images` builds them);
+//! - `archive`: images built without a container engine;
+//! - `scripts`, `cluster`: the cluster test script, without a cluster and against a fake one.
 #![cfg(target_os = "linux")]
 
 mod knative;
@@ -54,7 +55,7 @@ mod scripts;
 
 use std::path::{Path, PathBuf};
 
-/// A file or directory of the repository.
+/// Returns the path of a file or directory in the repository.
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }

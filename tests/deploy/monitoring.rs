@@ -1,6 +1,7 @@
-//! Alerts and dashboards: Prometheus takes what they ask, and each alert is explained.
+//! Checks that Prometheus accepts the alerts and dashboard queries, and that each alert has a
+//! runbook.
 //!
-//! That there are the metrics which they name is tested on a running cache (`tests/e2e/monitoring`).
+//! `tests/e2e/monitoring.rs` checks against a running cache that their metrics exist.
 
 use std::{fs, process::Command};
 
@@ -8,35 +9,35 @@ use serde_json::{Value, json};
 
 use crate::{kustomize, outside, repository, scratch::Scratch};
 
-/// The groups of the alerts.
+/// Returns the rule groups of the alerts.
 fn groups() -> Value {
     let documents = kustomize::documents(&repository("deploy/monitoring/alerts.yaml"));
     documents[0]["spec"]["groups"].clone()
 }
 
-/// What the dashboards ask, with what Grafana fills in.
-fn questions() -> Vec<String> {
-    let mut questions = Vec::new();
+/// Returns the dashboards' queries, with Grafana's variables substituted.
+fn queries() -> Vec<String> {
+    let mut queries = Vec::new();
     for dashboard in ["cache", "nodes"] {
         let path = repository(&format!("deploy/monitoring/dashboards/{dashboard}.json"));
         let dashboard: Value = serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap();
         for panel in dashboard["panels"].as_array().unwrap() {
             for target in panel["targets"].as_array().unwrap() {
-                let question = target["expr"].as_str().unwrap();
-                let question = question.replace("$__rate_interval", "5m");
-                questions.push(question.replace("$__range", "1h"));
+                let query = target["expr"].as_str().unwrap();
+                let query = query.replace("$__rate_interval", "5m");
+                queries.push(query.replace("$__range", "1h"));
             }
         }
     }
-    questions
+    queries
 }
 
 #[test]
-fn prometheus_takes_all_rules_and_questions() {
-    let questions = questions();
-    assert!(questions.len() > 20);
-    let as_rule = |(number, question): (usize, &String)| json!({ "record": format!("question:{number}"), "expr": question });
-    let rules: Vec<Value> = questions.iter().enumerate().map(as_rule).collect();
+fn prometheus_accepts_all_rules_and_queries() {
+    let queries = queries();
+    assert!(queries.len() > 20);
+    let as_rule = |(number, query): (usize, &String)| json!({ "record": format!("query:{number}"), "expr": query });
+    let rules: Vec<Value> = queries.iter().enumerate().map(as_rule).collect();
     let mut groups = groups();
     let all = groups.as_array_mut().unwrap();
     all.push(json!({ "name": "dashboards", "rules": rules }));
@@ -49,7 +50,7 @@ fn prometheus_takes_all_rules_and_questions() {
 }
 
 #[test]
-fn a_page_says_what_to_do_about_each_alert() {
+fn every_alert_has_a_runbook() {
     let page = fs::read_to_string(repository("docs/alerts.md")).unwrap();
     let explained: Vec<&str> = page
         .lines()
@@ -68,7 +69,7 @@ fn a_page_says_what_to_do_about_each_alert() {
     assert_eq!(alerts, explained);
 }
 
-/// Checks at which minutes `InfinicacheObjectsLost` fires for one sample a minute of a metric.
+/// Checks at which minutes `InfinicacheObjectsLost` fires, given one sample of `metric` per minute.
 fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
     let groups = groups();
     let mut rules = groups[0]["rules"].as_array().unwrap().iter();
@@ -102,7 +103,7 @@ fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
 }
 
 #[test]
-fn a_loss_raises_an_alert_for_a_while_even_if_its_series_begins_with_it() {
+fn loss_alert_fires_even_for_a_new_series() {
     let for_a_while = [(19, false), (21, true), (33, true), (37, false)];
     for (metric, values) in [
         ("objects_lost_total", "0x19 13x40"),
@@ -116,7 +117,7 @@ fn a_loss_raises_an_alert_for_a_while_even_if_its_series_begins_with_it() {
 }
 
 #[test]
-fn monitors_and_rules_have_the_label_that_kube_prometheus_stack_selects() {
+fn monitors_have_the_kube_prometheus_label() {
     let documents = kustomize::overlay("../monitoring");
     let is_selected = |it: &&Value| it["apiVersion"] == "monitoring.coreos.com/v1";
     let selected: Vec<_> = documents.iter().filter(is_selected).collect();

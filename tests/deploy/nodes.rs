@@ -1,4 +1,4 @@
-//! The checked-in nodes: what `infinicache manifests` writes, and what Knative takes.
+//! Checks that the checked-in nodes match `infinicache manifests` and that Knative accepts them.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,7 @@ use crate::{
     outside, repository,
 };
 
-/// What `infinicache manifests` writes.
+/// Returns the output of `infinicache manifests`.
 fn written(arguments: &[&str]) -> String {
     let mut command = Command::new(outside::infinicache());
     let output = outside::run(command.arg("manifests").args(arguments));
@@ -23,10 +23,10 @@ fn parsed(text: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_checked_in_nodes_are_what_the_command_writes() {
+fn checked_in_nodes_are_up_to_date() {
     let checked_in = fs::read_to_string(repository("deploy/knative/nodes.yaml")).unwrap();
     let again = "cargo run -- manifests > deploy/knative/nodes.yaml";
-    assert!(checked_in == written(&[]), "write them again: {again}");
+    assert!(checked_in == written(&[]), "regenerate them: {again}");
     assert_eq!(
         documents(&repository("deploy/knative/nodes.yaml")).len(),
         14
@@ -34,7 +34,7 @@ fn the_checked_in_nodes_are_what_the_command_writes() {
 }
 
 #[test]
-fn knative_takes_every_node_of_every_overlay_without_a_feature_flag() {
+fn knative_accepts_all_overlay_nodes() {
     for name in OVERLAYS {
         for node in of_kind(&overlay(name), "serving.knative.dev/v1", "Service") {
             assert_eq!(knative::complaints(node), [""; 0], "{name}");
@@ -43,7 +43,7 @@ fn knative_takes_every_node_of_every_overlay_without_a_feature_flag() {
 }
 
 #[test]
-fn knative_takes_whatever_the_command_is_asked_for() {
+fn knative_accepts_nodes_with_extreme_options() {
     for arguments in [
         "--nodes 1 --memory 64MiB --survive-outage 0 --idle-window 6s",
         "--nodes 500 --memory 5GiB --survive-outage 1h --idle-window 1h",
@@ -57,7 +57,7 @@ fn knative_takes_whatever_the_command_is_asked_for() {
 }
 
 #[test]
-fn spreading_over_hosts_is_the_one_thing_that_needs_a_flag() {
+fn only_spread_hosts_needs_a_feature_flag() {
     let nodes = parsed(&written(&["--spread-hosts", "--nodes", "1"]));
     let complaints = knative::complaints(&nodes[0]);
     assert_eq!(
@@ -67,7 +67,7 @@ fn spreading_over_hosts_is_the_one_thing_that_needs_a_flag() {
 }
 
 #[test]
-fn what_cannot_be_had_is_refused_and_nothing_is_written() {
+fn invalid_option_fails_without_output() {
     let mut command = Command::new(outside::infinicache());
     let output = outside::run(command.args(["manifests", "--survive-outage", "2h"]));
     assert!(!output.status.success());

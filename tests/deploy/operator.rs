@@ -1,4 +1,4 @@
-//! What the operator makes of a cache, and what it is installed by: that a cluster would take it.
+//! Checks that a cluster would accept the operator's installation and the objects it generates.
 
 use clap::{Args, Command};
 use infinicache_operator::{
@@ -16,7 +16,7 @@ use crate::{
     refusals::{VERSIONS, validated},
 };
 
-/// Caches that use all that there is to say.
+/// Returns `Cache` resources that together use a wide range of the spec's fields.
 fn caches() -> [Cache; 3] {
     let specs = [
         json!({}),
@@ -57,7 +57,8 @@ fn settings() -> OperatorSettings {
     }
 }
 
-/// What a cache consists of, but for its nodes.
+/// Returns the objects that the operator generates for `cache`, except for its nodes.
+// RENAME around objects_except_nodes
 fn around(cache: &Cache) -> Vec<Value> {
     let settings = settings();
     let desired = Desired::new(cache, &settings).unwrap();
@@ -68,26 +69,26 @@ fn around(cache: &Cache) -> Vec<Value> {
 }
 
 #[test]
-fn kubernetes_takes_all_that_the_operator_makes_and_is_installed_by() {
+fn kubernetes_accepts_all_operator_objects() {
     let mut all = install::documents(&Installation::default());
     all.push(install::definition());
     for cache in caches() {
         all.extend(around(&cache));
     }
     for version in VERSIONS {
-        let (is_taken, said) = validated(&all, version, "operator");
-        assert!(is_taken, "{version}: {said}");
+        let (is_valid, said) = validated(&all, version, "operator");
+        assert!(is_valid, "{version}: {said}");
     }
 }
 
 #[test]
-fn knative_takes_every_node_that_the_operator_makes() {
+fn knative_accepts_all_operator_nodes() {
     let settings = settings();
     for cache in caches() {
         let desired = Desired::new(&cache, &settings).unwrap();
         for number in [0, 499] {
             let mut node = json!(desired.node(NodeClass::Memory, number).object);
-            // They say whose it is, and are of the cache rather than of Knative.
+            // These fields record ownership by the cache, and mean nothing to Knative.
             let metadata = node["metadata"].as_object_mut().unwrap();
             metadata.retain(|field, _| !["ownerReferences", "annotations"].contains(&&**field));
             assert_eq!(knative::complaints(&node), [""; 0]);
@@ -96,7 +97,7 @@ fn knative_takes_every_node_that_the_operator_makes() {
 }
 
 #[test]
-fn the_proxy_knows_what_the_operator_tells_it() {
+fn proxy_accepts_the_operators_configuration() {
     let command = infinicache_proxy::replica::ReplicaOptions::augment_args(Command::new("program"));
     let arguments = command.get_arguments();
     let known: Vec<String> = arguments
@@ -111,11 +112,11 @@ fn the_proxy_knows_what_the_operator_tells_it() {
         let container = &proxy["spec"]["template"]["spec"]["containers"][0];
         for variable in container["env"].as_array().unwrap() {
             let name = variable["name"].as_str().unwrap().to_owned();
-            let is_of_logs = name.starts_with("INFINICACHE_LOG");
-            let is_of_arguments = container["args"]
+            let is_logging = name.starts_with("INFINICACHE_LOG");
+            let is_used_in_args = container["args"]
                 .to_string()
                 .contains(&format!("$({name})"));
-            let is_known = is_of_logs || is_of_arguments || known.contains(&name);
+            let is_known = is_logging || is_used_in_args || known.contains(&name);
             assert!(is_known, "{name}");
         }
         let command = Command::new("program").no_binary_name(true);
@@ -127,14 +128,14 @@ fn the_proxy_knows_what_the_operator_tells_it() {
 }
 
 #[test]
-fn the_operator_may_do_no_more_to_its_host_than_the_restricted_profile_allows() {
+fn operator_meets_the_restricted_profile() {
     let all = install::documents(&Installation::default());
     let operator = all.iter().find(|it| it["kind"] == "Deployment").unwrap();
     crate::rights::assert_restricted(&operator["spec"]["template"]["spec"]);
 }
 
 #[test]
-fn the_policies_of_a_cache_admit_outside_clients_and_an_activator_with_tls() {
+fn policies_admit_external_clients_and_activator() {
     let [_, cache, _] = caches();
     let all = around(&cache);
     let policies: Vec<&Value> = all

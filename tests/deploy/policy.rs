@@ -1,27 +1,26 @@
-//! What network policies let through, as Kubernetes defines it.
+//! Evaluates network policies as Kubernetes defines them.
 //!
-//! A connection needs the leave of both sides: of the policies that select the
-//! pod it comes from, for Egress, and of those that select the pod it goes to,
-//! for Ingress. A pod that no policy selects for a direction may do anything in
-//! it. An address range is taken to hold for pods too, as some networks do.
+//! Both sides must allow a connection: the Egress policies that select the source pod, and the
+//! Ingress policies that select the destination pod. A pod that no policy selects for a direction is
+//! unrestricted in that direction. Address ranges also match pods, as in some network plugins.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
 use serde_json::Value;
 
-/// Labels.
+/// Kubernetes labels.
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// Someone who may be connected to, or connect.
+/// The source or destination of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
-    /// The labels of its namespace and its own; none if it is no pod.
+    /// The labels of its namespace and its own labels, or `None` if it is not a pod.
     pub(crate) pod: Option<(Labels, Labels)>,
-    /// Its address, if it is one that policies may name.
+    /// Its IP address, if policies may refer to it.
     pub(crate) address: Option<&'static str>,
 }
 
-/// Where a connection goes.
+/// A destination port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Port {
     pub(crate) protocol: &'static str,
@@ -34,20 +33,20 @@ enum Direction {
     Egress,
 }
 
-/// Whether `from` can connect to `to`.
+/// Returns whether `from` can connect to `to`.
 pub(crate) fn allows(policies: &[&Value], from: &Endpoint, to: &Endpoint, port: Port) -> bool {
     passes(policies, Direction::Egress, from, to, port)
         && passes(policies, Direction::Ingress, to, from, port)
 }
 
-/// Whether any policy restricts what `pod` may connect to.
+/// Returns whether any policy restricts the egress of `pod`.
 pub(crate) fn is_restricted(policies: &[&Value], pod: &Endpoint) -> bool {
     policies
         .iter()
         .any(|policy| governs(policy, Direction::Egress, pod))
 }
 
-/// Whether the policies of `ours` let it talk to `theirs` in this direction.
+/// Returns whether the policies that select `ours` allow traffic with `theirs` in `direction`.
 fn passes(
     policies: &[&Value],
     direction: Direction,
@@ -78,7 +77,7 @@ fn passes(
     })
 }
 
-/// Whether a list that allows everything when it is not there allows something.
+/// Returns whether an item of `list` passes `test`. An absent list allows everything.
 fn any(list: &Value, test: impl Fn(&Value) -> bool) -> bool {
     list.as_array().is_none_or(|list| list.iter().any(test))
 }
@@ -133,7 +132,7 @@ fn selects(selector: &Value, labels: &Labels) -> bool {
     let fields = selector.as_object().expect("a selector is an object");
     assert!(
         fields.keys().all(|field| field == "matchLabels"),
-        "only labels are matched here"
+        "only matchLabels is supported"
     );
     let wanted = selector["matchLabels"].as_object();
     wanted
@@ -179,18 +178,18 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_no_policy_selects_is_reached_by_all() {
+    fn unselected_pod_is_unrestricted() {
         let none = policy(&["Ingress"], json!({ "ingress": [] }));
         assert!(allows(&[&none], &pod("n", "a"), &pod("n", "b"), PORT));
         assert!(!allows(&[&none], &pod("n", "b"), &pod("n", "a"), PORT));
         assert!(
             allows(&[&none], &pod("n", "b"), &pod("m", "a"), PORT),
-            "of another namespace"
+            "a policy applies only in its own namespace"
         );
     }
 
     #[test]
-    fn a_selector_of_pods_alone_is_of_the_same_namespace() {
+    fn pod_selector_matches_only_its_namespace() {
         let b = json!({ "podSelector": { "matchLabels": { "is": "b" } } });
         let ports = json!([{ "protocol": "TCP", "port": 80 }]);
         let policy = policy(
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_have_to_agree_and_policies_add_up() {
+    fn both_sides_must_allow_and_policies_add_up() {
         let everything = policy(
             &["Ingress", "Egress"],
             json!({ "ingress": [{}], "egress": [] }),

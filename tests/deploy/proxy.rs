@@ -1,5 +1,5 @@
-//! The proxy that is checked in, for kustomize to patch, is the one that the operator makes: the same
-//! function says what both are, but for names and for where its configuration is.
+//! Checks that the checked-in proxy manifests, which kustomize patches, match the operator's. Both
+//! come from the same function and differ only in names and in where the configuration is.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn checked_in(file: &str, kind: &str, name: &str) -> Value {
 }
 
 #[test]
-fn the_checked_in_proxy_is_what_the_operator_makes() {
+fn checked_in_proxy_matches_the_operator() {
     let proxy = manifest();
     let deployment = checked_in("proxy.yaml", "Deployment", "infinicache");
     assert_eq!(deployment, proxy.deployment());
@@ -63,7 +63,7 @@ fn the_checked_in_proxy_is_what_the_operator_makes() {
 }
 
 #[test]
-fn the_checked_in_configuration_is_what_the_operator_gives_a_proxy() {
+fn checked_in_config_matches_the_operator() {
     let settings = ProxySettings {
         data: 10,
         parity: 2,
@@ -81,7 +81,7 @@ fn the_checked_in_configuration_is_what_the_operator_gives_a_proxy() {
 }
 
 #[test]
-fn the_checked_in_budgets_are_what_the_operator_makes() {
+fn checked_in_budgets_match_the_operator() {
     for (name, component) in [("infinicache", "proxy"), ("infinicache-nodes", "node")] {
         let labels = labels(component);
         let made = budget::one_at_a_time(name, "infinicache", &labels, &labels);

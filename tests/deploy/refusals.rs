@@ -1,8 +1,7 @@
-//! Bad manifests, each refused for what is bad about it; and good ones, taken.
+//! Checks that valid manifests are accepted, and invalid ones are rejected for the right reason.
 //!
-//! Documents of Kubernetes are held against its schemas by `kubernetes-validate`
-//! from the Python Package Index, strictly: a field that a schema does not know
-//! is refused.
+//! `kubernetes-validate` from PyPI validates Kubernetes documents in strict mode, which rejects
+//! unknown fields.
 
 use std::{fs, path::Path, process::Command};
 
@@ -14,10 +13,10 @@ use crate::{
     outside, repository,
 };
 
-/// The oldest and the newest version of Kubernetes that the manifests are for.
+/// The oldest and the newest supported Kubernetes version.
 pub(crate) const VERSIONS: [&str; 2] = ["1.32", "1.35"];
 
-/// Puts `value` at a place that may not be there yet.
+/// Inserts `value` at a JSON pointer whose last segment need not exist.
 fn put(document: &mut Value, pointer: &str, value: Value) {
     let (parent, name) = pointer.rsplit_once('/').unwrap();
     let parent = document
@@ -35,11 +34,11 @@ fn put(document: &mut Value, pointer: &str, value: Value) {
     }
 }
 
-/// What is wrong, where it is put, and what is said about it.
+/// A description of an invalid field, its JSON pointer, its value, and the expected error.
 type Bad = (&'static str, &'static str, Value, &'static str);
 
 #[test]
-fn knative_refuses_each_bad_node() {
+fn knative_rejects_each_invalid_node() {
     const CONTAINER: &str = "/spec/template/spec/containers/0";
     let bad: [Bad; 18] = [
         (
@@ -52,16 +51,16 @@ fn knative_refuses_each_bad_node() {
             "a port of the sidecar",
             "/C/ports",
             json!([{ "containerPort": 9090 }]),
-            "9090 is of",
+            "9090 is reserved",
         ),
         (
-            "a grace of its own",
+            "a custom grace period",
             "/S/terminationGracePeriodSeconds",
             json!(600),
             "terminationGracePeriodSeconds: not allowed",
         ),
         (
-            "a field of the pod",
+            "a reference to a pod field",
             "/C/env/-",
             json!({ "name": "POD", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }),
             "fieldRef: not allowed",
@@ -109,19 +108,19 @@ fn knative_refuses_each_bad_node() {
             "0s to 1h expected",
         ),
         (
-            "an annotation that is no text",
+            "an annotation that is not a string",
             "/A/autoscaling.knative.dev~1max-scale",
             json!(1),
             "max-scale: 1, 1 expected",
         ),
         (
-            "fewer pods at most than at least",
+            "min-scale above max-scale",
             "/A/autoscaling.knative.dev~1min-scale",
             json!("2"),
             "min-scale: more than max-scale",
         ),
         (
-            "a selector of hosts",
+            "a node selector",
             "/S/nodeSelector",
             json!({ "disk": "fast" }),
             "nodeSelector: not allowed",
@@ -139,13 +138,13 @@ fn knative_refuses_each_bad_node() {
             "lifecycle: not allowed",
         ),
         (
-            "a secret that can be written to",
+            "a writable secret",
             "/C/volumeMounts/0/readOnly",
             json!(false),
             "false, true expected",
         ),
         (
-            "a path of a host",
+            "a host path",
             "/S/volumes/0/hostPath",
             json!({ "path": "/" }),
             "hostPath: not allowed",
@@ -166,7 +165,7 @@ fn knative_refuses_each_bad_node() {
     }
 }
 
-/// What `kubernetes-validate` says of documents, and whether it takes them.
+/// Runs `kubernetes-validate` on `documents`. Returns whether they are valid, and its output.
 pub(crate) fn validated(documents: &[Value], version: &str, name: &str) -> (bool, String) {
     let file =
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{name}.yaml", std::process::id()));
@@ -178,27 +177,28 @@ pub(crate) fn validated(documents: &[Value], version: &str, name: &str) -> (bool
     (output.status.success(), outside::said(&output))
 }
 
-/// The documents that are not Knative's.
+/// Returns the documents that are not Knative Services.
+// RENAME of_kubernetes without_knative
 fn of_kubernetes(overlay: &[Value]) -> Vec<Value> {
-    let is_it = |document: &&Value| document["apiVersion"] != "serving.knative.dev/v1";
-    overlay.iter().filter(is_it).cloned().collect()
+    let is_native = |document: &&Value| document["apiVersion"] != "serving.knative.dev/v1";
+    overlay.iter().filter(is_native).cloned().collect()
 }
 
 #[test]
-fn kubernetes_takes_every_document_of_every_overlay() {
+fn kubernetes_accepts_all_overlay_documents() {
     let doctor = documents(&repository("deploy/doctor.yaml"));
     for name in OVERLAYS {
         let documents = [of_kubernetes(&overlay(name)), doctor.clone()].concat();
         assert!(documents.len() >= 11);
         for version in VERSIONS {
-            let (is_taken, said) = validated(&documents, version, name);
-            assert!(is_taken, "{name} on {version}: {said}");
+            let (is_valid, said) = validated(&documents, version, name);
+            assert!(is_valid, "{name} on {version}: {said}");
         }
     }
 }
 
 #[test]
-fn kubernetes_refuses_each_bad_document() {
+fn kubernetes_rejects_each_invalid_document() {
     const CONTAINER: &str = "/spec/template/spec/containers/0";
     let container = |field: &str| format!("{CONTAINER}/{field}");
     let bad = [
@@ -262,8 +262,8 @@ fn kubernetes_refuses_each_bad_document() {
         let mut document = one(&all, kind, name).clone();
         put(&mut document, &place, value);
         for version in VERSIONS {
-            let (is_taken, said) = validated(&[document.clone()], version, "bad");
-            assert!(!is_taken, "{kind} with {place} on {version}: {said}");
+            let (is_valid, said) = validated(&[document.clone()], version, "bad");
+            assert!(!is_valid, "{kind} with {place} on {version}: {said}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How little may be done: to the API, to the host, and by whom.
+//! Checks that RBAC permissions, pod privileges and access to secrets are minimal.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[test]
-fn the_proxies_may_look_at_nodes_and_pods_and_write_their_lease_and_nothing_more() {
+fn proxy_role_is_minimal() {
     for name in OVERLAYS {
         let all = overlay(name);
         let roles: Vec<&Value> = all
@@ -19,12 +19,12 @@ fn the_proxies_may_look_at_nodes_and_pods_and_write_their_lease_and_nothing_more
         assert_eq!(
             kinds,
             ["Role", "RoleBinding"],
-            "nothing for the whole cluster"
+            "no cluster-wide roles are allowed"
         );
-        let look = json!(["get", "list", "watch"]);
+        let read = json!(["get", "list", "watch"]);
         let rules = json!([
-            { "apiGroups": ["serving.knative.dev"], "resources": ["services"], "verbs": look },
-            { "apiGroups": [""], "resources": ["pods"], "verbs": look },
+            { "apiGroups": ["serving.knative.dev"], "resources": ["services"], "verbs": read },
+            { "apiGroups": [""], "resources": ["pods"], "verbs": read },
             { "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["create"] },
             {
                 "apiGroups": ["coordination.k8s.io"],
@@ -43,7 +43,7 @@ fn the_proxies_may_look_at_nodes_and_pods_and_write_their_lease_and_nothing_more
     }
 }
 
-/// What the restricted profile asks of a pod.
+/// Asserts that a pod spec meets the restricted Pod Security profile.
 pub(crate) fn assert_restricted(pod: &Value) {
     let of_pod = &pod["securityContext"];
     assert_eq!(of_pod["runAsNonRoot"], true);
@@ -61,8 +61,8 @@ pub(crate) fn assert_restricted(pod: &Value) {
 }
 
 #[test]
-fn no_pod_may_do_more_to_its_host_than_the_restricted_profile_allows() {
-    // Nodes: `knative` allows nothing else.
+fn all_pods_meet_the_restricted_profile() {
+    // The schema in `knative` enforces this for nodes.
     for name in OVERLAYS {
         let all = overlay(name);
         let namespace = &one(&all, "Namespace", "infinicache")["metadata"]["labels"];
@@ -75,17 +75,17 @@ fn no_pod_may_do_more_to_its_host_than_the_restricted_profile_allows() {
     assert_restricted(&doctor()["spec"]);
 }
 
-/// The doctor's pod.
+/// Returns the doctor's pod.
 fn doctor() -> Value {
     let documents = documents(&repository("deploy/doctor.yaml"));
     one(&documents, "Pod", "infinicache-doctor").clone()
 }
 
 #[test]
-fn the_doctor_may_look_at_what_it_examines_in_its_namespace_and_at_no_secret() {
+fn doctor_role_is_minimal() {
     let all = documents(&repository("deploy/doctor.yaml"));
     let kinds: Vec<&Value> = all.iter().map(|it| &it["kind"]).collect();
-    // Nothing for the whole cluster.
+    // No cluster-wide roles.
     assert_eq!(kinds, ["ServiceAccount", "Role", "RoleBinding", "Pod"]);
     let list = |group: &str, resources: &[&str]| json!({ "apiGroups": [group], "resources": resources, "verbs": ["list"] });
     let get = |group: &str, resource: &str, name: &str| json!({ "apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": ["get"] });
@@ -109,7 +109,7 @@ fn the_doctor_may_look_at_what_it_examines_in_its_namespace_and_at_no_secret() {
 }
 
 #[test]
-fn the_doctor_is_none_of_those_whom_policies_and_services_select() {
+fn policies_and_services_do_not_select_the_doctor() {
     let doctor = doctor();
     for name in OVERLAYS {
         let all = overlay(name);
@@ -126,7 +126,7 @@ fn the_doctor_is_none_of_those_whom_policies_and_services_select() {
 }
 
 #[test]
-fn nodes_get_the_secrets_of_the_pool_and_not_the_password_of_clients() {
+fn nodes_get_pool_secrets_but_not_the_password() {
     for name in OVERLAYS {
         for node in of_kind(&overlay(name), "serving.knative.dev/v1", "Service") {
             let volumes = &node["spec"]["template"]["spec"]["volumes"];

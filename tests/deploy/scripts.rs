@@ -1,4 +1,4 @@
-//! The scripts, as far as they can be looked at without a cluster.
+//! Tests the parts of `tests/cluster/run` that need no cluster.
 
 use std::{fs, process::Command};
 
@@ -7,7 +7,7 @@ use infinicache_wire::PROTOCOL_VERSION;
 use crate::{outside, repository};
 
 #[test]
-fn without_a_cluster_the_script_says_so_and_fails() {
+fn script_fails_without_kubeconfig() {
     let mut script = Command::new(repository("tests/cluster/run"));
     let output = outside::run(script.env_remove("KUBECONFIG"));
     assert_eq!(output.status.code(), Some(2));
@@ -15,7 +15,7 @@ fn without_a_cluster_the_script_says_so_and_fails() {
 }
 
 #[test]
-fn the_script_is_of_this_version() {
+fn script_has_the_current_versions() {
     let text = fs::read_to_string(repository("tests/cluster/run")).unwrap();
     let version = format!("\nversion={}\n", env!("CARGO_PKG_VERSION"));
     assert!(text.contains(&version));

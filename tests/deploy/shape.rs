@@ -1,35 +1,38 @@
-//! Which fields there may be, as data.
+//! A small schema language for JSON documents.
 //!
-//! What is not named is refused, for that is how an API server treats a field
-//! that it does not know or does not allow.
+//! Fields that a schema does not list are rejected, as an API server rejects unknown or forbidden
+//! fields.
 
 use serde_json::Value;
 
-/// What a value may be.
+/// The schema of a value.
 pub(crate) enum Shape {
-    /// Any text that is not empty.
+    /// Any non-empty string.
     Text,
-    /// One of these texts.
+    /// One of these strings.
     OneOf(&'static [&'static str]),
-    /// A text that passes a test, and what it is expected to be.
+    /// A string that satisfies a predicate, with a description of what is expected.
+    // RENAME Spelt Matching
     Spelt(&'static str, fn(&str) -> bool),
-    /// A whole number within these bounds.
+    /// An integer within these inclusive bounds.
+    // RENAME Whole Integer
     Whole(i64, i64),
     /// `true` or `false`.
+    // RENAME Truth Boolean
     Truth,
-    /// This truth and no other.
+    /// Exactly this boolean.
     Only(bool),
-    /// A list of at least and at most so many.
+    /// A list with a minimum length, a maximum length and a schema for its items.
     List(usize, usize, &'static Self),
-    /// Any names, each with this.
+    /// An object with arbitrary keys, whose values have this schema.
     Map(&'static Self),
-    /// Fields by name.
+    /// An object with these fields.
     Fields(&'static [(&'static str, Need, Self)]),
-    /// An object with just one of these fields.
+    /// An object with exactly one of these fields.
     Choice(&'static [(&'static str, Self)]),
 }
 
-/// Whether a field has to be there.
+/// Marks a field as required or optional.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
     Must,
@@ -37,9 +40,10 @@ pub(crate) enum Need {
 }
 
 impl Shape {
-    /// What is wrong with `value`, which is at `path`: a line for each thing.
+    /// Returns one line for each violation in `value`, which is located at `path`.
+    // RENAME complaints violations
     pub(crate) fn complaints(&self, path: &str, value: &Value) -> Vec<String> {
-        let is_it = match (self, value) {
+        let is_valid = match (self, value) {
             (Self::Text, Value::String(text)) => !text.is_empty(),
             (Self::OneOf(texts), Value::String(text)) => texts.contains(&text.as_str()),
             (Self::Spelt(_, test), Value::String(text)) => test(text),
@@ -47,7 +51,7 @@ impl Shape {
                 .as_i64()
                 .is_some_and(|number| (*low..=*high).contains(&number)),
             (Self::Truth, Value::Bool(_)) => true,
-            (Self::Only(truth), Value::Bool(said)) => truth == said,
+            (Self::Only(expected), Value::Bool(actual)) => expected == actual,
             (Self::List(least, most, shape), Value::Array(items)) => {
                 let mut complaints = Vec::new();
                 if !(*least..=*most).contains(&items.len()) {
@@ -75,7 +79,7 @@ impl Shape {
             }
             _ => false,
         };
-        if is_it {
+        if is_valid {
             Vec::new()
         } else {
             vec![format!("{path}: {value}, {} expected", self.expectation())]
@@ -84,7 +88,7 @@ impl Shape {
 
     fn expectation(&self) -> String {
         match self {
-            Self::Text => "a text".into(),
+            Self::Text => "a string".into(),
             Self::OneOf(texts) => texts.join(" or "),
             Self::Spelt(what, _) => (*what).to_owned(),
             Self::Whole(low, high) => format!("{low} to {high}"),
@@ -120,7 +124,7 @@ fn choice_of(choices: &[(&str, Shape)], path: &str, entries: &Entries) -> Vec<St
     let mut complaints = Vec::new();
     if entries.len() != 1 {
         complaints.push(format!(
-            "{path}: {} fields, just one allowed",
+            "{path}: {} fields, exactly one allowed",
             entries.len()
         ));
     }

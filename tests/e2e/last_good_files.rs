@@ -1,4 +1,5 @@
-//! A proxy that `up` starts after hibernation or a crash uses the last good version of a broken file.
+//! A proxy that `up` starts after hibernation or a crash uses the last good version of an invalid
+//! file.
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ pub(crate) fn replace_file(file: &Path, contents: impl AsRef<[u8]>) {
     fs::rename(&new, file).unwrap();
 }
 
-/// The reloaded files of a cache.
+/// The files that a cache reloads.
 struct Files {
     certificates: Certificates,
     policies: PathBuf,
@@ -51,7 +52,7 @@ impl Files {
             .env(self.users.0, self.users.1.display())
     }
 
-    /// Gives every file these contents, or removes it.
+    /// Replaces every file with `contents`, or removes it if that is `None`.
     fn replace_all(&self, contents: Option<&[u8]>) {
         let tls = [&self.certificates.cert_file, &self.certificates.key_file];
         for file in [&self.policies, &self.users.1].into_iter().chain(tls) {
@@ -62,7 +63,7 @@ impl Files {
         }
     }
 
-    /// Checks that the certificate, the password and the policy apply, and are reported as stale.
+    /// Asserts that the last good certificate, password and policy apply and are reported as stale.
     async fn assert_last_good(&self, cluster: &Cluster, password: &str) {
         let mut client = self.certificates.connect(cluster.tls()).await;
         assert!(client.ask("GET short/a").await.starts_with("-NOAUTH"));
@@ -79,11 +80,11 @@ impl Files {
     }
 }
 
-/// Too long for a password, and no user, policy or PEM section.
+/// Contents that are too long for a password and are not a valid user, policy or PEM file.
 const INVALID: &[u8] = &[b'?'; 70_000];
 
 #[tokio::test]
-async fn a_cache_wakes_with_the_last_good_files() {
+async fn cache_wakes_with_last_good_files() {
     let files = Files::new("last-good-asleep", "INFINICACHE_PASSWORD_FILE", "first\n");
     let cluster = Cluster::start(|up| files.configure(up).hibernate_after("1s")).await;
     cluster.until_asleep().await;
@@ -98,7 +99,7 @@ async fn a_cache_wakes_with_the_last_good_files() {
 }
 
 #[tokio::test]
-async fn a_proxy_restarts_with_the_last_good_files() {
+async fn proxy_restarts_with_last_good_files() {
     let users = "user default on >secret ~* &* +@all\n";
     let files = Files::new("last-good-crash", "INFINICACHE_ACL_FILE", users);
     let cluster = Cluster::start(|up| files.configure(up)).await;
@@ -110,7 +111,7 @@ async fn a_proxy_restarts_with_the_last_good_files() {
 }
 
 #[tokio::test]
-async fn an_emptied_user_file_does_not_open_a_restarted_proxy() {
+async fn emptied_user_file_does_not_disable_auth() {
     for (variable, users) in [
         ("INFINICACHE_PASSWORD_FILE", "secret\n"),
         ("INFINICACHE_ACL_FILE", "user default on >secret ~* +@all\n"),
@@ -127,7 +128,7 @@ async fn an_emptied_user_file_does_not_open_a_restarted_proxy() {
 }
 
 #[tokio::test]
-async fn a_replica_takes_over_with_the_last_good_files() {
+async fn replica_takes_over_with_last_good_files() {
     let files = Files::new(
         "last-good-failover",
         "INFINICACHE_PASSWORD_FILE",

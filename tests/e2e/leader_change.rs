@@ -37,7 +37,7 @@ async fn assert_configured(client: &mut Raw, digest: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_followers_keep_them_after_a_failover() {
+async fn follower_clients_keep_state_after_failover() {
     let cluster = Cluster::start(|up| {
         up.nodes(3)
             .proxies(3)
@@ -47,7 +47,7 @@ async fn clients_of_followers_keep_them_after_a_failover() {
     let (leader, followers) = roles(&cluster).await;
     let mut client = Raw::connect(followers[0].redis).await;
     assert_eq!(client.ask("SET wake 1").await, "+OK");
-    // By a client that is lost with the leader.
+    // This connection dies with the leader.
     let digest = configure(&mut Raw::connect(leader.redis).await).await;
     assert_eq!(client.ask("PING").await, "+PONG");
     kill(leader.process, Signal::KILL);
@@ -60,7 +60,7 @@ async fn clients_of_followers_keep_them_after_a_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_with_the_secret_keeps_them_and_one_without_disconnects() {
+async fn only_a_front_with_the_secret_keeps_state() {
     let cluster = Cluster::start(|up| up.nodes(3).env("INFINICACHE_SECRET", SECRET)).await;
     let wait = ("INFINICACHE_FAILOVER_WAIT", "100s");
     let trusted = Front::start_with(&cluster, &[wait, ("INFINICACHE_SECRET", SECRET)]).await;

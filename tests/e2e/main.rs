@@ -1,54 +1,42 @@
-//! End to end: real processes, real clients.
+//! End-to-end tests with real processes and real clients.
 //!
-//! Each test starts a whole cache with `infinicache up`, uses it as its users
-//! do, and does to its processes what the world does. Nothing is looked at but
-//! what is public: replies, pages, metrics, and processes from outside.
+//! Each test starts a cache with `infinicache up`, uses it as a client would, and injects faults
+//! into its processes. Tests observe only public behavior: replies, admin pages, metrics, logs and
+//! the state of processes.
 //!
-//! Nothing here is random: what looks so follows from [`random::SEED`], which
-//! `INFINICACHE_E2E_SEED` replaces. What is waited for is asked for again and
-//! again until a deadline that only a broken cache misses.
+//! Random choices derive from [`random::SEED`], which `INFINICACHE_E2E_SEED` overrides. Tests poll
+//! for the conditions they expect, with a deadline that only a broken cache misses.
 //!
-//! What the tests stand on:
+//! Support modules:
 //!
-//! - [`cluster`]: a cache, its processes and its pages;
-//! - [`values`]: values that tell who wrote them, at every byte;
-//! - [`history`]: whether what was read may have been;
-//! - [`stored`]: values that are there, and must stay;
-//! - [`traffic`]: clients that notice what fails;
-//! - [`resp`]: a Redis client that can stop half way;
-//! - [`exposition`]: metrics, read strictly;
-//! - [`wire`]: a bad network between nodes and proxy;
-//! - [`minio`]: an S3 that others wrote;
-//! - [`random`]: numbers that are the same each time.
+//! - [`cluster`]: starts a cache and controls its processes;
+//! - [`values`]: test values in which every byte identifies the write;
+//! - [`history`]: checks a history of operations for linearizability;
+//! - [`stored`]: a set of values that must stay readable;
+//! - [`traffic`]: background load that records failures;
+//! - [`resp`]: a Redis client that can stop in the middle of a value;
+//! - [`exposition`]: a strict parser for Prometheus metrics;
+//! - [`wire`]: a TCP proxy that injects faults between the nodes and the proxy;
+//! - [`minio`]: a real S3 server;
+//! - [`random`]: a seeded random number generator.
 //!
-//! And the tests:
+//! Tests:
 //!
-//! - `redis_*`: what a Redis client sees;
-//! - `pieces`: uploads by `APPEND` and `SETRANGE`; `flush`: `FLUSHALL ASYNC`; `scripts`: their atomicity;
-//! - `leader_change`: settings, users and scripts after a failover or hibernation;
-//! - `tenants`: those who share it, and see nothing of each other;
-//! - `files`: users, passwords, secrets and policies as people save them, and their reloads;
-//! - `clients`: the Rust client beside it; `fronts`: clients of a front; `failover`: what they see
-//!   when the proxy is lost; `replicas`: several proxies that take over from each other;
-//! - `connections`: more of them than there may be, and those whose client vanishes;
-//! - `survival`, `frozen`, `half_written`: nodes and clients that fail;
-//! - `evacuation`: nodes that get SIGTERM;
-//! - `restart`: the proxy fails;
-//! - `classes`, `backing_store`, `origin`: what is behind memory; `jobs`: policies with an end;
-//! - `full_store`, `final_backup`, `eviction`: a store or a pool without room, and a cache that stops;
-//! - `growth`: a pool that grows and shrinks with its content; `shrunken`: nodes that are gone for good;
-//! - [`kubernetes`]: a cluster, as far as its API and its manifests go;
-//! - `hibernation`: proxies that end while the cache is idle;
-//! - `feature_pairs`: features together; `last_good_files`: proxies that start with a broken file;
-//!   `certificate_expiry`: invalid certificates; `second_cache`: two caches on one store;
-//! - `scale_to_zero`, `bounded`, `resident`, `room`, `script_limits`: what may run and what may be held;
-//! - `mixing`, `model`: never a wrong byte;
-//! - [`faults`]: never a wrong answer, whatever goes wrong under load;
-//! - `pages`, `status_page`: what operators see; `monitoring`: what they are called for; `traces`: what their
-//!   collector receives;
-//! - `measured`: benchmarks and replays, against it and a real Redis;
-//! - `other_clients`, `rust_clients`: clients and frameworks that others wrote; `object_store`: what
-//!   those of object stores expect of the Rust client.
+//! - Redis commands: `redis_*`, `pieces` (`APPEND` and `SETRANGE`), `flush`, `overwrites`,
+//!   `scripts`, `script_limits`.
+//! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
+//!   `other_clients` and `rust_clients` (third-party clients and frameworks).
+//! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`.
+//! - Node and client failures: `survival`, `frozen`, `half_written`, `evacuation`, `shrunken`.
+//! - Proxy failures: `restart`, `failover`, `replicas`, `leader_change`.
+//! - Tiers: `classes`, `backing_store`, `origin`, `jobs`, `full_store`, `final_backup`,
+//!   `second_cache`.
+//! - Capacity and memory: `eviction`, `room`, `bounded`, `resident`.
+//! - Scaling: `growth`, `scale_to_zero`, `sessions`, `hibernation`.
+//! - Consistency under concurrency and faults: `mixing`, `model`, [`faults`], `feature_pairs`.
+//! - Kubernetes: [`kubernetes`] (against a simulated API), `manifest_addresses`.
+//! - Observability and tools: `pages`, `status_page`, `monitoring`, `traces`, `measured` (`bench`
+//!   and `replay`).
 #![cfg(target_os = "linux")]
 
 mod cluster;

@@ -1,4 +1,4 @@
-//! The addresses that the manifests and the operator generate, with real programs.
+//! Runs real processes with the addresses that the manifests and the operator generate.
 
 use std::{fs::File, net::IpAddr, process::Stdio, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{cluster::until, outside, processes::ports, scratch::Scratch};
 const SECRET: &str = "a secret that is only for tests";
 const PASSWORD: &str = "p@ss:w/rd%20 #?";
 
-/// A proxy that listens as the manifests say, on other ports, and three nodes.
+/// Three nodes and a proxy that listens on the manifests' addresses, but on free ports.
 struct Pool {
     port: u16,
     _processes: Vec<Child>,
@@ -25,7 +25,7 @@ struct Pool {
 
 impl Pool {
     fn start(pod_ip: IpAddr) -> Self {
-        let [redis, admin, dialled, nodes @ ..] = ports::<6>();
+        let [redis, admin, node_port, nodes @ ..] = ports::<6>();
         let logs = Scratch::new(&format!("addresses-{redis}"));
         let start = |name: &str, command: &mut Command| {
             let log = File::create(logs.0.join(name)).unwrap();
@@ -61,7 +61,7 @@ impl Pool {
         for (name, usual, port) in [
             ("INFINICACHE_LISTEN", REDIS_PORT, redis),
             ("INFINICACHE_ADMIN_LISTEN", ADMIN_PORT, admin),
-            ("INFINICACHE_NODE_LISTEN", NODE_PORT, dialled),
+            ("INFINICACHE_NODE_LISTEN", NODE_PORT, node_port),
         ] {
             proxy.env(
                 name,
@@ -73,7 +73,7 @@ impl Pool {
             "proxy",
             "--data=2",
             "--parity=1",
-            &format!("--advertise={pod_ip}:{dialled}"),
+            &format!("--advertise={pod_ip}:{node_port}"),
         ]);
         proxy.env("INFINICACHE_NODES", urls.join(","));
         processes.push(start("proxy", proxy.env("INFINICACHE_PASSWORD", PASSWORD)));
@@ -104,7 +104,7 @@ async fn stores_and_reads(connection: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_pool_serves_clients_of_both_families_whichever_its_pods_have() {
+async fn pool_serves_ipv4_and_ipv6_clients() {
     let mut loopbacks = vec!["127.0.0.1"];
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         loopbacks.push("::1");
@@ -123,7 +123,7 @@ async fn a_pool_serves_clients_of_both_families_whichever_its_pods_have() {
 }
 
 #[tokio::test]
-async fn redis_cli_connects_with_the_uri_of_the_secret() {
+async fn redis_cli_connects_with_binding_uri() {
     let cache: Cache = serde_json::from_value(json!({
         "apiVersion": "infinicache.io/v1alpha1",
         "kind": "Cache",

@@ -1,4 +1,4 @@
-//! `infinicache bench` and `infinicache replay`, against a cache of ours and a real Redis.
+//! Tests `infinicache bench` and `infinicache replay` against a cache and a real Redis.
 
 use std::{
     collections::HashSet,
@@ -23,10 +23,10 @@ const TRACE: &str = concat!(
     "/../crates/cli/data/ibm-docker-registry-dal09.csv"
 );
 
-/// Requests of it that are replayed.
+/// The number of requests of the trace to replay.
 const REPLAYED: usize = 200;
 
-/// A redis-server on a port of its own; it ends with this.
+/// A `redis-server` on a free port. It is killed on drop.
 struct Redis {
     _server: Child,
     url: String,
@@ -58,7 +58,7 @@ impl Redis {
     }
 }
 
-/// A file that a command writes, removed after.
+/// An output file that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -82,7 +82,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Runs `infinicache` to its end, with words as arguments and some as they are.
+/// Runs `infinicache` to completion. `words` is split at whitespace; `more` is passed verbatim.
 pub(crate) async fn infinicache(words: &str, more: &[&str]) -> Output {
     let running = Command::new(crate::outside::infinicache())
         .args(words.split_ascii_whitespace())
@@ -113,7 +113,7 @@ async fn small_cluster() -> Cluster {
 }
 
 #[tokio::test]
-async fn a_benchmark_counts_and_verifies_every_request_by_either_protocol() {
+async fn bench_counts_and_verifies_every_request() {
     let cluster = small_cluster().await;
     let address = cluster.address();
     for scheme in ["redis", "infinicache"] {
@@ -151,7 +151,7 @@ async fn a_benchmark_counts_and_verifies_every_request_by_either_protocol() {
 }
 
 #[tokio::test]
-async fn at_a_rate_every_request_that_was_due_is_accounted_for() {
+async fn open_loop_bench_sends_every_due_request() {
     let cluster = small_cluster().await;
     let json = Scratch::new("rate.json");
     let words = format!(
@@ -166,7 +166,7 @@ async fn at_a_rate_every_request_that_was_due_is_accounted_for() {
 }
 
 #[tokio::test]
-async fn a_benchmark_tells_how_two_targets_compare() {
+async fn bench_compares_two_targets() {
     let redis = Redis::start().await;
     let cluster = small_cluster().await;
     let json = Scratch::new("versus.json");
@@ -187,7 +187,7 @@ async fn a_benchmark_tells_how_two_targets_compare() {
         assert!(memory["resident"].as_u64().unwrap() > 0);
     }
     let ratios = workload["ratios"].as_array().unwrap();
-    // Requests, bytes, and three times of either kind.
+    // Request rate, byte rate, and three latencies each for GET and SET.
     assert_eq!(ratios.len(), 8);
     for ratio in ratios {
         let [ratio, least, most] =
@@ -197,8 +197,8 @@ async fn a_benchmark_tells_how_two_targets_compare() {
 }
 
 #[tokio::test]
-async fn a_benchmark_starts_caches_of_its_own_and_leaves_nothing_of_them() {
-    // Who has inherited this belongs to it.
+async fn bench_starts_and_stops_its_own_caches() {
+    // Identifies the benchmark's descendants, which inherit this variable.
     let mark = format!("INFINICACHE_E2E_MARK={}", std::process::id());
     let (name, value) = mark.split_once('=').unwrap();
     let (json, html) = (Scratch::new("nodes.json"), Scratch::new("nodes.html"));
@@ -219,7 +219,7 @@ async fn a_benchmark_starts_caches_of_its_own_and_leaves_nothing_of_them() {
     let workloads = document["workloads"].as_array().unwrap();
     let nodes: Vec<_> = workloads.iter().map(|it| place(it, "nodes")).collect();
     assert_eq!(nodes, [3, 3, 5, 5]);
-    // On 3 nodes there are copies; on 5 a code of as many chunks as there can be.
+    // Three nodes hold full copies; five use the widest code that fits.
     let used: Vec<_> = workloads.iter().map(stretch).collect();
     assert!(used[1] > 2.9 && used[3] < 2.0, "{used:?}");
     let page = fs::read_to_string(&html.0).unwrap();
@@ -232,20 +232,21 @@ async fn a_benchmark_starts_caches_of_its_own_and_leaves_nothing_of_them() {
     }
 }
 
-/// Where a workload is along an axis.
+/// Returns a workload's position on `axis`.
 fn place(workload: &Json, axis: &str) -> u64 {
     let along = workload["along"].as_array().unwrap();
     let found = along.iter().find(|it| it["axis"] == axis).unwrap();
     found["place"].as_u64().unwrap()
 }
 
-/// Memory that the first target uses for a byte of value.
+/// Returns the bytes of memory that the first target uses per byte of value.
+// RENAME stretch memory_overhead
 fn stretch(workload: &Json) -> f64 {
     let used = workload["memory"][0]["used"].as_f64().unwrap();
     used / workload["bytes"].as_f64().unwrap()
 }
 
-/// The command lines of the processes that have this in their environment.
+/// Returns the command lines of the processes that have `mark` in their environment.
 fn marked(mark: &str) -> Vec<String> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let line = |process: fs::DirEntry| {
@@ -259,7 +260,7 @@ fn marked(mark: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_benchmark_that_fails_says_so() {
+async fn failed_bench_reports_the_error() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).max_object_bytes("1KiB")).await;
     let words = format!(
         "bench redis://{} --size 2KiB --mix set --keys 2",
@@ -283,7 +284,7 @@ async fn a_benchmark_that_fails_says_so() {
     assert!(text.contains(" failed: refused: "), "{text}");
 }
 
-/// How many different keys the part of the trace has that is replayed.
+/// Returns the number of distinct keys in the replayed part of the trace.
 fn keys() -> usize {
     let trace = fs::read_to_string(TRACE).unwrap();
     let keys = trace.lines().skip(1).take(REPLAYED);
@@ -293,7 +294,7 @@ fn keys() -> usize {
 }
 
 #[tokio::test]
-async fn a_replay_hits_what_was_asked_for_before_and_tells_what_the_nodes_cost() {
+async fn replay_reports_hits_and_node_cost() {
     let cluster = Cluster::start(|up| up.nodes(5).code(2, 1)).await;
     let (json, admin) = (Scratch::new("replay.json"), cluster.admin());
     let words = format!(
@@ -315,7 +316,7 @@ async fn a_replay_hits_what_was_asked_for_before_and_tells_what_the_nodes_cost()
 }
 
 #[tokio::test]
-async fn a_replay_to_redis_hits_the_same() {
+async fn replay_against_redis_has_the_same_hits() {
     let redis = Redis::start().await;
     let json = Scratch::new("replay-redis.json");
     let words = format!(

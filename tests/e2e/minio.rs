@@ -1,4 +1,4 @@
-//! MinIO: an S3 that others wrote, with one bucket.
+//! Runs MinIO, a real S3 server, with one bucket.
 
 use std::{fs, process::Stdio};
 
@@ -15,7 +15,7 @@ use crate::{
 const USER: &str = "tests";
 const PASSWORD: &str = "only-for-tests";
 
-/// A server, until this is dropped.
+/// A MinIO server. It is killed on drop.
 pub(crate) struct Minio {
     process: Child,
     port: u16,
@@ -23,7 +23,7 @@ pub(crate) struct Minio {
 }
 
 impl Minio {
-    /// Starts one that has `s3://bucket`.
+    /// Starts a server with the bucket `s3://bucket`.
     pub(crate) async fn start() -> Self {
         let [port] = ports();
         let files = Scratch::new(&format!("minio-{port}"));
@@ -60,7 +60,8 @@ impl Minio {
         }
     }
 
-    /// The same options, for a cache that may use it.
+    /// Adds this server's endpoint and credentials to a cache's options.
+    // RENAME admit configure
     pub(crate) fn admit(&self, up: Options) -> Options {
         up.env("AWS_ENDPOINT", format!("http://127.0.0.1:{}", self.port))
             .env("AWS_ACCESS_KEY_ID", USER)

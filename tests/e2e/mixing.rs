@@ -1,4 +1,4 @@
-//! A client that reads while others write gets one value, never parts of several.
+//! A read that races with writes returns one complete value, never a mix of several.
 
 use std::{
     sync::{
@@ -23,19 +23,19 @@ const SIZES: [u64; 6] = [16, 5_000, 100_000, 700_000, 1_310_720, 3_000_000];
 /// How long a slow reader pauses after each piece.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Values that each of the writers stores.
+/// The number of writes per writer.
 const WRITES: u32 = 40;
 
-/// What becomes known of a key while one writer overwrites it.
+/// The progress of the one writer of a key.
 #[derive(Default)]
 struct Progress {
-    /// The number of the last value that was begun.
+    /// The number of the last value whose write has started.
     begun: AtomicU32,
     /// The number of the last value that was acknowledged.
     acknowledged: AtomicU32,
 }
 
-/// The ways to write.
+/// Writes through a Redis connection or the smart client.
 #[derive(Clone)]
 struct Writer {
     redis: MultiplexedConnection,
@@ -59,7 +59,7 @@ impl Writer {
     }
 }
 
-/// Reads a value in one of the ways there are; `None` if there is none.
+/// Reads a value with the client and method that `way` selects. Returns `None` on a miss.
 async fn read(cluster: &Cluster, client: &Client, key: &str, way: u64) -> Option<Value> {
     match way {
         0 => {
@@ -91,7 +91,7 @@ async fn read(cluster: &Cluster, client: &Client, key: &str, way: u64) -> Option
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_gets_a_whole_value_that_is_no_older_than_the_last_acknowledged() {
+async fn reads_are_complete_and_never_stale() {
     const KEYS: u32 = 3;
     let cluster = Arc::new(Cluster::start(|up| up).await);
     let writer = Writer::new(&cluster).await;
@@ -135,13 +135,13 @@ async fn a_reader_gets_a_whole_value_that_is_no_older_than_the_last_acknowledged
                 let progress = &progress[key as usize];
                 let least = progress.acknowledged.load(SeqCst);
                 let value = read(&cluster, &client, &format!("key-{key}"), way).await;
-                let value = value.expect("it is never deleted");
+                let value = value.expect("the key is never deleted");
                 let most = progress.begun.load(SeqCst);
                 assert_eq!(value.writer, key);
                 let number = value.number;
                 assert!(
                     (least..=most).contains(&number),
-                    "{number}, not {least} to {most}"
+                    "read value {number}, expected {least} to {most}"
                 );
                 has_read = true;
             }
@@ -157,7 +157,7 @@ async fn a_reader_gets_a_whole_value_that_is_no_older_than_the_last_acknowledged
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_writers_that_overwrite_each_other_every_reader_gets_one() {
+async fn concurrent_overwrites_are_never_mixed() {
     const KEYS: u64 = 2;
     const WRITERS: u32 = 4;
     let cluster = Arc::new(Cluster::start(|up| up).await);
@@ -204,7 +204,7 @@ async fn of_writers_that_overwrite_each_other_every_reader_gets_one() {
     while let Some(ended) = reading.join_next().await {
         ended.unwrap();
     }
-    // Now that no client writes, all ways lead to the same.
+    // The writers have finished, so every read method must return the same value.
     let client = cluster.client().await;
     for key in 0..KEYS {
         let key = format!("key-{key}");

@@ -1,9 +1,9 @@
-//! The cache against a map: whatever is done to it, in whatever order, a read
-//! gives the last value, or nothing where that is explained.
+//! Compares the cache with a map under random operations. A read must return the last value
+//! written, and every miss must be explained by a delete, an expiry or an eviction.
 //!
-//! Nodes are killed, frozen and thawed meanwhile, no more than the parity of
-//! the code between repairs: so nothing may be lost. The pool is too small for
-//! all values: so some are evicted, and the counters say how many.
+//! Meanwhile nodes are killed, frozen and thawed. No more than the code's parity fail between
+//! repairs, so no value may be lost. The pool is too small for all values, so some are evicted,
+//! and the metrics say how many.
 
 use std::{
     collections::HashMap,
@@ -20,7 +20,7 @@ use crate::{
     values::Value,
 };
 
-/// What is done in all.
+/// The number of random operations.
 const STEPS: u32 = 500;
 
 const KEYS: u64 = 60;
@@ -31,21 +31,22 @@ const SIZES: [u64; 9] = [
     0, 1, 16, 5_000, 33_000, 150_000, 700_000, 1_310_721, 3_000_000,
 ];
 
-/// What the clocks of two processes may be apart.
+/// The tolerated clock difference between two processes.
 const SKEW: Duration = Duration::from_millis(50);
 
-/// What a key should have.
+/// The expected state of a key.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     value: Value,
-    /// It expires at some time between these.
+    /// The earliest and the latest time at which it can expire.
     expires: Option<(Instant, Instant)>,
 }
 
-/// What a node suffers.
+/// A node that was killed or frozen.
+// RENAME Hurt FailedNode
 struct Hurt {
     node: Node,
-    /// The instance that it was when it happened.
+    /// The node's instance at the time of the failure.
     instance: InstanceId,
     frozen: bool,
 }
@@ -56,14 +57,15 @@ struct Test {
     client: Client,
     random: Random,
     entries: HashMap<String, Entry>,
+    // RENAME hurt failed
     hurt: Vec<Hurt>,
-    /// Values that were missing without having been deleted or having expired.
+    /// The number of misses that no delete or expiry explains.
     missed: u32,
     last: Value,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_gives_the_last_value_or_nothing_where_that_is_explained() {
+async fn reads_match_the_model_under_node_failures() {
     let cluster = Cluster::start(|up| up.memory("2MiB").lost_after("3s")).await;
     let mut test = Test {
         redis: cluster.redis().await,
@@ -141,7 +143,7 @@ impl Test {
             },
         };
         if let Some(entry) = self.expected(key, before, got.is_some()).await {
-            entry.value.assert_is(&got.expect("it is there"));
+            entry.value.assert_is(&got.expect("the key exists"));
         }
     }
 
@@ -160,13 +162,13 @@ impl Test {
         };
         let part = entry.value.part(start, end);
         assert!(
-            got.expect("it is there") == part,
+            got.expect("the key exists") == part,
             "{start}..{end} of {entry:?}"
         );
         let (first, last) = (start as isize, end as isize - 1);
         let before = Instant::now();
         let got: Vec<u8> = self.redis.getrange(key, first, last).await.unwrap();
-        // A range of nothing is empty, too.
+        // GETRANGE of a missing key also returns an empty string.
         if got != part {
             assert!(got.is_empty(), "{start}..{end} of {entry:?}");
             self.expected(key, before, false).await;
@@ -194,7 +196,10 @@ impl Test {
         if self.expected(key, before, existed).await.is_some() {
             let ttl = Duration::from_millis(millis);
             let expires = Some((before + ttl, Instant::now() + ttl));
-            self.entries.get_mut(key).expect("expected").expires = expires;
+            self.entries
+                .get_mut(key)
+                .expect("the model has the key")
+                .expires = expires;
         }
     }
 
@@ -203,25 +208,26 @@ impl Test {
         let persisted = self.redis.persist::<_, bool>(key).await.unwrap();
         let there = persisted || self.redis.exists::<_, bool>(key).await.unwrap();
         if self.expected(key, before, there).await.is_some() {
-            let entry = self.entries.get_mut(key).expect("expected");
+            let entry = self.entries.get_mut(key).expect("the model has the key");
             assert_eq!(persisted, entry.expires.is_some(), "{key}");
             entry.expires = None;
         }
     }
 
-    /// What a key should have, after an operation that began at `before` found it or did not.
+    /// Checks whether an operation that started at `before` may have `found` the key, and updates
+    /// the model. Returns the key's entry if it was found.
     ///
     /// # Panics
     ///
-    /// If it should not have been found.
+    /// If the key was found although it was deleted or has expired, or if a miss is unexplained.
     async fn expected(&mut self, key: &str, before: Instant, found: bool) -> Option<Entry> {
         let Some(entry) = self.entries.get(key).copied() else {
-            assert!(!found, "{key} is there");
+            assert!(!found, "{key} should not exist");
             return None;
         };
         if found {
             let outlived = entry.expires.is_some_and(|(_, last)| before > last + SKEW);
-            assert!(!outlived, "{key} has outlived its time");
+            assert!(!outlived, "{key} outlived its TTL");
             return Some(entry);
         }
         let may_have_expired = |(first, _): (Instant, Instant)| Instant::now() + SKEW >= first;
@@ -233,7 +239,7 @@ impl Test {
         None
     }
 
-    /// What is missing was evicted, and nothing was lost.
+    /// Asserts that evictions explain all misses and that no value was lost.
     async fn check_counters(&self) {
         // A background eviction is counted just after the key disappears.
         let metrics = until("every miss is explained by an eviction", async || {
@@ -251,7 +257,7 @@ impl Test {
         );
     }
 
-    /// Something happens to a node; if it would be too much, they recover instead.
+    /// Kills or freezes a node. If `PARITY` nodes have already failed, recovers instead.
     async fn disturb(&mut self) {
         if self.hurt.len() == PARITY {
             self.recover().await;
@@ -289,22 +295,25 @@ impl Test {
         self.hurt.push(hurt);
     }
 
-    /// Frozen nodes are thawed; then all that was lost is repaired.
+    /// Thaws the frozen nodes and waits until all values are repaired.
     async fn recover(&mut self) {
         for hurt in std::mem::take(&mut self.hurt) {
             let thawed_at = Instant::now();
             if hurt.frozen {
                 hurt.node.thaw();
             }
-            until("the proxy knows what became of a node", async || {
-                let view = self.cluster.pool().await;
-                let mut nodes = view.nodes.iter();
-                let same = nodes.find(|node| node.instance == Some(hurt.instance));
-                let Some(same) = same else { return Some(()) };
-                let heard_ago = same.heard_ms.map(Duration::from_millis);
-                let is_heard = heard_ago.is_some_and(|ago| ago < thawed_at.elapsed());
-                (hurt.frozen && is_heard).then_some(())
-            })
+            until(
+                "the failed node is replaced or responds again",
+                async || {
+                    let view = self.cluster.pool().await;
+                    let mut nodes = view.nodes.iter();
+                    let same = nodes.find(|node| node.instance == Some(hurt.instance));
+                    let Some(same) = same else { return Some(()) };
+                    let heard_ago = same.heard_ms.map(Duration::from_millis);
+                    let is_heard = heard_ago.is_some_and(|ago| ago < thawed_at.elapsed());
+                    (hurt.frozen && is_heard).then_some(())
+                },
+            )
             .await;
         }
         self.cluster

@@ -1,4 +1,4 @@
-//! What is watched is there: alerts and dashboards name metrics that some program serves.
+//! Checks that every metric in the alerts and dashboards is served by some program.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -14,7 +14,7 @@ use crate::{
     scratch::Scratch,
 };
 
-/// The names of metrics in a text.
+/// Returns the names of the infinicache metrics that occur in `text`.
 fn named(text: &str) -> BTreeSet<&str> {
     let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
     let is_ours = |word: &&str| {
@@ -30,11 +30,11 @@ fn named(text: &str) -> BTreeSet<&str> {
 }
 
 #[tokio::test]
-async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
+async fn alerts_and_dashboards_use_existing_metrics() {
     let scratch = Scratch::new("monitoring");
     let tls = Certificates::new(&scratch.0);
     let cluster = Cluster::start(|up| tls.serve(up).nodes(4).code(2, 1).proxies(2)).await;
-    let leader = until("one of two leads", async || {
+    let leader = until("a proxy leads", async || {
         for replica in cluster.replicas().await {
             if replica.leads().await {
                 return Some(replica);
@@ -43,7 +43,7 @@ async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
         None
     })
     .await;
-    // Commands appear when they have been used.
+    // Per-command metrics appear only after a command has run.
     assert_eq!(
         Raw::connect(leader.redis).await.ask("GET none").await,
         "$-1"
@@ -75,17 +75,17 @@ async fn alerts_and_dashboards_are_of_metrics_that_there_are() {
         .flat_map(|page| Metrics::parse(page).unwrap().names());
     let served: BTreeSet<String> = served.collect();
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring");
     for file in [
         "alerts.yaml",
         "dashboards/cache.json",
         "dashboards/nodes.json",
     ] {
-        let text = fs::read_to_string(folder.join(file)).unwrap();
+        let text = fs::read_to_string(directory.join(file)).unwrap();
         let named = named(&text);
         assert!(named.len() > 5, "{file}: {named:?}");
         for name in named {
-            // A histogram is asked for by its parts.
+            // Queries refer to a histogram by the names of its series.
             let mut parts = ["_bucket", "_sum", "_count"].into_iter();
             let is_served = served.contains(name)
                 || parts.any(|part| {

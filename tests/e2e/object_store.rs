@@ -1,4 +1,4 @@
-//! The cache as an object store: the tests that the crate `object_store` has for every store.
+//! Runs the conformance tests of the `object_store` crate against the cache.
 
 use infinicache_client::CacheStore;
 use object_store::{
@@ -14,7 +14,7 @@ async fn start() -> (Cluster, CacheStore) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_does_what_is_expected_of_an_object_store() {
+async fn passes_object_store_conformance_tests() {
     let (_cluster, store) = start().await;
     integration::put_get_delete_list(&store).await;
     integration::list_uses_directories_correctly(&store).await;
@@ -33,7 +33,7 @@ async fn it_does_what_is_expected_of_an_object_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn objects_come_in_parts() {
+async fn supports_streaming_and_multipart_uploads() {
     let (_cluster, store) = start().await;
     integration::stream_get(&store).await;
     integration::multipart_race_condition(&store, true).await;
@@ -41,7 +41,7 @@ async fn objects_come_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_cache_does_not_have_is_refused() {
+async fn attributes_and_versions_are_rejected() {
     let (_cluster, store) = start().await;
     let path = Path::from("page.html");
     let attributes = Attributes::from_iter([(Attribute::ContentType, "text/html")]);

@@ -1,4 +1,4 @@
-//! Keys that miss are fetched from their origin.
+//! Tests that keys are filled from their origin on a miss.
 
 use std::{
     fs,
@@ -27,18 +27,21 @@ use crate::{
     values::Value,
 };
 
+// RENAME SHORT SMALL
 const SHORT: u64 = 100_000;
+// RENAME LONG LARGE
 const LONG: u64 = 10 << 20;
 
-/// A web server. Its values are those of one writer, and there are none of writer 0.
+/// The state of a web server. It serves the values of `writer`, or 404 if `writer` is 0.
 #[derive(Default)]
 struct Site {
     writer: AtomicU32,
     requests: AtomicU32,
-    /// Answers wait while a test holds this.
+    /// Blocks all responses while a test holds the write lock.
     gate: RwLock<()>,
 }
 
+// RENAME answer respond
 async fn answer(
     State(site): State<Arc<Site>>,
     Path(name): Path<String>,
@@ -82,7 +85,9 @@ async fn answer(
     response.unwrap()
 }
 
-/// A cache whose keys `web/*` are those of a site, and the folder with its `policies`.
+/// Starts a site and a cache that fills `web/*` from it. Also returns the directory of the
+/// `policies` file.
+// RENAME before_site start_with_site
 async fn before_site() -> (Cluster, Arc<Site>, Scratch) {
     let site = Arc::new(Site {
         writer: 1.into(),
@@ -110,7 +115,7 @@ async fn before_site() -> (Cluster, Arc<Site>, Scratch) {
     (cluster, site, files)
 }
 
-/// Who wrote the value of a key.
+/// Reads a key and returns the writer of its value.
 async fn writer_of(cluster: &Cluster, key: &str) -> RedisResult<Option<u32>> {
     let bytes: Option<Vec<u8>> = cluster.redis().await.get(key).await?;
     Ok(bytes.map(|it| Value::of(&it).writer))
@@ -137,7 +142,7 @@ async fn all_readers_share_one_fetch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_fetched_before_a_delete_is_not_kept_after_it() {
+async fn delete_invalidates_a_fill_in_progress() {
     let (cluster, site, _files) = before_site().await;
     let mut raw = cluster.raw().await;
     for (writer, delete) in [(2, "DEL web/short"), (3, "FLUSHDB")] {
@@ -145,7 +150,7 @@ async fn what_was_fetched_before_a_delete_is_not_kept_after_it() {
         site.requests.store(0, SeqCst);
         let closed = site.gate.write().await;
         let changing = async {
-            until("the origin is asked", async || {
+            until("the origin gets a request", async || {
                 (site.requests.load(SeqCst) > 0).then_some(())
             })
             .await;
@@ -165,7 +170,7 @@ async fn what_was_fetched_before_a_delete_is_not_kept_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_range_is_passed_through_and_is_of_the_version_that_the_origin_has() {
+async fn range_read_fetches_current_origin_version() {
     let (cluster, site, _files) = before_site().await;
     for (writer, start) in [(1, 3_000_000), (2, 7_000_000)] {
         site.writer.store(writer, SeqCst);
@@ -186,10 +191,10 @@ async fn a_range_is_passed_through_and_is_of_the_version_that_the_origin_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_is_no_miss_and_a_set_is_refused() {
+async fn origin_errors_are_not_misses_and_writes_fail() {
     let (cluster, site, _files) = before_site().await;
     let mut raw = cluster.raw().await;
-    for (command, answer) in [
+    for (command, expected) in [
         ("GET web/broken", "-TRYAGAIN"),
         ("GET web/cut", "-TRYAGAIN"),
         ("GET web/away", "-ERR the origin redirects to another host"),
@@ -204,8 +209,8 @@ async fn an_error_is_no_miss_and_a_set_is_refused() {
         ("COPY web/long mine", ":1"),
         ("RENAME mine web/long", "-ERR the key belongs to an origin"),
     ] {
-        let told = raw.ask(command).await;
-        assert!(told.starts_with(answer), "{command}: {told}");
+        let reply = raw.ask(command).await;
+        assert!(reply.starts_with(expected), "{command}: {reply}");
     }
     for (writer, found) in [(0, None), (2, Some(2))] {
         site.writer.store(writer, SeqCst);
@@ -215,7 +220,7 @@ async fn an_error_is_no_miss_and_a_set_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_follow_their_file_unless_it_makes_no_sense() {
+async fn policies_reload_unless_the_file_is_invalid() {
     let (cluster, _, files) = before_site().await;
     fs::write(files.0.join("long"), Value::new(7, LONG).bytes()).unwrap();
     let policies = files.0.join("policies");
@@ -224,7 +229,7 @@ async fn policies_follow_their_file_unless_it_makes_no_sense() {
         format!("disk/* origin=file://{}/{{key}}", files.0.display()),
     );
     assert_eq!(
-        until("the policy counts", async || writer_of(
+        until("the policy applies", async || writer_of(
             &cluster,
             "disk/long"
         )
@@ -234,7 +239,7 @@ async fn policies_follow_their_file_unless_it_makes_no_sense() {
         7
     );
     replace_file(&policies, "* park-after=1s");
-    until("the file is refused", async || {
+    until("the file is rejected", async || {
         (cluster
             .metrics()
             .await
@@ -255,7 +260,7 @@ async fn policies_follow_their_file_unless_it_makes_no_sense() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
+async fn s3_origin_serves_objects_and_reports_bad_bucket() {
     let s3 = Minio::start().await;
     let files = Scratch::new("s3-origin");
     let policies = files.0.join("policies");
@@ -264,7 +269,7 @@ async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
         "s3/* origin=s3://bucket/blobs/{key} backup-after=never\nwrong/* origin=s3://pail/{key}",
     )
     .unwrap();
-    // The cache's own backup is the object: its first block is that of the value.
+    // The origin object is the cache's own backup blob, which starts with the value's first block.
     let cluster = Cluster::start(|up| {
         let up = s3
             .admit(up)
@@ -277,7 +282,7 @@ async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
     .await;
     let (mut redis, value) = (cluster.redis().await, Value::new(1, LONG));
     cluster.raw().await.set("key", &value).await;
-    let blob = until("S3 has it", async || {
+    let blob = until("the backup is in S3", async || {
         redis.get::<_, Option<Vec<u8>>>("s3/1-0").await.unwrap()
     })
     .await;
@@ -293,7 +298,7 @@ async fn objects_of_s3_are_values_and_a_misspelt_bucket_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_gets_keys_whose_fills_wait_for_its_locks() {
+async fn transaction_does_not_deadlock_with_fills() {
     let (cluster, site, _files) = before_site().await;
     let keys: Vec<String> = (0..100).map(|it| format!("web/tiny{it}")).collect();
     let closed = site.gate.write().await;

@@ -1,7 +1,7 @@
-//! Clients and frameworks that others wrote, each doing what its users do.
+//! Runs third-party clients and frameworks against the cache.
 //!
-//! What they do is in `tests/clients`, a file for each; its versions are pinned there. Where they are
-//! installed, `.ci/run` says.
+//! `tests/clients` has a script for each and pins their versions. `scripts/install-tools` installs
+//! them.
 
 use std::{
     fs,
@@ -18,28 +18,28 @@ use crate::{
     processes::ports,
 };
 
-/// How many seconds a client may take for all that it does.
+/// The timeout for a client program, in seconds.
 const DEADLINE: &str = "300";
 
-/// The scripts of a language.
+/// Returns the directory of a language's scripts.
 fn scripts(language: &str) -> PathBuf {
     let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
     clients.join(language)
 }
 
-/// Where the packages of Node.js are installed, and scripts have to be that use them.
+/// Returns the directory of the Node.js packages. A script must be in it to import them.
 fn node_packages() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("../clients")
 }
 
-/// A command that has to end in time.
+/// Returns a command that runs `program` with a timeout.
 fn client(program: &str) -> Command {
     let mut command = Command::new("timeout");
     command.args([DEADLINE, program]);
     command
 }
 
-/// Runs a client to its end, which has to be a good one; gives what it wrote.
+/// Runs a client, asserts that it succeeds, and returns its output.
 fn run(command: &mut Command, server: SocketAddr) -> String {
     let port = server.port().to_string();
     let output = outside::run(command.env("REDIS_PORT", port));
@@ -47,19 +47,19 @@ fn run(command: &mut Command, server: SocketAddr) -> String {
     said(&output)
 }
 
-/// Runs a script of Python.
+/// Runs a Python script against a new cache.
 async fn python(script: &str) {
     let cluster = Cluster::start(|up| up).await;
     python_at(script, cluster.address());
 }
 
-/// Runs a script of Python against a server.
+/// Runs a Python script against `server`.
 pub(crate) fn python_at(script: &str, server: SocketAddr) {
     let script = scripts("python").join(script);
     run(client("python3").arg(script), server);
 }
 
-/// Runs a script of Node.js.
+/// Runs a Node.js script against a new cache.
 async fn node(script: &str) {
     let packages = node_packages();
     fs::copy(scripts("node").join(script), packages.join(script)).unwrap();
@@ -113,7 +113,7 @@ async fn node_redis() {
 }
 
 #[tokio::test]
-async fn keyv_and_cache_manager_and_sessions_of_express() {
+async fn keyv_cache_manager_and_express_session() {
     node("stores.js").await;
 }
 
@@ -121,20 +121,20 @@ async fn keyv_and_cache_manager_and_sessions_of_express() {
 async fn redis_benchmark() {
     let cluster = Cluster::start(|up| up).await;
     let port = cluster.address().port().to_string();
-    for how in [
+    for options in [
         "-n 4000 -t ping,set,get,incr,mset",
         "-n 4000 -t ping,set,get,incr,mset -P 16 -r 1000",
         "-n 200 -t set,get -d 1000000",
     ] {
         let mut benchmark = client("redis-benchmark");
-        benchmark.args(["-q", "-p", &port]).args(how.split(' '));
+        benchmark.args(["-q", "-p", &port]).args(options.split(' '));
         let said = run(&mut benchmark, cluster.address());
         let is_done = said.contains("requests per second") && !said.contains("ERR");
         assert!(is_done, "{said}");
     }
 }
 
-/// A folder with a source to compile.
+/// Creates a directory with a C source file.
 fn sources(compiler: &str) -> PathBuf {
     let name = format!("{compiler}-{}", std::process::id());
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -143,7 +143,7 @@ fn sources(compiler: &str) -> PathBuf {
     folder
 }
 
-/// A file that is compiled again is taken from the cache.
+/// A second compilation of the same file hits the cache.
 #[tokio::test]
 async fn ccache() {
     let cluster = Cluster::start(|up| up).await;
@@ -156,7 +156,7 @@ async fn ccache() {
             .current_dir(&folder)
             .env("CCACHE_DIR", folder.join("own"))
             .env("CCACHE_REMOTE_STORAGE", &storage)
-            // Its own folder is not asked.
+            // Bypass ccache's local storage.
             .env("CCACHE_REMOTE_ONLY", "true")
             .env("CCACHE_RESHARE", "true");
         command
@@ -169,7 +169,8 @@ async fn ccache() {
     assert!(counted.contains("remote_storage_hit\t1"), "{counted}");
 }
 
-/// What pip has installed, if it has: other builds of a program may lack what we need.
+/// Returns the path of `program` if pip installed it. Other builds may lack Redis support.
+// RENAME of_pip pip_program
 fn of_pip(program: &str) -> Option<PathBuf> {
     let scripts = "import sysconfig; print(sysconfig.get_path('scripts'))";
     let asked = Command::new("python3").args(["-c", scripts]).output();
@@ -178,10 +179,10 @@ fn of_pip(program: &str) -> Option<PathBuf> {
     program.exists().then_some(program)
 }
 
-/// The same with its own server, and for a while only.
+/// A repeated compilation hits the cache, and sccache's entries have the configured TTL.
 #[tokio::test]
 async fn sccache() {
-    let program = of_pip("sccache").expect("the sccache of PyPI");
+    let program = of_pip("sccache").expect("sccache must be installed from PyPI");
     let cluster = Cluster::start(|up| up).await;
     // sccache turns read-only if its first write times out, so wake the nodes before it starts.
     let mut redis = cluster.redis().await;
@@ -199,7 +200,7 @@ async fn sccache() {
             )
             .env("SCCACHE_REDIS_EXPIRATION", "600")
             .env("SCCACHE_SERVER_PORT", port.to_string())
-            // Its server ends by itself if this test does not come to its end.
+            // Makes the sccache server exit if this test fails before stopping it.
             .env("SCCACHE_IDLE_TIMEOUT", "20");
         command
     };

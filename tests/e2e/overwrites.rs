@@ -1,4 +1,4 @@
-//! Overwrites stay on the nodes of the value before, and leave nothing of it.
+//! An overwrite reuses the nodes of the previous value and leaves none of its chunks behind.
 
 use redis::AsyncCommands;
 
@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overwrites_stay_in_place_and_the_next_proxy_finds_only_the_last() {
+async fn overwrites_stay_in_place_and_leave_no_chunks() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
     let (mut raw, proxies) = (cluster.raw().await, cluster.proxies().await);
     let sizes = [3_000_000, 100_000, 1_000];

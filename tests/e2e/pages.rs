@@ -1,4 +1,4 @@
-//! What operators see: probes and metrics.
+//! Tests the probes and metrics on the admin port.
 
 use std::{
     collections::BTreeSet,
@@ -25,8 +25,8 @@ const NODES: &str = "Nodes, as the proxy serves them";
 const NODE: &str = "Nodes, as they serve themselves";
 const REPLICAS: &str = "Replicas";
 
-/// The metrics that sections of docs/metrics.md list: in code marks, in the first column of the
-/// tables whose heads tell what the names begin with.
+/// Returns the metrics that `sections` of docs/metrics.md list. A table's header gives the name
+/// prefix, and its first column has the names in backticks.
 fn documented(sections: &[&str]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut prefix = None;
@@ -38,7 +38,7 @@ fn documented(sections: &[&str]) -> BTreeSet<String> {
             continue;
         };
         let first = row.split(" | ").next().unwrap();
-        // Every second part is between code marks.
+        // Every second part is between backticks.
         let mut marked = first.split('`').skip(1).step_by(2);
         if first.starts_with("metric (") {
             prefix = marked.next().and_then(|name| name.strip_suffix("..."));
@@ -49,7 +49,7 @@ fn documented(sections: &[&str]) -> BTreeSet<String> {
     names
 }
 
-/// The metrics that a process serves.
+/// Returns the names of the metrics that a process serves.
 async fn served(address: SocketAddr) -> BTreeSet<String> {
     let (_, text) = http::get(address, "/metrics", PATIENCE).await.unwrap();
     let text = String::from_utf8(text.to_vec()).unwrap();
@@ -57,7 +57,7 @@ async fn served(address: SocketAddr) -> BTreeSet<String> {
     Metrics::parse(&text).unwrap().names()
 }
 
-/// Prometheus's own tool finds nothing wrong with a page of metrics.
+/// Asserts that `promtool` accepts a metrics page.
 fn check(text: &str) {
     let tool = Command::new("promtool")
         .args(["check", "metrics"])
@@ -73,9 +73,9 @@ fn check(text: &str) {
 }
 
 #[tokio::test]
-async fn metrics_are_those_that_are_documented_and_no_others() {
+async fn served_metrics_match_the_documentation() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
-    // Commands appear when they have been used; the rest from the start.
+    // Per-command metrics appear only after a command has run; all others exist from the start.
     let mut redis = cluster.raw().await;
     assert_eq!(redis.ask("GET none").await, "$-1");
     assert_eq!(redis.ask("PING").await, "+PONG");
@@ -92,9 +92,9 @@ async fn metrics_are_those_that_are_documented_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_leads_others_has_metrics_of_that_besides() {
+async fn leader_also_serves_replica_metrics() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).proxies(2)).await;
-    let leader = until("one of two leads", async || {
+    let leader = until("a proxy leads", async || {
         for replica in cluster.replicas().await {
             if replica.leads().await {
                 return Some(replica);
@@ -112,7 +112,7 @@ async fn a_proxy_that_leads_others_has_metrics_of_that_besides() {
 }
 
 #[tokio::test]
-async fn metrics_tell_what_happened() {
+async fn metrics_count_commands_bytes_and_nodes() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let () = redis.set("key", vec![1; 100_000]).await.unwrap();
@@ -181,7 +181,7 @@ async fn metrics_tell_what_happened() {
 }
 
 #[tokio::test]
-async fn looking_at_a_cache_starts_no_node() {
+async fn probes_and_metrics_wake_no_node() {
     let cluster = Cluster::start(|up| up).await;
     for _ in 0..20 {
         cluster.metrics().await;
@@ -198,7 +198,7 @@ async fn looking_at_a_cache_starts_no_node() {
 }
 
 #[tokio::test]
-async fn a_page_that_is_not_there_is_not_found() {
+async fn unknown_page_returns_404() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     assert_eq!(cluster.page("/nowhere").await.0, 404);
 }

@@ -1,4 +1,4 @@
-//! Values that are uploaded by `APPEND` and `SETRANGE`.
+//! Tests values that are uploaded in pieces with `APPEND` and `SETRANGE`.
 
 use redis::aio::MultiplexedConnection;
 
@@ -26,7 +26,7 @@ async fn append(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_in_pieces_sends_at_most_ten_times_its_bytes() {
+async fn write_amplification_is_at_most_ten() {
     let cluster = Cluster::start(|up| up).await;
     let (mut redis, client) = (cluster.redis().await, cluster.client().await);
     for (command, piece, size) in [("APPEND", PIECE, 17 << 20), ("SETRANGE", 4 << 10, 2 << 20)] {
@@ -39,7 +39,7 @@ async fn an_upload_in_pieces_sends_at_most_ten_times_its_bytes() {
             let bytes = value.part(start, start + piece);
             let _: u64 = query(&mut redis, command, (command, offset, bytes)).await;
         }
-        // The library reads from the nodes, for which the parts are merged.
+        // The smart client reads directly from the nodes, which makes the proxy merge the parts.
         value.assert_is(&client.get(command).await.unwrap());
         let sent = cluster.total_of_nodes("received_bytes_total").await - before;
         let ratio = sent / size as f64;
@@ -48,7 +48,7 @@ async fn an_upload_in_pieces_sends_at_most_ten_times_its_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_in_pieces_behaves_like_any_other_and_leaves_nothing_behind() {
+async fn pieced_value_behaves_like_a_plain_value() {
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     let (mut redis, mut random) = (cluster.redis().await, Random::new("pieces"));
@@ -87,7 +87,7 @@ async fn a_value_in_pieces_behaves_like_any_other_and_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_pieces_survive_the_proxy_and_two_nodes() {
+async fn pieces_survive_proxy_and_two_node_failures() {
     let cluster = Cluster::start(|up| up).await;
     let value = Value::new(1, 90 * PIECE);
     append(&mut cluster.redis().await, "k", &value, 0..50 * PIECE).await;
@@ -102,7 +102,7 @@ async fn acknowledged_pieces_survive_the_proxy_and_two_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_loses_a_part_to_eviction_is_a_miss() {
+async fn evicting_a_part_makes_the_value_a_miss() {
     let cluster = Cluster::start(|up| up.nodes(3).memory("8MiB")).await;
     let (mut redis, value) = (cluster.redis().await, Value::new(1, 12 * PIECE));
     append(&mut redis, "k", &value, 0..value.size).await;
@@ -118,7 +118,7 @@ async fn a_value_that_loses_a_part_to_eviction_is_a_miss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_pool_keeps_the_early_pieces_of_an_active_upload() {
+async fn full_pool_keeps_pieces_of_an_active_upload() {
     let cluster = Cluster::start(|up| up.nodes(6).memory("8MiB")).await;
     let (mut redis, value) = (cluster.redis().await, Value::new(1, 100 * (16 << 10)));
     let filler = Value::new(2, 1 << 20).bytes();
@@ -133,7 +133,7 @@ async fn a_full_pool_keeps_the_early_pieces_of_an_active_upload() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_in_pieces_is_backed_up_whole() {
+async fn pieced_value_is_backed_up_completely() {
     let store = Scratch::new("pieces");
     let cluster = Cluster::start(|up| {
         let up = up
@@ -159,7 +159,7 @@ async fn a_value_in_pieces_is_backed_up_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_that_fits_the_memory_limit_evicts_nothing() {
+async fn upload_within_maxmemory_evicts_nothing() {
     let cluster = Cluster::start(|up| up).await;
     let (mut redis, value) = (cluster.redis().await, Value::new(1, 72 * PIECE));
     let () = query(&mut redis, "CONFIG", ("SET", "maxmemory", "6mb")).await;

@@ -1,4 +1,4 @@
-//! Commands that change values by what they were, and several keys at once.
+//! Tests read-modify-write commands and commands with several keys.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_increment_is_lost_among_clients_and_failing_nodes() {
+async fn concurrent_increments_survive_a_node_failure() {
     const CLIENTS: u64 = 16;
     const EACH: u64 = 200;
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
-    // Who holds it is awake then.
+    // Wakes the nodes that hold the counter, so that one of them can be killed.
     let () = cluster.redis().await.set("counter", 0).await.unwrap();
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
@@ -46,7 +46,7 @@ async fn no_increment_is_lost_among_clients_and_failing_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_are_set_together_are_seen_together() {
+async fn mset_is_atomic() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let () = redis.mset(&[("a", 0), ("b", 0)]).await.unwrap();
@@ -67,7 +67,7 @@ async fn keys_that_are_set_together_are_seen_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_values_are_set_together_got_together_and_changed() {
+async fn multi_key_and_modify_commands_on_large_values() {
     let cluster = Cluster::start(|up| up).await;
     let mut redis = cluster.redis().await;
     let values: Vec<Value> = [3 * MIB, 100, 5 * MIB, 0, 70_000]
@@ -127,7 +127,7 @@ async fn scanned(redis: &mut MultiplexedConnection) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_meets_every_key_that_stays_while_others_come_and_go() {
+async fn scan_returns_every_stable_key() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let stay: BTreeSet<String> = (0..300).map(|number| format!("stays:{number}")).collect();
@@ -151,22 +151,22 @@ async fn a_scan_meets_every_key_that_stays_while_others_come_and_go() {
 }
 
 #[tokio::test]
-async fn a_lower_maxmemory_evicts_what_was_only_looked_at_before_what_was_touched() {
+async fn touch_protects_from_eviction_but_exists_does_not() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut client = cluster.raw().await;
     for key in ["touched", "seen"] {
         client.set(key, &Value::new(1, 10_000)).await;
     }
-    for (command, answer) in [
+    for (command, reply) in [
         ("TOUCH touched", ":1"),
         ("EXISTS seen", ":1"),
         ("TTL seen", ":-1"),
         ("TYPE seen", "+string"),
         ("CONFIG SET maxmemory 15000", "+OK"),
     ] {
-        assert_eq!(client.ask(command).await, answer);
+        assert_eq!(client.ask(command).await, reply);
     }
-    until("one is evicted", async || {
+    until("one key is evicted", async || {
         (client.ask("DBSIZE").await == ":1").then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! `redis-cli`, as people and scripts use it.
+//! Tests `redis-cli`, both in scripts and interactively.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use crate::{
     values::Value,
 };
 
-/// A file of a test, removed with it.
+/// A temporary file that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -35,7 +35,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Runs `redis-cli` with these arguments, from one file to another.
+/// Runs `redis-cli` with `from` as its input, and writes its output to the file `to`.
 async fn run(cluster: &Cluster, args: &[&str], from: Stdio, to: &Path) {
     let mut child = Command::new("redis-cli")
         .args(["-p", &cluster.address().port().to_string()])
@@ -50,7 +50,7 @@ async fn run(cluster: &Cluster, args: &[&str], from: Stdio, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_large_file_goes_in_and_out_bit_by_bit() {
+async fn large_file_round_trips() {
     let cluster = Cluster::start(|up| up).await;
     let (input, output) = (Scratch::new("input"), Scratch::new("output"));
     let value = Value::new(1, 64 << 20);
@@ -67,13 +67,13 @@ async fn a_large_file_goes_in_and_out_bit_by_bit() {
     )
     .await;
     let got = fs::read(&output.0).unwrap();
-    // It ends what it prints with a line end.
+    // redis-cli appends a newline.
     let (end, got) = got.split_last().unwrap();
     assert_eq!(*end, b'\n');
     value.assert_is(got);
 }
 
-/// What it prints for these arguments, with `input` to read.
+/// Runs `redis-cli` with `input` on stdin, and returns its output.
 async fn printed(cluster: &Cluster, args: &[&str], input: &str) -> String {
     let (from, to) = (Scratch::new("asked"), Scratch::new("printed"));
     fs::write(&from.0, input).unwrap();
@@ -82,9 +82,9 @@ async fn printed(cluster: &Cluster, args: &[&str], input: &str) -> String {
 }
 
 #[tokio::test]
-async fn it_looks_through_all_keys() {
+async fn pipe_bigkeys_memkeys_and_scan_work() {
     let cluster = Cluster::start(|up| up).await;
-    // Twice as many as it asks for at once.
+    // Twice as many keys as redis-cli requests in one batch.
     let sets: String = (0..2000)
         .map(|it| format!("SET key:{it} {it}\r\n"))
         .collect();
@@ -112,17 +112,17 @@ async fn it_looks_through_all_keys() {
     assert_eq!(printed(&cluster, &["-n", "4", "DBSIZE"], "").await, "0\n");
 }
 
-/// A user at a terminal, in which a program runs until this is dropped.
+/// A program that runs in a pseudo-terminal. It is killed on drop.
 struct Terminal {
     child: Child,
-    /// What was shown since what was waited for last.
-    shown: Vec<u8>,
+    /// The output since the last match.
+    output: Vec<u8>,
 }
 
 impl Terminal {
     fn open(program: &str) -> Self {
         let child = Command::new("script")
-            // Without a width the program asks the terminal for it.
+            // Without a width, the program would query the terminal for it.
             .args(["-qec", &format!("stty cols 120; exec {program}")])
             .arg("/dev/null")
             .env("TERM", "xterm")
@@ -131,41 +131,47 @@ impl Terminal {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let shown = Vec::new();
-        Self { child, shown }
+        let output = Vec::new();
+        Self { child, output }
     }
 
+    // RENAME types type_keys
     async fn types(&mut self, keys: &str) {
         let keyboard = self.child.stdin.as_mut().unwrap();
         keyboard.write_all(keys.as_bytes()).await.unwrap();
     }
 
-    /// Waits until this is shown.
+    /// Waits until the program prints `text`.
+    // RENAME sees wait_for
     async fn sees(&mut self, text: &str) {
         let screen = self.child.stdout.as_mut().unwrap();
         let seeing = async {
             loop {
-                let mut parts = self.shown.windows(text.len());
+                let mut parts = self.output.windows(text.len());
                 if let Some(at) = parts.position(|part| part == text.as_bytes()) {
-                    self.shown.drain(..at + text.len());
+                    self.output.drain(..at + text.len());
                     return;
                 }
-                assert_ne!(screen.read_buf(&mut self.shown).await.unwrap(), 0);
+                assert_ne!(screen.read_buf(&mut self.output).await.unwrap(), 0);
             }
         };
         let is_seen = time::timeout(PATIENCE, seeing).await.is_ok();
-        assert!(is_seen, "no {text:?}: {}", self.shown.escape_ascii());
+        assert!(
+            is_seen,
+            "{text:?} not found in: {}",
+            self.output.escape_ascii()
+        );
     }
 }
 
 #[tokio::test]
-async fn a_terminal_has_hints_and_help() {
+async fn interactive_mode_has_hints_and_help() {
     let cluster = Cluster::start(|up| up).await;
     let prompt = format!("{}> ", cluster.address());
     let program = format!("redis-cli -p {}", cluster.address().port());
     let mut terminal = Terminal::open(&program);
     for (keys, text) in [
-        // A command that it knows from the cache alone.
+        // redis-cli can know this command only from the server.
         ("delife\t", "DELIFEQ\x1b[0;90;49m key value"),
         ("\x15HELP DELIFEQ\r", "Delete a key if its value is"),
         ("SET a b\r", "\nOK"),
@@ -178,9 +184,9 @@ async fn a_terminal_has_hints_and_help() {
         terminal.sees(text).await;
     }
 
-    let mut figures = Terminal::open(&format!("{program} --stat -i 0.1"));
-    figures.sees("keys").await;
-    figures.sees("(+1)").await;
+    let mut stats = Terminal::open(&format!("{program} --stat -i 0.1"));
+    stats.sees("keys").await;
+    stats.sees("(+1)").await;
     let mut latency = Terminal::open(&format!("{program} --latency"));
     latency.sees("samples)").await;
 }

@@ -1,4 +1,4 @@
-//! The other commands, as Redis answers them.
+//! Tests that miscellaneous commands reply as Redis does.
 
 use redis::{AsyncCommands, SetExpiry, SetOptions, Value as Reply};
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_range_is_that_of_redis_wherever_it_begins_and_ends() {
+async fn getrange_bounds_match_redis() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let text = "This is a string";
@@ -34,7 +34,7 @@ async fn a_range_is_that_of_redis_wherever_it_begins_and_ends() {
 }
 
 #[tokio::test]
-async fn a_hundred_mixed_commands_in_one_go_are_answered_in_order() {
+async fn pipelined_commands_reply_in_order() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let mut random = Random::new("pipeline");
@@ -79,7 +79,7 @@ async fn a_hundred_mixed_commands_in_one_go_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn keys_are_counted_told_apart_and_removed() {
+async fn exists_type_del_and_flushall() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     for key in ["a", "b", "c", "d"] {
@@ -93,12 +93,12 @@ async fn keys_are_counted_told_apart_and_removed() {
         3
     );
     for (key, kind) in [("a", "string"), ("none", "none")] {
-        let told: String = redis::cmd("TYPE")
+        let reply: String = redis::cmd("TYPE")
             .arg(key)
             .query_async(&mut redis)
             .await
             .unwrap();
-        assert_eq!(told, kind);
+        assert_eq!(reply, kind);
     }
     assert_eq!(dbsize(&mut redis).await, 4);
     assert_eq!(redis.del::<_, u64>(&["a", "none"]).await.unwrap(), 1);
@@ -107,12 +107,12 @@ async fn keys_are_counted_told_apart_and_removed() {
     let () = redis.flushall().await.unwrap();
     assert_eq!(dbsize(&mut redis).await, 0);
     assert_eq!(redis.get::<_, Option<String>>("c").await.unwrap(), None);
-    let () = redis.set("c", "anew").await.unwrap();
-    assert_eq!(redis.get::<_, String>("c").await.unwrap(), "anew");
+    let () = redis.set("c", "again").await.unwrap();
+    assert_eq!(redis.get::<_, String>("c").await.unwrap(), "again");
 }
 
 #[tokio::test]
-async fn info_has_what_clients_look_for() {
+async fn info_has_the_fields_clients_use() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     let options = SetOptions::default().with_expiration(SetExpiry::EX(1000));
@@ -129,7 +129,7 @@ async fn info_has_what_clients_look_for() {
         (active == Some(awake) && asleep == Some(4 - awake)).then_some(info)
     })
     .await;
-    let told = |name: &str| info.get::<String>(name).unwrap_or_else(|| panic!("{name}"));
+    let field = |name: &str| info.get::<String>(name).unwrap_or_else(|| panic!("{name}"));
     for (name, value) in [
         ("redis_mode", "standalone"),
         ("role", "master"),
@@ -140,19 +140,19 @@ async fn info_has_what_clients_look_for() {
         ("keyspace_misses", "1"),
         ("lost_keys", "0"),
     ] {
-        assert_eq!(told(name), value, "{name}");
+        assert_eq!(field(name), value, "{name}");
     }
-    assert!(told("redis_version").starts_with('7'));
+    assert!(field("redis_version").starts_with('7'));
     let proxy = cluster.proxy().await;
-    assert_eq!(told("process_id"), proxy.to_string());
-    assert_eq!(told("tcp_port"), cluster.address().port().to_string());
-    let (used, most) = (told("used_memory"), told("maxmemory"));
+    assert_eq!(field("process_id"), proxy.to_string());
+    assert_eq!(field("tcp_port"), cluster.address().port().to_string());
+    let (used, most) = (field("used_memory"), field("maxmemory"));
     let (used, most): (u64, u64) = (used.parse().unwrap(), most.parse().unwrap());
     assert!(0 < used && used < most, "{used} of {most}");
 }
 
 #[tokio::test]
-async fn what_is_not_understood_is_refused_and_the_connection_goes_on() {
+async fn invalid_command_keeps_the_connection_open() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     for line in [

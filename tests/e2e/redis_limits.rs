@@ -1,4 +1,4 @@
-//! More than fits: into one value, into the pool.
+//! Tests values that exceed the size limit or the capacity of the pool.
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
@@ -15,7 +15,7 @@ async fn refusal(redis: &mut MultiplexedConnection, value: &Value) -> (String, S
 }
 
 #[tokio::test]
-async fn a_value_that_is_too_long_is_refused_and_the_connection_goes_on() {
+async fn oversized_value_is_rejected() {
     let cluster = Cluster::start(|up| {
         up.nodes(4)
             .code(2, 1)
@@ -43,7 +43,7 @@ async fn a_value_that_is_too_long_is_refused_and_the_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn a_value_that_no_pool_can_hold_is_out_of_memory_and_the_connection_goes_on() {
+async fn value_larger_than_the_pool_returns_oom() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).memory("4MiB")).await;
     let mut redis = cluster.redis().await;
     let old = Value::new(1, 100_000);
@@ -59,33 +59,36 @@ async fn a_value_that_no_pool_can_hold_is_out_of_memory_and_the_connection_goes_
 }
 
 #[tokio::test]
-async fn a_full_pool_lets_old_values_go_and_serves_on() {
+async fn full_pool_evicts_old_values() {
     const COUNT: u32 = 60;
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
-    // 60 MiB of values are 90 MiB with parity, for 48 MiB of nodes.
+    // 60 MiB of values take 90 MiB with parity, and the nodes have 48 MiB.
     let value = |number: u32| Value::new(number, MIB);
     for number in 0..COUNT {
         let () = redis.set(number, value(number).bytes()).await.unwrap();
         value(number).assert_is(&redis.get::<_, Vec<u8>>(number).await.unwrap());
     }
-    let mut there = 0;
+    let mut remaining = 0;
     for number in 0..COUNT {
         if let Some(bytes) = redis.get::<_, Option<Vec<u8>>>(number).await.unwrap() {
             value(number).assert_is(&bytes);
-            there += 1;
+            remaining += 1;
         }
     }
     let metrics = cluster.metrics().await;
     let removed = |reason| metrics.of("infinicache_proxy_objects_removed_total", "reason", reason);
-    assert_eq!(removed("evicted") as u32, COUNT - there);
+    assert_eq!(removed("evicted") as u32, COUNT - remaining);
     assert_eq!(removed("lost"), 0.0);
-    // What was let go made room for what came, and for no more: some 30 fit.
-    assert!((24..=32).contains(&there), "{there} values are left");
+    // About 30 values fit, so no more were evicted than necessary.
+    assert!(
+        (24..=32).contains(&remaining),
+        "{remaining} values are left"
+    );
 }
 
 #[tokio::test]
-async fn a_value_that_is_used_outlives_those_that_are_not() {
+async fn recently_read_value_is_not_evicted() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
     let used = Value::new(1000, MIB);
@@ -101,7 +104,7 @@ async fn a_value_that_is_used_outlives_those_that_are_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_mset_that_repeats_a_key_stores_only_its_last_value() {
+async fn mset_with_repeated_key_stores_last_value() {
     let cluster = Cluster::start(|up| up.nodes(3)).await;
     let mut redis = cluster.redis().await;
     let pairs: Vec<_> = (0..20_000).map(|value| ("k", value)).collect();
@@ -120,7 +123,8 @@ async fn an_mset_that_repeats_a_key_stores_only_its_last_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_may_set_and_publish_90_megabytes_as_celery_does() {
+// Celery stores and publishes a task's result this way.
+async fn transaction_can_set_and_publish_90_mb() {
     let cluster = Cluster::start(|up| up).await;
     let (mut redis, result) = (cluster.redis().await, vec![b'x'; 90_000_000]);
     let mut store = redis::pipe();

@@ -1,4 +1,4 @@
-//! The options of `SET`, and keys that expire.
+//! Tests the options of `SET` and key expiry.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use redis::{AsyncCommands, RedisResult, aio::MultiplexedConnection};
 
 use crate::cluster::{Cluster, dbsize, until};
 
-/// A `SET` with options, and its reply: the value before, `OK` or nothing.
+/// Runs `SET` with the words of `line`. Returns the previous value, `OK` or nil.
 async fn set(redis: &mut MultiplexedConnection, line: &str) -> RedisResult<Option<String>> {
     let mut command = redis::cmd("SET");
     line.split(' ').for_each(|word| {
@@ -20,7 +20,7 @@ async fn get(redis: &mut MultiplexedConnection, key: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn conditions_decide_whether_a_value_is_set() {
+async fn set_nx_and_xx() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
     let ok = Some("OK".to_owned());
@@ -36,7 +36,7 @@ async fn conditions_decide_whether_a_value_is_set() {
 }
 
 #[tokio::test]
-async fn the_value_before_is_given_back_if_that_is_wanted() {
+async fn set_get_returns_the_previous_value() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
     assert_eq!(set(redis, "key one GET").await.unwrap(), None);
@@ -54,7 +54,7 @@ async fn the_value_before_is_given_back_if_that_is_wanted() {
 }
 
 #[tokio::test]
-async fn a_key_has_the_time_to_live_that_it_was_last_given() {
+async fn ttl_reflects_the_last_change() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
     let () = redis.set("key", "value").await.unwrap();
@@ -85,7 +85,7 @@ async fn a_key_has_the_time_to_live_that_it_was_last_given() {
 }
 
 #[tokio::test]
-async fn what_expires_is_gone() {
+async fn expired_keys_are_removed() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
     let () = redis.set("stays", "value").await.unwrap();
@@ -104,17 +104,17 @@ async fn what_expires_is_gone() {
     assert!(redis.pexpire::<_, bool>("expire", 300).await.unwrap());
     for key in ["expire", "set"] {
         until("a key expires", async || {
-            // The last moment at which it may be there is known from before it was asked for.
+            // PTTL goes first: once it reports the key as missing, a later GET must miss.
             let left: i64 = redis.pttl(key).await.unwrap();
             let value = get(redis, key).await;
-            assert!(left >= 0 || value.is_none(), "{key} outlives its time");
+            assert!(left >= 0 || value.is_none(), "{key} outlived its TTL");
             value.is_none().then_some(())
         })
         .await;
         assert!(!redis.exists::<_, bool>(key).await.unwrap());
     }
     assert_eq!(get(redis, "kept").await.unwrap(), "value");
-    // The proxy removes an expired key though no client asks for it.
+    // An expired key is eventually removed and counted.
     let expired = until("expired keys are removed", async || {
         let metrics = cluster.metrics().await;
         let name = "infinicache_proxy_objects_removed_total";
@@ -126,7 +126,7 @@ async fn what_expires_is_gone() {
 }
 
 #[tokio::test]
-async fn a_time_that_has_passed_deletes_the_key() {
+async fn expiry_in_the_past_deletes_the_key() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1)).await;
     let redis = &mut cluster.redis().await;
     for time in [-1, 0] {

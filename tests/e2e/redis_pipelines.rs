@@ -1,9 +1,9 @@
-//! Clients that send all their commands before they read a reply.
+//! Tests clients that send all their commands before they read any reply.
 
 use crate::{cluster::Cluster, resp::Raw, values::Value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_may_send_all_its_commands_before_it_reads() {
+async fn client_can_send_everything_before_reading() {
     let cluster = Cluster::start(|up| up).await;
     let mut client = Raw::connect(cluster.address()).await;
     for (writer, pairs, size) in [(1, 10, 1 << 20), (2, 300, 50_000), (3, 10_000, 100)] {

@@ -1,4 +1,4 @@
-//! Values of every size, through the `redis` crate.
+//! Tests values of many sizes with the `redis` crate.
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
@@ -10,10 +10,10 @@ use crate::{
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// What one full stripe of 10 chunks holds.
+/// The bytes in a full stripe of 10 data units.
 const STRIPE: u64 = 10 * 256 * KIB;
 
-/// Where the geometry changes, and a little beside.
+/// Sizes at and around the points where the geometry changes.
 const SIZES: [u64; 14] = [
     0,
     1,
@@ -32,7 +32,7 @@ const SIZES: [u64; 14] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_of_every_size_come_back_as_they_were_set() {
+async fn values_of_every_size_round_trip() {
     let cluster = Cluster::start(|up| up).await;
     let mut redis = cluster.redis().await;
     for (writer, size) in (0..).zip(SIZES) {
@@ -40,7 +40,7 @@ async fn values_of_every_size_come_back_as_they_were_set() {
         let () = redis.set(size, value.bytes()).await.unwrap();
         value.assert_is(&redis.get::<_, Vec<u8>>(size).await.unwrap());
     }
-    // All of them together too, and in part.
+    // Check them again now that all are stored, this time by range.
     for (writer, size) in (0..).zip(SIZES) {
         assert_eq!(redis.strlen::<_, u64>(size).await.unwrap(), size);
         check_parts(&mut redis, &Value::new(writer, size)).await;
@@ -48,7 +48,7 @@ async fn values_of_every_size_come_back_as_they_were_set() {
     assert_eq!(dbsize(&mut redis).await, SIZES.len() as u64);
 }
 
-/// Reads the beginning, the middle, across a stripe's end, and the end.
+/// Checks ranges at the start, in the middle, across a stripe boundary and at the end.
 async fn check_parts(redis: &mut MultiplexedConnection, value: &Value) {
     let size = value.size;
     for (start, end) in [
@@ -58,7 +58,7 @@ async fn check_parts(redis: &mut MultiplexedConnection, value: &Value) {
         (size.saturating_sub(10), size),
         (0, size.min(3 * MIB)),
     ] {
-        // Of Redis, the last byte is part of the range.
+        // Redis ranges include the last byte.
         let (first, last) = (start as isize, end as isize - 1);
         if last < first {
             continue;
@@ -72,7 +72,7 @@ async fn check_parts(redis: &mut MultiplexedConnection, value: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_replaces_a_longer_or_a_shorter_one_is_all_there_is() {
+async fn overwrite_with_another_size_replaces_the_value() {
     let cluster = Cluster::start(|up| up).await;
     let mut redis = cluster.redis().await;
     let mut value = Value::new(1, 0);

@@ -1,5 +1,5 @@
-//! Several proxies serve one cache: clients of any see the same, and those of the others go on when
-//! the one that leads is lost.
+//! Tests a cache with several proxies. All serve the same data, and clients of the followers
+//! survive the loss of the leader.
 
 use std::{
     collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration,
@@ -19,15 +19,16 @@ use crate::{
     values::Value,
 };
 
-/// A cache of three proxies.
+/// Starts a cache with three proxies.
+// RENAME three start_three_proxies
 async fn three() -> Cluster {
-    // Machines that run other tests beside have no 10 s to spare.
+    // A failover can take longer than the default 10 s on a busy machine.
     Cluster::start(|up| up.proxies(3).env("INFINICACHE_FAILOVER_WAIT", "100s")).await
 }
 
-/// The proxy that leads, and the others.
+/// Waits for a leader, and returns it and the other proxies.
 pub(crate) async fn roles(cluster: &Cluster) -> (Replica, Vec<Replica>) {
-    until("one of three leads", async || {
+    until("a proxy leads", async || {
         let replicas = cluster.replicas().await;
         let mut leads = Vec::new();
         for replica in &replicas {
@@ -43,7 +44,7 @@ pub(crate) async fn roles(cluster: &Cluster) -> (Replica, Vec<Replica>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_each_proxy_see_the_same_cache() {
+async fn every_proxy_serves_the_same_data() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let mut clients = Vec::new();
@@ -67,7 +68,7 @@ async fn clients_of_each_proxy_see_the_same_cache() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_of_ours_may_be_given_any_proxy() {
+async fn smart_client_can_use_any_proxy() {
     let cluster = three().await;
     let (leader, mut all) = roles(&cluster).await;
     all.push(leader);
@@ -81,8 +82,8 @@ async fn a_client_of_ours_may_be_given_any_proxy() {
     }
 }
 
-/// Loses the leader by a signal while clients of the other proxies are at work; how many of their
-/// commands ended in doubt.
+/// Sends `signal` to the leader while clients of the followers are active. Returns how many of
+/// their commands got `INDOUBT`.
 async fn lose_leader_by(signal: Signal) -> u64 {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
@@ -91,7 +92,7 @@ async fn lose_leader_by(signal: Signal) -> u64 {
     let losing = async {
         load.until_more_rounds(100).await;
         kill(leader.process, signal);
-        // A leader that got SIGTERM serves for a while longer, so rounds prove no failover.
+        // A leader keeps serving for a moment after SIGTERM, so progress does not imply a failover.
         until("another proxy leads", async || {
             (roles(&cluster).await.0.process != leader.process).then_some(())
         })
@@ -104,8 +105,8 @@ async fn lose_leader_by(signal: Signal) -> u64 {
         load.is_over.store(true, Relaxed);
     };
     tokio::join!(join_all(clients), losing);
-    // It serves clients again, whether it was started anew or thawed.
-    until("it is back", async || {
+    // The old leader serves clients again, whether it was restarted or thawed.
+    until("the old leader serves clients", async || {
         let mut client = Raw::try_connect(leader.redis).await?;
         (client.try_ask("EXISTS own:0").await? == ":1").then_some(())
     })
@@ -114,22 +115,22 @@ async fn lose_leader_by(signal: Signal) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_the_others_go_on_when_the_leader_is_killed() {
+async fn follower_clients_survive_a_killed_leader() {
     assert!(lose_leader_by(Signal::KILL).await <= 6);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_the_others_go_on_when_the_leader_freezes() {
+async fn follower_clients_survive_a_frozen_leader() {
     assert!(lose_leader_by(Signal::STOP).await <= 6);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_gets_sigterm_leaves_nothing_in_doubt() {
+async fn leader_sigterm_leaves_no_command_in_doubt() {
     assert_eq!(lose_leader_by(Signal::TERM).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_fails_at_the_proxies_that_stay_while_all_restart_in_turn() {
+async fn rolling_restart_fails_no_request() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let ports = [leader.redis, others[0].redis, others[1].redis];
@@ -148,7 +149,7 @@ async fn no_request_fails_at_the_proxies_that_stay_while_all_restart_in_turn() {
         let restarting = async {
             load.until_more_rounds(20).await;
             kill(before, Signal::TERM);
-            until("it is back", async || {
+            until("the restarted proxy serves clients", async || {
                 process_at_port().await.filter(|it| *it != before)?;
                 let mut client = Raw::try_connect(port).await?;
                 (client.try_ask("EXISTS long").await? == ":1").then_some(())
@@ -175,7 +176,7 @@ async fn until_write_is_open(leader: &Replica) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
+async fn draining_follower_commits_at_the_next_leader() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let mut slow = Raw::connect(others[0].redis).await;
@@ -186,7 +187,7 @@ async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
     // The value may still be in socket buffers, and an idle connection is closed on SIGTERM.
     until_write_is_open(&leader).await;
     kill(others[0].process, Signal::TERM);
-    until("it drains", async || {
+    until("the follower drains", async || {
         cluster.logged().find("front::server: shutdown requested")
     })
     .await;
@@ -199,7 +200,7 @@ async fn a_follower_that_goes_commits_its_last_value_at_the_next_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripts_users_and_settings_are_the_same_through_each_proxy() {
+async fn proxies_share_scripts_users_and_settings() {
     let cluster = three().await;
     let (_, others) = roles(&cluster).await;
     let mut one = Raw::connect(others[0].redis).await;
@@ -219,7 +220,7 @@ async fn scripts_users_and_settings_are_the_same_through_each_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_stays_with_a_leader_that_takes_long_to_answer() {
+async fn front_does_not_leave_a_paused_leader() {
     let cluster = three().await;
     let (_, others) = roles(&cluster).await;
     let front = Front::start_at(others[0].redis, &[]).await;
@@ -228,7 +229,7 @@ async fn a_front_stays_with_a_leader_that_takes_long_to_answer() {
     assert_eq!(client.ask("INCR count").await, ":1");
 }
 
-/// The next so many bulk strings.
+/// Reads `count` bulk strings.
 async fn strings(client: &mut Raw, count: usize) -> Vec<String> {
     let mut strings = Vec::new();
     for _ in 0..count {
@@ -238,7 +239,7 @@ async fn strings(client: &mut Raw, count: usize) -> Vec<String> {
     strings
 }
 
-/// One step of a scan, whose keys are added to those `seen`; the next cursor.
+/// Runs one `SCAN` step, adds its keys to `seen`, and returns the next cursor.
 async fn scan(client: &mut Raw, cursor: &str, seen: &mut BTreeSet<String>) -> String {
     assert_eq!(client.ask(&format!("SCAN {cursor} COUNT 10")).await, "*2");
     let next = strings(client, 1).await.remove(0);
@@ -248,7 +249,7 @@ async fn scan(client: &mut Raw, cursor: &str, seen: &mut BTreeSet<String>) -> St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cursors_watches_and_times_to_live_outlive_the_leader() {
+async fn cursors_watches_and_ttls_survive_failover() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let mut one = Raw::connect(others[0].redis).await;
@@ -274,7 +275,7 @@ async fn cursors_watches_and_times_to_live_outlive_the_leader() {
         assert_eq!(client.ask("MULTI").await, "+OK");
         assert_eq!(client.ask("EXEC").await, outcome);
     }
-    until("the pool tells of the failover", async || {
+    until("IC.NODES reports the failover", async || {
         one.ask("IC.NODES").await;
         let pool: PoolStatus = serde_json::from_str(&one.line().await).unwrap();
         let counted = pool.proxies.iter().filter(|it| it.counts.failovers > 0);
@@ -284,7 +285,7 @@ async fn cursors_watches_and_times_to_live_outlive_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_front_that_is_given_any_proxy_finds_the_one_that_leads() {
+async fn front_finds_the_leader_through_a_follower() {
     for signal in [Signal::KILL, Signal::STOP] {
         let cluster = three().await;
         let (leader, others) = roles(&cluster).await;
@@ -302,7 +303,7 @@ async fn a_front_that_is_given_any_proxy_finds_the_one_that_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_all_silent_for_a_while_lose_nothing() {
+async fn freezing_all_nodes_loses_no_value() {
     let cluster = three().await;
     let (_, others) = roles(&cluster).await;
     let (mut client, value) = (
@@ -317,8 +318,8 @@ async fn nodes_that_are_all_silent_for_a_while_lose_nothing() {
         pids.for_each(|pid| kill(*pid, signal));
     };
     signal(Signal::STOP);
-    // Longer than a new leader waits for members that values can do without. The nodes that sleep are
-    // woken meanwhile, and know of nothing.
+    // Longer than a new leader waits for members that no value depends on. Meanwhile it wakes the
+    // sleeping nodes, which hold no state.
     time::sleep(Duration::from_secs(15)).await;
     signal(Signal::CONT);
     let length = client.begin_get("long").await.unwrap();
@@ -327,7 +328,7 @@ async fn nodes_that_are_all_silent_for_a_while_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_that_holds_nothing_is_led_on_and_wakes_no_node_for_that() {
+async fn failover_of_an_empty_cache_wakes_no_node() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     kill(leader.process, Signal::KILL);
@@ -339,7 +340,7 @@ async fn a_cache_that_holds_nothing_is_led_on_and_wakes_no_node_for_that() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_values_on_their_way_outlive_the_leader() {
+async fn large_transfers_survive_failover() {
     for signal in [Signal::TERM, Signal::KILL, Signal::STOP] {
         let cluster = three().await;
         let (leader, others) = roles(&cluster).await;
@@ -351,7 +352,7 @@ async fn long_values_on_their_way_outlive_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_waits_for_its_last_client_serves_new_ones_of_the_others() {
+async fn draining_leader_serves_new_follower_clients() {
     let cluster = three().await;
     let (leader, others) = roles(&cluster).await;
     let mut slow = Raw::connect(leader.redis).await;
@@ -359,7 +360,7 @@ async fn a_leader_that_waits_for_its_last_client_serves_new_ones_of_the_others()
     slow.begin_set("slow", value.size).await;
     slow.send_part(&value, 0, value.size - 1).await;
     kill(leader.process, Signal::TERM);
-    until("it drains", async || {
+    until("the leader drains", async || {
         cluster.logged().find("proxy::server: shutdown requested")
     })
     .await;

@@ -1,4 +1,4 @@
-//! The resident memory of a node stays near what is accounted, and follows it down.
+//! A node's resident memory stays close to its accounted bytes, and shrinks when they do.
 
 use std::{mem, ops::Range};
 
@@ -11,19 +11,21 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// What the node may hold.
+/// The node's capacity.
 const CAPACITY: u64 = 160 * MIB;
 
-/// What its process may have besides a tenth more than is accounted: that of its program which was
-/// read, and what its threads need.
+/// Resident memory allowed on top of 110 % of the accounted bytes, for code and threads.
+// RENAME BESIDES OVERHEAD
 const BESIDES: u64 = 40 * MIB;
 
-/// Values are sent together up to so many bytes.
+/// The number of value bytes at which a pipeline is sent.
 const BATCH: usize = 4 * MIB as usize;
 
-/// The shortest and the longest values of a sort, in bytes.
+/// The minimum and maximum value size of each round, in bytes.
 ///
-/// Short ones share pages, longer ones end within one, and streams are cut into the longest units.
+/// Small values share pages, medium ones end within a page, and large ones are split into units of
+/// the maximum size.
+// RENAME SORTS SIZE_RANGES
 const SORTS: [(u64, u64); 5] = [
     (1000, 1000),
     (1000, 30_000),
@@ -32,7 +34,7 @@ const SORTS: [(u64, u64); 5] = [
     (3_000_000, 3_000_000),
 ];
 
-/// Sets keys to values of these lengths.
+/// Sets each key in `pairs` to a value of the given length.
 async fn set(redis: &mut MultiplexedConnection, pairs: &[(u64, usize)]) {
     let longest = pairs.iter().map(|&(_, length)| length).max().unwrap();
     let payload = vec![7; longest];
@@ -48,7 +50,8 @@ async fn set(redis: &mut MultiplexedConnection, pairs: &[(u64, usize)]) {
     }
 }
 
-/// Waits until the node accounts for as many bytes as are `held`, and its process has little more.
+/// Waits until the node's accounted bytes are within `held` and its resident memory is close to
+/// them.
 async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
     until(when, async || {
         let metrics = cluster.metrics().await;
@@ -62,7 +65,7 @@ async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
 }
 
 #[tokio::test]
-async fn the_memory_of_a_node_stays_near_what_is_accounted_and_is_given_back() {
+async fn resident_memory_tracks_accounted_bytes() {
     let memory = format!("{}MiB", CAPACITY / MIB);
     let cluster = Cluster::start(|up| up.nodes(1).code(1, 0).memory(&memory)).await;
     let mut redis = cluster.redis().await;
@@ -81,7 +84,7 @@ async fn the_memory_of_a_node_stays_near_what_is_accounted_and_is_given_back() {
         set(&mut redis, &values).await;
         until_bounded(&cluster, full.clone(), &format!("{sort} fill the node")).await;
 
-        // Each one's room is taken by another, of another length.
+        // Overwrite each value with one of a new random length.
         for value in &mut values {
             value.1 = length();
         }

@@ -1,4 +1,4 @@
-//! A Redis client that can stop half way.
+//! A Redis client that can stop in the middle of a request or reply.
 
 use std::net::SocketAddr;
 
@@ -14,10 +14,10 @@ use crate::{
     values::{Check, Value},
 };
 
-/// Bytes of a value that are sent or received at a time.
+/// The number of value bytes sent or received at a time.
 const PIECE: u64 = 64 << 10;
 
-/// A connection on which requests are sent and replies are received piece by piece.
+/// A connection that sends requests and receives replies piece by piece.
 pub(crate) struct Raw(BufReader<Box<dyn Duplex>>);
 
 /// A plain or encrypted connection.
@@ -30,7 +30,7 @@ impl Raw {
         Self::try_connect(address).await.unwrap()
     }
 
-    /// The same, unless no process listens there.
+    /// Connects, or returns `None` if nothing listens at `address`.
     pub(crate) async fn try_connect(address: SocketAddr) -> Option<Self> {
         let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).unwrap();
@@ -42,7 +42,7 @@ impl Raw {
         Self(BufReader::new(Box::new(stream)))
     }
 
-    /// Sends a command of words, and gives the first line of what comes back.
+    /// Sends an inline command and returns the first line of the reply.
     pub(crate) async fn ask(&mut self, command: &str) -> String {
         self.send(format!("{command}\r\n").as_bytes()).await;
         self.line().await
@@ -58,15 +58,16 @@ impl Raw {
         line.strip_suffix("\r\n").map(str::to_owned)
     }
 
-    /// The first line of what comes back to a command, or was sent before it.
+    /// Sends an inline command, ignoring write errors, and returns the first line received. The
+    /// server may have sent that line before the command.
     pub(crate) async fn first_line(&mut self, command: &str) -> String {
-        // The other side may have hung up already.
+        // The server may already have closed the connection.
         let request = format!("{command}\r\n");
         let _ = self.0.get_mut().write_all(request.as_bytes()).await;
         self.line().await
     }
 
-    /// Announces a `SET` with a value of so many bytes.
+    /// Sends a `SET` up to the start of its value of `size` bytes.
     pub(crate) async fn begin_set(&mut self, key: &str, size: u64) {
         let mut head = Vec::new();
         request::begin(&mut head, 3);
@@ -93,13 +94,13 @@ impl Raw {
         self.end_set().await;
     }
 
-    /// Ends a `SET` whose value has been sent.
+    /// Completes a `SET` whose value has been sent, and asserts that it succeeds.
     pub(crate) async fn end_set(&mut self) {
         self.send(b"\r\n").await;
         assert_eq!(self.line().await, "+OK");
     }
 
-    /// Asks for a value, and returns its length: none, if there is no value.
+    /// Sends a `GET` and returns the length of the value, or `None` on a miss.
     pub(crate) async fn begin_get(&mut self, key: &str) -> Option<u64> {
         let mut request = Vec::new();
         request::encode(&mut request, &["GET", key]);
@@ -112,7 +113,7 @@ impl Raw {
         }
     }
 
-    /// Reads the value that was asked for, pausing after each piece.
+    /// Reads and verifies the value after [`Self::begin_get`], calling `pause` after each piece.
     pub(crate) async fn end_get(&mut self, length: u64, mut pause: impl AsyncFnMut()) -> Value {
         let mut check = Check::default();
         let mut left = length;
@@ -124,26 +125,28 @@ impl Raw {
             left -= piece.len() as u64;
             pause().await;
         }
-        assert_eq!(self.line().await, "", "the end of a bulk string");
+        assert_eq!(self.line().await, "", "expected the end of the bulk string");
         check.finish()
     }
 
-    /// Reads a line.
+    /// Reads a line and returns it without its CRLF.
     pub(crate) async fn line(&mut self) -> String {
         let mut line = String::new();
         let reading = self.0.read_line(&mut line);
         time::timeout(PATIENCE, reading).await.unwrap().unwrap();
-        assert!(line.ends_with("\r\n"), "cut off: {line:?}");
+        assert!(line.ends_with("\r\n"), "truncated line: {line:?}");
         line.truncate(line.len() - 2);
         line
     }
 
-    /// Waits until the other side closes the connection, whatever it says before.
+    /// Waits until the server closes the connection, discarding all input.
     pub(crate) async fn closed(&mut self) {
         let mut rest = Vec::new();
         let reading = self.0.read_to_end(&mut rest);
-        // A reset is an end too.
-        let _ = time::timeout(PATIENCE, reading).await.expect("closed");
+        // A reset counts as closed too.
+        let _ = time::timeout(PATIENCE, reading)
+            .await
+            .expect("the server should close the connection");
     }
 
     async fn read(&mut self, bytes: &mut [u8]) {
@@ -151,7 +154,7 @@ impl Raw {
         time::timeout(PATIENCE, reading).await.unwrap().unwrap();
     }
 
-    /// Sends whatever bytes.
+    /// Sends raw bytes.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         let sending = self.0.get_mut().write_all(bytes);
         time::timeout(PATIENCE, sending).await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! The proxy is killed, or frozen, and another takes over: what was acknowledged holds.
+//! Acknowledged changes survive when the proxy is killed or frozen and another takes over.
 
 use redis::{AsyncCommands, ExistenceCheck, SetExpiry, SetOptions, Value as Reply};
 
@@ -17,7 +17,7 @@ const LEASE: (&str, &str) = ("INFINICACHE_LEASE", "5s");
 const RECOVERY_DEADLINE: &str = "10s";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_proxy_was_killed_everything_is_as_it_was() {
+async fn restart_preserves_values_deletes_and_ttls() {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 3).await;
     let mut redis = cluster.redis().await;
@@ -61,7 +61,7 @@ async fn after_the_proxy_was_killed_everything_is_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_expires_while_there_is_no_proxy_is_not_there_afterwards() {
+async fn key_expires_across_a_restart() {
     let cluster = Cluster::start(|up| up).await;
     let mut redis = cluster.redis().await;
     let soon = SetOptions::default().with_expiration(SetExpiry::PX(300));
@@ -84,7 +84,7 @@ async fn what_expires_while_there_is_no_proxy_is_not_there_afterwards() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_while_nodes_were_frozen_stays_deleted_when_they_thaw() {
+async fn delete_with_a_frozen_node_survives_restart() {
     let cluster = Cluster::start(|up| {
         up.nodes(4)
             .lost_after("3s")
@@ -117,7 +117,7 @@ async fn what_was_deleted_while_nodes_were_frozen_stays_deleted_when_they_thaw()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_proxy_does_without_nodes_that_were_lost_with_it() {
+async fn restart_tolerates_failed_nodes() {
     let cluster =
         Cluster::start(|up| up.env("INFINICACHE_RECOVERY_DEADLINE", RECOVERY_DEADLINE)).await;
     let mut stored = Stored::new(&cluster, 2).await;
@@ -138,14 +138,14 @@ async fn a_restarted_proxy_does_without_nodes_that_were_lost_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_proxy_is_refused_and_ends_and_takes_nothing_from_the_first() {
+async fn second_proxy_is_refused_and_exits() {
     let cluster =
         Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut stored = Stored::new(&cluster, 3).await;
     for _ in 0..2 {
-        let (went_well, said) = cluster.start_another_proxy(&[LEASE]).await.ended().await;
-        assert!(!went_well);
-        assert!(said.contains("another proxy leads this pool"), "{said}");
+        let (succeeded, log) = cluster.start_another_proxy(&[LEASE]).await.ended().await;
+        assert!(!succeeded);
+        assert!(log.contains("another proxy leads this pool"), "{log}");
         stored.assert_all().await;
     }
     let metrics = cluster.metrics().await;
@@ -155,7 +155,7 @@ async fn a_second_proxy_is_refused_and_ends_and_takes_nothing_from_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() {
+async fn fenced_proxy_exits_and_is_refused_on_restart() {
     let cluster =
         Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut stored = Stored::new(&cluster, 3).await;
@@ -163,7 +163,7 @@ async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() 
     kill(old, rustix::process::Signal::STOP);
     let rival = cluster.another_proxy(&[LEASE]).await;
     kill(old, rustix::process::Signal::CONT);
-    until("it has ended, and those after it", async || {
+    until("the fenced proxy and its successor exit", async || {
         (cluster.proxy_restarts().await >= 2).then_some(())
     })
     .await;
@@ -175,7 +175,7 @@ async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() 
         0.0
     );
     drop(rival);
-    until("the cache is whole again", async || {
+    until("the original proxy is ready again", async || {
         cluster.is_ready().await
     })
     .await;
@@ -184,7 +184,7 @@ async fn a_proxy_that_was_fenced_ends_and_is_refused_when_it_is_started_again() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_that_thaws_after_another_took_over_answers_nothing() {
+async fn thawed_proxy_serves_nothing_after_takeover() {
     let cluster =
         Cluster::start(|up| up.env("INFINICACHE_SECRET", SECRET).env(LEASE.0, LEASE.1)).await;
     let mut redis = cluster.redis().await;
@@ -192,10 +192,10 @@ async fn a_proxy_that_thaws_after_another_took_over_answers_nothing() {
     let old = cluster.proxy().await;
     kill(old, rustix::process::Signal::STOP);
     let rival = cluster.another_proxy(&[LEASE]).await;
-    let mut its = rival.redis().await;
-    let found: String = its.get("key").await.unwrap();
+    let mut through_rival = rival.redis().await;
+    let found: String = through_rival.get("key").await.unwrap();
     assert_eq!(found, "old");
-    let () = its.set("key", "new").await.unwrap();
+    let () = through_rival.set("key", "new").await.unwrap();
 
     kill(old, rustix::process::Signal::CONT);
     for _ in 0..20 {
@@ -205,6 +205,6 @@ async fn a_proxy_that_thaws_after_another_took_over_answers_nothing() {
         assert!(written.is_err(), "{written:?}");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
-    let found: String = its.get("key").await.unwrap();
+    let found: String = through_rival.get("key").await.unwrap();
     assert_eq!(found, "new");
 }

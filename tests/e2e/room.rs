@@ -1,4 +1,4 @@
-//! Values make room for others: as many as must, and none in vain.
+//! Writes evict as many values as they need, and none if they cannot succeed.
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
@@ -14,7 +14,8 @@ async fn removed(cluster: &Cluster, reason: &str) -> u32 {
     metrics.of("infinicache_proxy_objects_removed_total", "reason", reason) as u32
 }
 
-/// Stores a value; what is refused is for want of memory.
+/// Stores a value. Returns `false` on `OOM`, and panics on any other error.
+// RENAME stored try_set
 async fn stored(redis: &mut MultiplexedConnection, key: &str, value: &Value) -> bool {
     match redis.set::<_, _, ()>(key, value.bytes()).await {
         Ok(()) => true,
@@ -25,7 +26,7 @@ async fn stored(redis: &mut MultiplexedConnection, key: &str, value: &Value) -> 
     }
 }
 
-/// Stores so many values of 1 MiB.
+/// Stores `values` values of 1 MiB.
 async fn fill(redis: &mut MultiplexedConnection, values: u32) {
     for number in 0..values {
         let value = Value::new(number, MIB);
@@ -34,7 +35,7 @@ async fn fill(redis: &mut MultiplexedConnection, values: u32) {
 }
 
 #[tokio::test]
-async fn a_value_makes_room_for_another_while_it_is_scrubbed() {
+async fn value_being_scrubbed_can_be_evicted() {
     let cluster = Cluster::start(|up| up.memory("8MiB")).await;
     let mut redis = cluster.redis().await;
     let size = 40 * MIB;
@@ -53,7 +54,7 @@ async fn a_value_makes_room_for_another_while_it_is_scrubbed() {
 }
 
 #[tokio::test]
-async fn a_stalled_reader_of_a_deleted_value_costs_no_other_value() {
+async fn stalled_reader_causes_no_needless_eviction() {
     const OTHERS: u32 = 10;
     let cluster =
         Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB").stall_timeout("10m")).await;
@@ -68,20 +69,24 @@ async fn a_stalled_reader_of_a_deleted_value_costs_no_other_value() {
         let () = redis.set(number, value.bytes()).await.unwrap();
     }
 
-    // Each node has room for 7.7 MiB, and the reader holds 2 MiB of them.
+    // Each node can hold 7.7 MiB, of which the reader pins 2 MiB.
     assert!(!stored(&mut redis, "large", &Value::new(200, 24 * MIB)).await);
-    assert_eq!(removed(&cluster, "evicted").await, 0, "it could not fit");
-    // With a quarter MiB of each of the others, this one lacks room for some of them.
+    assert_eq!(
+        removed(&cluster, "evicted").await,
+        0,
+        "the value could never fit"
+    );
+    // The other values take 0.25 MiB each per node, so some of them must be evicted for this one.
     assert!(stored(&mut redis, "large", &Value::new(201, 16 * MIB)).await);
     let evicted = removed(&cluster, "evicted").await;
-    assert!((1..=4).contains(&evicted), "{evicted} values went");
-    // What the reader has begun it can end.
+    assert!((1..=4).contains(&evicted), "{evicted} values were evicted");
+    // The reader can still finish.
     let read = reader.end_get(pinned.size, async || {}).await;
     assert_eq!(read, pinned);
 }
 
 #[tokio::test]
-async fn a_value_larger_than_half_the_pool_is_overwritten_unless_the_old_one_is_asked_for() {
+async fn large_overwrite_evicts_old_value_unless_needed() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
     let mut value = Value::new(1, 20 * MIB);
@@ -110,13 +115,13 @@ async fn a_value_larger_than_half_the_pool_is_overwritten_unless_the_old_one_is_
 }
 
 #[tokio::test]
-async fn writes_that_stall_evict_nothing_that_is_read() {
+async fn stalled_writes_do_not_evict_for_unsent_bytes() {
     const VALUES: u32 = 28;
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB")).await;
     let mut redis = cluster.redis().await;
-    // With parity, 42 of the 46 MiB that there is room for.
+    // With parity, this fills 42 of the 46 MiB.
     fill(&mut redis, VALUES).await;
-    // Each announces much, and sends less than a stripe.
+    // Each write declares a large size but sends less than a stripe.
     let mut stalled = Vec::new();
     for number in 0..20 {
         let mut raw = cluster.raw().await;
@@ -126,23 +131,23 @@ async fn writes_that_stall_evict_nothing_that_is_read() {
         raw.send_part(&value, 0, MIB / 2).await;
         stalled.push(raw);
     }
-    // What comes in full is stored all the same.
+    // A complete write still succeeds.
     let value = Value::new(200, MIB);
     assert!(stored(&mut redis, "whole", &value).await);
     value.assert_is(&redis.get::<_, Vec<u8>>("whole").await.unwrap());
     let evicted = removed(&cluster, "evicted").await;
-    // Those that the other value needs the room of.
-    assert!(evicted <= 2, "{evicted} of {VALUES} values went");
+    // Only the complete write may have evicted values.
+    assert!(evicted <= 2, "{evicted} of {VALUES} values were evicted");
 }
 
 #[tokio::test]
-async fn unfinished_writes_evict_no_more_once_they_have_half_of_the_pool() {
+async fn unfinished_writes_evict_at_most_half_the_pool() {
     const VALUES: u32 = 28;
     let cluster =
         Cluster::start(|up| up.nodes(6).code(4, 2).memory("8MiB").stall_timeout("10m")).await;
     let mut redis = cluster.redis().await;
     fill(&mut redis, VALUES).await;
-    // Together they send more than there is room for, and none all of its value.
+    // Together they send more than the pool holds, and none completes its value.
     let mut stalled = Vec::new();
     for number in 0..16 {
         let (mut raw, value) = (cluster.raw().await, Value::new(100 + number, 3 * MIB));
@@ -151,12 +156,12 @@ async fn unfinished_writes_evict_no_more_once_they_have_half_of_the_pool() {
         raw.send_part(&value, 0, 2 * MIB).await;
         stalled.push(raw);
     }
-    until("one is refused", async || {
+    until("a write is aborted", async || {
         let metrics = cluster.metrics().await;
         (metrics.total("infinicache_proxy_writes_aborted_total") > 0.0).then_some(())
     })
     .await;
     let evicted = removed(&cluster, "evicted").await;
-    assert!(evicted <= 20, "{evicted} of {VALUES} values went");
+    assert!(evicted <= 20, "{evicted} of {VALUES} values were evicted");
     assert!(stored(&mut redis, "whole", &Value::new(200, MIB)).await);
 }

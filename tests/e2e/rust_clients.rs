@@ -1,4 +1,4 @@
-//! Redis clients of Rust that others wrote, each doing what its users do.
+//! Runs third-party Rust Redis clients against the cache.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Frees a lock, if it is still that of the caller.
+/// A script that releases a lock if the caller still holds it.
 const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// How many count at the same time, and how often each.
+/// The number of concurrent clients that increment a key, and the increments per client.
 const COUNTERS: u64 = 4;
 const COUNTS: u64 = 10;
 
@@ -114,9 +114,9 @@ async fn fred() {
     let client = Builder::from_config(config).build().unwrap();
     client.init().await.unwrap();
 
-    let in_time = Some(Expiration::EX(100));
+    let expiration = Some(Expiration::EX(100));
     let () = client
-        .set("small", "value", in_time, None, false)
+        .set("small", "value", expiration, None, false)
         .await
         .unwrap();
     assert_eq!(client.get::<String, _>("small").await.unwrap(), "value");
@@ -238,11 +238,14 @@ async fn opendal() {
     }
 }
 
-/// Asks until there is an answer: connections of `opendal` wait for half a second only.
+/// Retries an operation after temporary errors, because `opendal` times out after 500 ms.
+// RENAME in_time retry
 async fn in_time<T>(ask: impl AsyncFn() -> opendal::Result<T>) -> T {
-    until("opendal is answered in time", async || match ask().await {
-        Err(error) if error.is_temporary() => None,
-        answer => Some(answer.unwrap()),
+    until("an opendal operation succeeds", async || {
+        match ask().await {
+            Err(error) if error.is_temporary() => None,
+            answer => Some(answer.unwrap()),
+        }
     })
     .await
 }

@@ -1,4 +1,4 @@
-//! Node processes exist for the bytes that are cached.
+//! Node processes run only while they hold data.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     values::Value,
 };
 
-/// The proxy renews its wakes after a third of this; a longer stall than the rest stops the nodes.
+/// The proxy renews its wakes every third of this, so a stall of two thirds can stop the nodes.
 const IDLE_WINDOW: &str = "8s";
 
 async fn awake(cluster: &Cluster) -> BTreeSet<String> {
@@ -19,7 +19,7 @@ async fn awake(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_stay_while_they_hold_something_and_go_when_they_do_not() {
+async fn nodes_stop_when_they_hold_nothing() {
     let cluster = Cluster::start(|up| up.idle_window(IDLE_WINDOW)).await;
     assert!(cluster.nodes().await.iter().all(|node| node.started == 0));
     let client = cluster.client().await;
@@ -40,21 +40,21 @@ async fn nodes_stay_while_they_hold_something_and_go_when_they_do_not() {
     let (stay, go): (Vec<Node>, Vec<Node>) = cluster.awake().await.into_iter().partition(is_holder);
 
     assert!(client.delete("large").await.unwrap());
-    until("nodes that hold nothing go", async || {
+    until("the empty nodes stop", async || {
         (awake(&cluster).await == holders).then_some(())
     })
     .await;
     for pid in go.iter().flat_map(|node| &node.pids) {
         until_gone(*pid).await;
     }
-    // Those that stay are the same processes as before, not others in their place.
+    // The remaining nodes still run their original processes.
     for node in stay {
         assert_eq!(cluster.node(&node.name).await.pids, node.pids);
     }
     small.assert_is(&client.get("small").await.unwrap());
 
     assert!(client.delete("small").await.unwrap());
-    until("all nodes go", async || {
+    until("all nodes stop", async || {
         let nodes = cluster.nodes().await;
         nodes.iter().all(|node| node.pids.is_empty()).then_some(())
     })
@@ -62,14 +62,14 @@ async fn nodes_stay_while_they_hold_something_and_go_when_they_do_not() {
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
 
-    // Nodes that are gone are as good as nodes that never were.
+    // Stopped nodes can be woken again.
     client.put("small", small.bytes()).await.unwrap();
     assert!(awake(&cluster).await.len() >= 3);
     small.assert_is(&client.get("small").await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_that_holds_little_is_gathered_on_the_fewest_nodes() {
+async fn small_data_set_is_consolidated() {
     let change = |up: crate::cluster::Options| {
         up.idle_window(IDLE_WINDOW)
             .env("INFINICACHE_CONSOLIDATE_AFTER", "300ms")
@@ -109,13 +109,13 @@ async fn a_pool_that_holds_little_is_gathered_on_the_fewest_nodes() {
     println!("{used:.0} node-seconds of {always_on:.0} always on, {released} nodes released");
     assert!(released >= 6.0);
 
-    // It grows again when it has to.
+    // The pool grows again on demand.
     client.put("large", large.bytes()).await.unwrap();
     large.assert_is(&client.get("large").await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_write_fails_because_the_nodes_that_it_was_placed_on_are_stopped_while_they_are_empty() {
+async fn write_survives_sigterm_of_its_empty_nodes() {
     let cluster = Cluster::start(|up| up).await;
     let client = cluster.client().await;
     let mut redis = cluster.redis().await;
@@ -124,7 +124,7 @@ async fn no_write_fails_because_the_nodes_that_it_was_placed_on_are_stopped_whil
         let flushed = redis::cmd("FLUSHALL").query_async::<()>(&mut redis).await;
         flushed.unwrap();
         let nodes = cluster.awake().await;
-        // At another moment of the write each time.
+        // Vary the point in the write at which the signal arrives.
         let stopping = async {
             time::sleep(Duration::from_micros(500) * (round / 3)).await;
             nodes.iter().for_each(Node::terminate);

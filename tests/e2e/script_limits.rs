@@ -1,4 +1,4 @@
-//! Scripts that crashed the interpreter's C code leave the proxy running.
+//! Scripts that used to crash the interpreter's C code leave the proxy running.
 //!
 //! `crates/protocols/script` tests these too, but some faults exist only in optimized code.
 
@@ -7,7 +7,7 @@ use redis::{RedisResult, Value};
 use crate::cluster::Cluster;
 
 #[tokio::test]
-async fn hostile_scripts_get_an_error_and_the_proxy_keeps_running() {
+async fn hostile_scripts_fail_without_crashing() {
     let cluster = Cluster::start(|up| up.nodes(3).code(2, 1)).await;
     let mut redis = cluster.redis().await;
     for (script, expected) in [

@@ -9,7 +9,7 @@ use crate::{cluster::Cluster, random::Random, resp::query};
 const CLIENTS: usize = 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rate_limiter_that_builds_its_key_keeps_its_limit() {
+async fn rate_limiter_with_undeclared_key_is_atomic() {
     const LIMITER: &str = "local key = 'limit:' .. ARGV[1]
         local count = tonumber(redis.call('GET', key) or 0)
         if count >= 100 then return 0 end
@@ -27,10 +27,10 @@ async fn a_rate_limiter_that_builds_its_key_keeps_its_limit() {
     assert_eq!(passed.iter().sum::<u64>(), 100);
 }
 
-/// Each script writes a declared key first and then an undeclared one, in any order of accounts, beside
-/// commands that lock all accounts in sorted order.
+/// Each script writes a declared key and then an undeclared one, in any order of accounts.
+/// Concurrent commands lock all accounts in sorted order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transfers_to_undeclared_keys_neither_deadlock_nor_show_in_part() {
+async fn undeclared_key_transfers_are_atomic() {
     const TRANSFER: &str = "redis.call('DECR', KEYS[1])
         local to = redis.call('GET', ARGV[1])
         return redis.call('SET', ARGV[1], to + 1)";
@@ -42,7 +42,7 @@ async fn transfers_to_undeclared_keys_neither_deadlock_nor_show_in_part() {
         &ACCOUNTS.map(|it| (it, 0)),
     )
     .await;
-    // Earlier runs that declare both keys must not make later ones careless.
+    // Earlier calls that declare both keys must not weaken the locking of later calls.
     let mut redis = cluster.redis().await;
     for _ in 0..20 {
         let () = query(&mut redis, "EVAL", (TRANSFER, 2, "a", "b", "b")).await;
@@ -77,7 +77,7 @@ async fn transfers_to_undeclared_keys_neither_deadlock_nor_show_in_part() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_sees_no_intermediate_value_of_a_single_key() {
+async fn reader_sees_no_intermediate_value() {
     const TWICE: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1])";
     let cluster = Cluster::start(|up| up.nodes(3)).await;
     let (mut writer, mut reader) = (cluster.redis().await, cluster.redis().await);

@@ -1,11 +1,11 @@
-//! Of two caches on one backing store, the earlier one ends.
+//! When two caches use one backing store, the older one exits.
 
 use crate::{
     cluster::{Cluster, Options, until},
     scratch::Scratch,
 };
 
-/// The exit status of an `up` whose store another one has taken.
+/// The exit status of `up` when another cache has taken over its store.
 const STORE_TAKEN: i32 = 7;
 
 fn on(store: &Scratch, up: Options) -> Options {
@@ -24,7 +24,7 @@ async fn assert_replaced(mut first: Cluster, store: &Scratch, proxies: usize) ->
 }
 
 #[tokio::test]
-async fn a_running_cache_ends_and_leaves_its_values_to_the_second() {
+async fn running_cache_yields_its_store_and_values() {
     for proxies in [1, 3] {
         let store = Scratch::new(&format!("second-cache-{proxies}"));
         let first = Cluster::start(|up| on(&store, up).proxies(proxies)).await;
@@ -41,7 +41,7 @@ async fn a_running_cache_ends_and_leaves_its_values_to_the_second() {
 }
 
 #[tokio::test]
-async fn a_hibernating_cache_ends_without_waking() {
+async fn hibernating_cache_exits_without_waking() {
     let store = Scratch::new("second-cache-asleep");
     let first = Cluster::start(|up| on(&store, up).hibernate_after("1s")).await;
     first.until_asleep().await;

@@ -1,4 +1,4 @@
-//! Wakes whose answers are held open: the session of a node ends, its chunks stay.
+//! Tests wakes that are held open. A node keeps its chunks when its session ends.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use crate::{
     values::Value,
 };
 
-/// For how long values are read while sessions end and begin.
+/// How long to read values while sessions end and restart.
 const READING: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
+async fn session_renewal_is_invisible_to_clients() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_HOLD_WAKES", true)
             .env("INFINICACHE_BILLING_CYCLE", "200ms")
@@ -39,7 +39,7 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
         for (number, value) in values.iter().enumerate() {
             value.assert_is(&client.get(&format!("key-{number}")).await.unwrap());
         }
-        // Now and then long enough for every session to end meanwhile.
+        // Long enough for every session to end.
         time::sleep(Duration::from_millis(400)).await;
     }
 
@@ -51,14 +51,14 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
     );
     assert!(ended >= before.len() as f64, "{ended} sessions ended");
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
-    // It is the same processes all along: they hold what they held.
+    // The nodes were never restarted, so they still hold their chunks.
     for node in before {
         assert_eq!(cluster.node(&node.name).await.pids, node.pids);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
+async fn held_wake_keeps_the_node_running() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_HOLD_WAKES", true)
             .env("INFINICACHE_BILLING_CYCLE", "3s")
@@ -87,7 +87,7 @@ async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
         elapsed >= Duration::from_secs(2),
         "stopped after {elapsed:?}"
     );
-    until("all nodes go once their sessions are over", async || {
+    until("all nodes stop after their sessions end", async || {
         let nodes = cluster.nodes().await;
         nodes.iter().all(|node| node.pids.is_empty()).then_some(())
     })

@@ -1,4 +1,4 @@
-//! A pool is too small for what it holds, for good or for a while.
+//! Tests pools that have too few nodes for their code, permanently or temporarily.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,7 @@ fn reserved_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// Passes connections on until it is dropped.
+/// Forwards connections to `to` until it is dropped.
 async fn detour(listener: TcpListener, to: SocketAddr) {
     let mut passed = JoinSet::new();
     loop {
@@ -37,15 +37,15 @@ async fn detour(listener: TcpListener, to: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code() {
+async fn values_are_reencoded_when_a_node_is_gone() {
     let cluster = Cluster::start(|up| up.nodes(6).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
-    let way = reserved_address();
-    let listener = TcpListener::bind(way).await.unwrap();
+    let address = reserved_address();
+    let listener = TcpListener::bind(address).await.unwrap();
     let detour = tokio::spawn(detour(listener, activator));
     let url = |number| format!("node-{number}=http://{activator}/node-{number}");
     let mut urls: Vec<String> = (0..5).map(url).collect();
-    urls.push(format!("node-5=http://{way}/node-5"));
+    urls.push(format!("node-5=http://{address}/node-5"));
     let urls = urls.join(",");
     let env = [
         ("INFINICACHE_NODES", urls.as_str()),
@@ -73,7 +73,7 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
     let _ = detour.await;
     let gone: Node = cluster.node("node-5").await;
     gone.kill();
-    until("every object is written anew", async || {
+    until("every object is re-encoded", async || {
         let metrics = proxy.metrics().await;
         let reencoded = metrics.total("infinicache_proxy_reencoded_objects_total");
         let degraded = metrics.total("infinicache_proxy_objects_degraded");
@@ -93,13 +93,13 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later() {
+async fn missing_parity_is_added_when_a_node_appears() {
     let cluster = Cluster::start(|up| up.nodes(3).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
     // Nothing listens there yet, so the third node cannot be woken.
-    let way = reserved_address();
+    let address = reserved_address();
     let urls = format!(
-        "node-0=http://{activator}/node-0,node-1=http://{activator}/node-1,node-2=http://{way}/node-2"
+        "node-0=http://{activator}/node-0,node-1=http://{activator}/node-1,node-2=http://{address}/node-2"
     );
     let env = [
         ("INFINICACHE_NODES", urls.as_str()),
@@ -119,9 +119,9 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
     })
     .await;
 
-    let detour = tokio::spawn(detour(TcpListener::bind(way).await.unwrap(), activator));
-    until("it has all its parity", async || {
-        // The new version is current before it is counted.
+    let detour = tokio::spawn(detour(TcpListener::bind(address).await.unwrap(), activator));
+    until("the value has full parity", async || {
+        // The re-encoded value becomes current before it is counted.
         let is_counted = total("infinicache_proxy_reencoded_objects_total").await > 0.0;
         (is_counted && total("infinicache_proxy_objects_degraded").await == 0.0).then_some(())
     })

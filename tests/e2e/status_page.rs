@@ -1,4 +1,4 @@
-//! The status page, as a browser has it.
+//! Tests the status page in a real browser.
 
 use std::{env, fs, net::SocketAddr};
 
@@ -23,7 +23,7 @@ const FLAGS: [&str; 7] = [
     "--dump-dom",
 ];
 
-/// The words of the page, once Chromium has loaded it.
+/// Loads the status page in Chromium and returns its text.
 async fn browse(admin: SocketAddr) -> String {
     let name = format!(
         "infinicache-browser-{}-{}",
@@ -52,7 +52,7 @@ async fn browse(admin: SocketAddr) -> String {
 }
 
 #[tokio::test]
-async fn the_page_shows_what_has_happened_and_no_key() {
+async fn page_shows_activity_but_no_keys() {
     let cluster =
         Cluster::start(|up| up.nodes(4).code(2, 1).env("INFINICACHE_ZONE", "<i>north")).await;
     let report =
@@ -68,7 +68,7 @@ async fn the_page_shows_what_has_happened_and_no_key() {
     })
     .await;
     holders(&cluster, "secret-key").await[0].kill();
-    until("the value is whole again", async || {
+    until("the value is repaired", async || {
         Some(report().await).filter(|it| it.repaired_chunks > 0 && it.degraded_objects == 0)
     })
     .await;
@@ -97,10 +97,10 @@ async fn the_page_shows_what_has_happened_and_no_key() {
 }
 
 #[tokio::test]
-async fn the_page_of_a_follower_tells_which_proxy_leads() {
+async fn follower_page_names_the_leader() {
     let cluster = Cluster::start(|up| up.nodes(4).code(2, 1).proxies(2)).await;
-    // On a busy machine another may lead by the time that the browser has started.
-    until("it names the leader", async || {
+    // On a busy machine the leader may change while the browser starts.
+    until("the page names the leader", async || {
         let (leader, others) = roles(&cluster).await;
         let page = browse(others[0].admin).await;
         page.find(&format!("The proxy at {} leads", leader.redis))

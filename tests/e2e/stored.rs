@@ -1,4 +1,4 @@
-//! Values that are there, and must stay.
+//! A set of stored values that must stay readable.
 
 use std::sync::{
     Arc,
@@ -14,7 +14,7 @@ use crate::{
     values::Value,
 };
 
-/// From a replicated value to several stripes.
+/// Sizes that range from a replicated value to several stripes.
 pub(crate) const SIZES: [u64; 7] = [16, 5_000, 40_000, 200_000, 400_000, 1_310_721, 4_000_000];
 
 /// Returns the nodes that hold a chunk of `key`. On a busy machine, others may be awake too.
@@ -26,7 +26,7 @@ pub(crate) async fn holders(cluster: &Cluster, key: &str) -> Vec<Node> {
     nodes
 }
 
-/// Values, and both kinds of client to read them.
+/// Stored values, with a Redis connection and a smart client to read them.
 #[derive(Clone)]
 pub(crate) struct Stored {
     values: Vec<(String, Value)>,
@@ -35,12 +35,12 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Stores so many values of each size, by both kinds of client in turn.
+    /// Stores `of_each` values of each size, alternating between the two clients.
     pub(crate) async fn new(cluster: &Cluster, of_each: u32) -> Self {
         Self::through(cluster.redis().await, cluster.client().await, of_each).await
     }
 
-    /// The same through these.
+    /// Stores `of_each` values of each size, alternating between `redis` and `client`.
     pub(crate) async fn through(
         redis: MultiplexedConnection,
         client: Client,
@@ -58,17 +58,17 @@ impl Stored {
         stored
     }
 
-    /// Reads by new connections from now on.
+    /// Replaces both clients with new connections to `cluster`.
     pub(crate) async fn reconnect(&mut self, cluster: &Cluster) {
         self.reconnect_by(cluster.redis().await, cluster.client().await);
     }
 
-    /// The same by these.
+    /// Replaces both clients with the given ones.
     pub(crate) fn reconnect_by(&mut self, redis: MultiplexedConnection, client: Client) {
         (self.redis, self.client) = (redis, client);
     }
 
-    /// Stores one more value, under a key of its own.
+    /// Stores another value under a new key.
     pub(crate) async fn add(&mut self, value: Value) {
         let key = format!("stored-{}", self.values.len());
         match self.values.len() % 2 {
@@ -78,16 +78,16 @@ impl Stored {
         self.values.push((key, value));
     }
 
-    /// All keys.
+    /// Returns all keys.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
         self.values.iter().map(|(key, _)| key.as_str())
     }
 
-    /// The keys that have no value any more, for both kinds of client.
+    /// Reads every value with both clients, and returns the keys that miss.
     ///
     /// # Panics
     ///
-    /// If a value is not what was stored.
+    /// If a read fails, a value differs from what was stored, or only one client gets a miss.
     pub(crate) async fn missing(&mut self) -> Vec<&str> {
         let mut missing = Vec::new();
         for (key, value) in &self.values {
@@ -107,12 +107,12 @@ impl Stored {
         missing
     }
 
-    /// Every value is what was stored, for both kinds of client.
+    /// Asserts that both clients read every value correctly.
     pub(crate) async fn assert_all(&mut self) {
         assert!(self.missing().await.is_empty());
     }
 
-    /// Reads all values again and again beside the test.
+    /// Starts a task that reads all values in a loop.
     pub(crate) fn keep_reading(&self) -> KeptReading {
         let stop = Arc::new(AtomicBool::new(false));
         let (mut stored, stopped) = (self.clone(), stop.clone());
@@ -125,14 +125,15 @@ impl Stored {
     }
 }
 
-/// Reads beside a test.
+/// A background task that reads values in a loop.
+// RENAME KeptReading BackgroundReader
 pub(crate) struct KeptReading {
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
 impl KeptReading {
-    /// Ends it, and fails if any of it has failed.
+    /// Stops the task, and panics if any read failed.
     pub(crate) async fn stop(self) {
         self.stop.store(true, Relaxed);
         self.task.await.unwrap();

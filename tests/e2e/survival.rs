@@ -1,4 +1,4 @@
-//! Nodes are killed.
+//! Tests the cache while nodes are killed.
 
 use crate::{
     cluster::{Cluster, Node, until},
@@ -7,9 +7,9 @@ use crate::{
     values::Value,
 };
 
-/// Waits until the proxy has seen so many nodes go, and all is whole again.
+/// Waits until the proxy has counted `lost` lost nodes and all values are fully redundant.
 async fn until_recovered(cluster: &Cluster, stored: &Stored, lost: f64) {
-    until("the proxy notices", async || {
+    until("the proxy counts the lost nodes", async || {
         let metrics = cluster.metrics().await;
         let seen = metrics.total("infinicache_proxy_nodes_lost_total");
         (seen >= lost).then_some(())
@@ -36,7 +36,7 @@ async fn assert_lost(cluster: &Cluster, expected: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_two_nodes_may_be_killed_and_then_any_two_others() {
+async fn values_survive_two_node_failures_twice() {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 3).await;
     let mut random = Random::new("survival");
@@ -45,7 +45,7 @@ async fn any_two_nodes_may_be_killed_and_then_any_two_others() {
     let reading = stored.keep_reading();
     first.iter().for_each(Node::kill);
     stored.assert_all().await;
-    // Writes go on too.
+    // Writes still succeed.
     for number in 0..4 {
         let value = Value::new(1000 + number, 1_500_000);
         stored.add(value).await;
@@ -79,7 +79,7 @@ async fn any_two_nodes_may_be_killed_and_then_any_two_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_three_nodes_killed_at_once_exactly_what_all_three_held_is_lost_and_counted() {
+async fn three_failures_lose_only_values_on_all_three() {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 6).await;
     let proxies = cluster.proxies().await;
@@ -98,7 +98,7 @@ async fn of_three_nodes_killed_at_once_exactly_what_all_three_held_is_lost_and_c
     }
 
     kill_together(&victims);
-    // Whatever is read meanwhile is right or missing.
+    // Meanwhile every read must return the correct value or a miss.
     stored.missing().await;
     cluster.until_woken_again(&victims).await;
     until_recovered(&cluster, &stored, 3.0).await;
@@ -108,7 +108,7 @@ async fn of_three_nodes_killed_at_once_exactly_what_all_three_held_is_lost_and_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_of_which_every_node_was_killed_serves_again() {
+async fn cache_recovers_after_all_nodes_are_killed() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
     let mut stored = Stored::new(&cluster, 1).await;
     let nodes = cluster.awake().await;

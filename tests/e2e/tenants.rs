@@ -1,4 +1,4 @@
-//! A tenant over a real cluster.
+//! Tests a tenant's key prefix and quota against real processes.
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 
@@ -14,7 +14,7 @@ async fn tenant(cluster: &Cluster) -> MultiplexedConnection {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_keeps_to_its_keys_and_its_quota_whichever_run_of_the_proxy_serves_it() {
+async fn tenant_prefix_and_quota_survive_restarts() {
     let file = std::env::temp_dir().join(format!("infinicache-tenants-{}", std::process::id()));
     std::fs::write(&file, USERS).unwrap();
     let path = file.display().to_string();

@@ -1,4 +1,4 @@
-//! What a collector of OpenTelemetry receives.
+//! Tests the spans that an OpenTelemetry collector receives.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +15,7 @@ use crate::{
     values::Value,
 };
 
-/// A cache that sends all its traces there.
+/// Starts a cache that sends all its traces to `collector`.
 async fn traced(collector: &TcpListener) -> Cluster {
     let url = format!("http://{}", collector.local_addr().unwrap());
     Cluster::start(|up| {
@@ -28,7 +28,7 @@ async fn traced(collector: &TcpListener) -> Cluster {
     .await
 }
 
-/// The spans that have come so far.
+/// Runs a collector on `listener`, and returns the list to which it adds the spans.
 fn collect(listener: TcpListener) -> Arc<Mutex<Vec<Span>>> {
     let spans = Arc::<Mutex<Vec<Span>>>::default();
     let kept = spans.clone();
@@ -46,13 +46,13 @@ fn collect(listener: TcpListener) -> Arc<Mutex<Vec<Span>>> {
 }
 
 #[tokio::test]
-async fn a_set_is_a_trace_with_its_wakes_and_its_commit_and_without_its_key() {
+async fn set_trace_has_wakes_and_commit_but_no_key() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let cluster = traced(&collector).await;
     let spans = collect(collector);
-    let find = async |is_it: &dyn Fn(&Span) -> bool| {
-        let look = async || spans.lock().unwrap().iter().find(|it| is_it(it)).cloned();
-        until("the span comes", look).await
+    let find = async |matches: &dyn Fn(&Span) -> bool| {
+        let check = async || spans.lock().unwrap().iter().find(|it| matches(it)).cloned();
+        until("the span arrives", check).await
     };
     let mut client = cluster.raw().await;
     client.set("secret-key", &Value::new(1, 1_000_000)).await;
@@ -71,11 +71,11 @@ async fn a_set_is_a_trace_with_its_wakes_and_its_commit_and_without_its_key() {
 }
 
 #[tokio::test]
-async fn a_collector_that_does_not_answer_holds_no_command_up() {
+async fn unresponsive_collector_blocks_no_command() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let cluster = traced(&collector).await;
     let mut client = cluster.raw().await;
-    // More than the queue of spans holds.
+    // More spans than the export queue holds.
     for _ in 0..5_000 {
         assert_eq!(client.ask("PING").await, "+PONG");
     }

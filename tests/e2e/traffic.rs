@@ -1,4 +1,4 @@
-//! A light load of Redis clients that notice every request that fails and every value that is lost.
+//! A light background load of Redis clients that record every failed request and lost value.
 
 use std::{
     collections::HashMap,
@@ -14,26 +14,27 @@ use tokio::{task::JoinHandle, time};
 
 use crate::{cluster::until, values::Value};
 
-/// From a replicated value to several stripes.
+/// Sizes that range from a replicated value to several stripes.
 const SIZES: [u64; 4] = [2_000, 50_000, 400_000, 2_000_000];
 
-/// Keys of each client.
+/// The number of keys per client.
 const KEYS: u32 = 12;
 
-/// Between two requests of a client.
+/// The pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Clients that write and read until they are stopped.
 pub(crate) struct Traffic {
     stop: Arc<AtomicBool>,
-    asked: Arc<AtomicU64>,
+    requests: Arc<AtomicU64>,
     clients: Vec<JoinHandle<Tally>>,
 }
 
-/// How many requests there have to be, however soon it is over.
+/// The number of requests that must be exceeded before the load stops.
+// RENAME ENOUGH MIN_REQUESTS
 const ENOUGH: u64 = 100;
 
-/// What clients saw.
+/// The results of the clients' requests.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) requests: u64,
@@ -43,24 +44,24 @@ pub(crate) struct Tally {
 }
 
 impl Traffic {
-    /// One client on each connection, with keys of its own.
+    /// Starts one client on each connection. Clients do not share keys.
     pub(crate) fn start(connections: Vec<MultiplexedConnection>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let asked = Arc::new(AtomicU64::new(0));
+        let requests = Arc::new(AtomicU64::new(0));
         let clients = (0..).zip(connections).map(|(number, connection)| {
-            tokio::spawn(client(number, connection, stop.clone(), asked.clone()))
+            tokio::spawn(client(number, connection, stop.clone(), requests.clone()))
         });
         Self {
             clients: clients.collect(),
             stop: stop.clone(),
-            asked: asked.clone(),
+            requests: requests.clone(),
         }
     }
 
-    /// Ends it; what all clients saw, after each has read all its values once more.
+    /// Stops the clients and returns their combined results. Each first rereads all its values.
     pub(crate) async fn stop(self) -> Tally {
-        until("clients have asked enough", async || {
-            (self.asked.load(Relaxed) > ENOUGH).then_some(())
+        until("the clients have sent enough requests", async || {
+            (self.requests.load(Relaxed) > ENOUGH).then_some(())
         })
         .await;
         self.stop.store(true, Relaxed);
@@ -77,7 +78,7 @@ impl Traffic {
 }
 
 impl Tally {
-    /// No request failed and no value was lost.
+    /// Asserts that no request failed and no value was lost.
     pub(crate) fn assert_clean(&self) {
         assert!(self.failed.is_empty(), "{self:?}");
         assert!(self.lost.is_empty(), "{self:?}");
@@ -89,7 +90,7 @@ async fn client(
     number: u32,
     mut redis: MultiplexedConnection,
     stop: Arc<AtomicBool>,
-    asked: Arc<AtomicU64>,
+    requests: Arc<AtomicU64>,
 ) -> Tally {
     let (mut tally, mut written) = (Tally::default(), HashMap::new());
     let mut turn = 0;
@@ -107,7 +108,7 @@ async fn client(
             read(&mut redis, &key, value, &mut tally).await;
         }
         turn += 1;
-        asked.fetch_add(tally.requests - before, Relaxed);
+        requests.fetch_add(tally.requests - before, Relaxed);
         time::sleep(PAUSE).await;
     }
     for (key, value) in &written {
@@ -130,6 +131,7 @@ async fn read(redis: &mut MultiplexedConnection, key: &str, value: &Value, tally
 }
 
 impl Tally {
+    // RENAME note record
     fn note(&mut self, began: time::Instant, key: &str, error: Option<redis::RedisError>) {
         self.requests += 1;
         self.slowest = self.slowest.max(began.elapsed());

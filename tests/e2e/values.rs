@@ -1,30 +1,30 @@
-//! Values that tell who wrote them, at every byte.
+//! Test values in which every byte depends on the write that produced it.
 //!
 //! ```text
 //! 0        4        8       16
-//! | writer | number | size  | words that follow from these and their place ...
+//! | writer | number | size  | words derived from the header and their offset ...
 //! ```
 //!
-//! So a part of one value in place of a part of another is found wherever it
-//! is, also if both are by the same writer or the part is merely displaced.
+//! So a fragment of another value is detected at any offset, even if both values have the same
+//! writer. So is a fragment of the same value at the wrong offset.
 
 use crate::random::mix;
 
 const WORD: usize = 8;
 
-/// The least size of a value that can be told from its bytes.
+/// The size of the header. A smaller value cannot be identified from its bytes.
 pub(crate) const HEAD: u64 = 16;
 
-/// Returns the first position at which two slices of one length differ.
+/// Returns the first position at which two slices of equal length differ.
 fn first_difference(one: &[u8], other: &[u8]) -> Option<usize> {
-    // Tests are not optimized, and only `==` is fast then.
+    // Tests are built without optimization, where only `==` is fast.
     if one == other {
         return None;
     }
     one.iter().zip(other).position(|(one, other)| one != other)
 }
 
-/// Which value it is; all bytes follow from this.
+/// The identity of a test value, which determines all its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Value {
     pub(crate) writer: u32,
@@ -33,7 +33,7 @@ pub(crate) struct Value {
 }
 
 impl Value {
-    /// The first value of a writer.
+    /// Returns the first value of `writer`.
     pub(crate) fn new(writer: u32, size: u64) -> Self {
         Self {
             writer,
@@ -42,7 +42,7 @@ impl Value {
         }
     }
 
-    /// The next one of its writer.
+    /// Returns the same writer's next value.
     pub(crate) fn next(self, size: u64) -> Self {
         Self {
             number: self.number + 1,
@@ -51,12 +51,12 @@ impl Value {
         }
     }
 
-    /// All of it.
+    /// Returns all bytes of the value.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         self.part(0, self.size)
     }
 
-    /// The bytes from `start` to before `end`, as far as it has them.
+    /// Returns the bytes in `start..end`, clamped to the value's size.
     pub(crate) fn part(&self, start: u64, end: u64) -> Vec<u8> {
         let end = end.min(self.size);
         let start = start.min(end);
@@ -76,29 +76,34 @@ impl Value {
         bytes
     }
 
-    /// Whether `bytes` are those of the value, from `start` on.
+    /// Asserts that `bytes` match the value from offset `start`.
     ///
     /// # Panics
     ///
-    /// With the place of the first that is not.
+    /// With the offset of the first byte that differs.
     pub(crate) fn assert_part(&self, start: u64, bytes: &[u8]) {
         let expected = self.part(start, start + bytes.len() as u64);
-        assert_eq!(expected.len(), bytes.len(), "{self:?} is too long");
+        assert_eq!(
+            expected.len(),
+            bytes.len(),
+            "bytes extend past the end of {self:?}"
+        );
         if let Some(at) = first_difference(bytes, &expected) {
-            panic!("byte {} is not of {self:?}", start + at as u64);
+            panic!("byte {} does not match {self:?}", start + at as u64);
         }
     }
 
-    /// Whether `bytes` are all of the value.
+    /// Asserts that `bytes` are the complete value.
     pub(crate) fn assert_is(&self, bytes: &[u8]) {
         assert_eq!(bytes.len() as u64, self.size, "length of {self:?}");
         self.assert_part(0, bytes);
     }
 
-    /// Which value `bytes` are, or what is wrong with them.
+    /// Returns the value that `bytes` are, or a description of the mismatch.
+    // RENAME tell identify
     pub(crate) fn tell(bytes: &[u8]) -> Result<Self, String> {
         let Some((head, _)) = bytes.split_first_chunk::<{ HEAD as usize }>() else {
-            return Err(format!("{} bytes, too short to tell", bytes.len()));
+            return Err(format!("{} bytes, too short to identify", bytes.len()));
         };
         let value = Self::of_head(head);
         if value.size != bytes.len() as u64 {
@@ -107,7 +112,7 @@ impl Value {
         let expected = value.bytes();
         match first_difference(bytes, &expected) {
             None => Ok(value),
-            Some(at) => Err(format!("byte {at} is not of {value:?}")),
+            Some(at) => Err(format!("byte {at} does not match {value:?}")),
         }
     }
 
@@ -121,11 +126,11 @@ impl Value {
         }
     }
 
-    /// Which value `bytes` are.
+    /// Returns the value that `bytes` are.
     ///
     /// # Panics
     ///
-    /// If they are not all of one.
+    /// If they are not exactly one complete value.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let mut check = Check::default();
         check.feed(bytes);
@@ -133,7 +138,7 @@ impl Value {
     }
 }
 
-/// Finds out which value comes in, piece by piece, and that nothing else does.
+/// Identifies and verifies a value that arrives in pieces.
 #[derive(Debug, Default)]
 pub(crate) struct Check {
     head: Vec<u8>,
@@ -142,11 +147,11 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// Takes the next piece.
+    /// Verifies the next piece.
     ///
     /// # Panics
     ///
-    /// If it is not of the value that began.
+    /// If it does not match the value that the header identifies.
     pub(crate) fn feed(&mut self, mut piece: &[u8]) {
         if self.value.is_none() {
             let more = (HEAD as usize - self.head.len()).min(piece.len());
@@ -155,29 +160,29 @@ impl Check {
             if self.head.len() < HEAD as usize {
                 return;
             }
-            let head = self.head[..].try_into().expect("its length was looked at");
+            let head = self.head[..].try_into().expect("the length was checked");
             self.value = Some(Value::of_head(head));
             self.at = HEAD;
         }
-        let value = self.value.expect("its head has come");
+        let value = self.value.expect("the header is complete");
         value.assert_part(self.at, piece);
         self.at += piece.len() as u64;
     }
 
-    /// Which value it was.
+    /// Returns the value that was received.
     ///
     /// # Panics
     ///
-    /// If there should be more of it.
+    /// If it is incomplete.
     pub(crate) fn finish(self) -> Value {
-        let value = self.value.expect("too short to tell");
+        let value = self.value.expect("too short to identify");
         assert_eq!(self.at, value.size, "length of {value:?}");
         value
     }
 }
 
 #[test]
-fn a_value_is_recognised_by_its_bytes_and_by_no_others() {
+fn any_changed_byte_is_detected() {
     let value = Value::new(7, 1000).next(1001);
     let bytes = value.bytes();
     assert_eq!(Value::of(&bytes), value);

@@ -1,17 +1,16 @@
-//! A bad network between the nodes and their proxy.
+//! A TCP proxy that injects network faults between the nodes and their proxy.
 //!
 //! ```text
-//! node ──── lane, with what the node suffers ────▶ proxy
-//!      ◀─── lane, with what the node suffers ─────
+//! node ──── lane, with the node's fault ────▶ proxy
+//!      ◀─── lane, with the node's fault ─────
 //! ```
 //!
-//! The proxy tells nodes to dial a [`Wire`], which passes everything on to the proxy.
-//! What it does besides can be changed at any time, for one node or for all;
-//! all that looks random in it follows from the seed of the test.
+//! The proxy tells nodes to connect to a [`Wire`], which forwards their traffic to it. The fault
+//! can be changed at any time, for one node or for all. Random choices derive from the test's seed.
 //!
-//! - [`fault`]: what can be suffered;
-//! - [`framing`]: where in a frame a stream is;
-//! - [`lane`]: one direction of one connection.
+//! - [`fault`] defines the faults;
+//! - [`framing`] tracks frame boundaries in a byte stream;
+//! - [`lane`] forwards one direction of one connection.
 
 mod fault;
 mod framing;
@@ -37,73 +36,76 @@ pub(crate) use self::fault::{Fault, Part};
 use self::lane::{End, Lane};
 use crate::random::Random;
 
-/// Everything that nodes and proxy say to each other passes here.
+/// A fault-injecting TCP proxy for all traffic between the nodes and the proxy.
 pub(crate) struct Wire {
     address: SocketAddr,
-    suffering: watch::Sender<Suffering>,
-    harmed: Arc<AtomicU64>,
+    faults: watch::Sender<FaultTable>,
+    injections: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
-/// Who suffers what.
+/// The current fault of each node.
 #[derive(Clone, Debug, Default)]
-struct Suffering {
+struct FaultTable {
     all: Fault,
-    /// Instead of that, by name.
+    /// Overrides of `all`, by node name.
     nodes: BTreeMap<String, Fault>,
 }
 
-/// What a connection has to know of that.
+/// A connection's handle to the current faults and the injection counter.
 #[derive(Clone)]
-struct Suffered {
-    suffering: watch::Receiver<Suffering>,
-    harmed: Arc<AtomicU64>,
+struct FaultHandle {
+    faults: watch::Receiver<FaultTable>,
+    injections: Arc<AtomicU64>,
 }
 
 impl Wire {
-    /// A wire to `target` that does no harm yet.
+    /// Starts a wire to `target`, initially without faults.
     pub(crate) async fn start(target: SocketAddr, random: Random) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let suffering = watch::Sender::default();
-        let harmed = Arc::default();
-        let suffered = Suffered {
-            suffering: suffering.subscribe(),
-            harmed: Arc::clone(&harmed),
+        let faults = watch::Sender::default();
+        let injections = Arc::default();
+        let handle = FaultHandle {
+            faults: faults.subscribe(),
+            injections: Arc::clone(&injections),
         };
-        let task = tokio::spawn(serve(listener, target, suffered, random));
+        let task = tokio::spawn(serve(listener, target, handle, random));
         Self {
             address,
-            suffering,
-            harmed,
+            faults,
+            injections,
             task,
         }
     }
 
-    /// Where nodes dial.
+    /// Returns the address that nodes connect to.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// All nodes suffer this from now on, and nothing else.
+    /// Sets the fault of all nodes, replacing any per-node faults.
+    // RENAME harm_all inject_all
     pub(crate) fn harm_all(&self, fault: Fault) {
         let nodes = BTreeMap::new();
-        self.suffering.send_replace(Suffering { all: fault, nodes });
+        self.faults.send_replace(FaultTable { all: fault, nodes });
     }
 
-    /// A node suffers this from now on.
+    /// Sets the fault of one node.
+    // RENAME harm inject
     pub(crate) fn harm(&self, node: &str, fault: Fault) {
-        self.suffering.send_modify(|suffering| {
-            suffering.nodes.insert(node.to_owned(), fault);
+        self.faults.send_modify(|faults| {
+            faults.nodes.insert(node.to_owned(), fault);
         });
     }
 
-    /// How often something was not passed on as it came.
+    /// Returns how many times a fault has affected traffic.
+    // RENAME harmed injected
     pub(crate) fn harmed(&self) -> u64 {
-        self.harmed.load(Relaxed)
+        self.injections.load(Relaxed)
     }
 
-    /// Ends the faults of all nodes.
+    /// Clears all faults.
     pub(crate) fn heal(&self) {
         self.harm_all(Fault::None);
     }
@@ -115,20 +117,20 @@ impl Drop for Wire {
     }
 }
 
-async fn serve(listener: TcpListener, target: SocketAddr, suffered: Suffered, mut random: Random) {
+async fn serve(listener: TcpListener, target: SocketAddr, handle: FaultHandle, mut random: Random) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((node, _)) = listener.accept().await else {
             continue;
         };
-        connections.spawn(carry(node, target, suffered.clone(), random.fork()));
+        connections.spawn(carry(node, target, handle.clone(), random.fork()));
         while connections.try_join_next().is_some() {}
     }
 }
 
-/// Joins a node to the proxy until one of them leaves, or the connection has suffered enough.
-async fn carry(mut node: TcpStream, target: SocketAddr, suffered: Suffered, mut random: Random) {
-    // Without a proxy there is no connection for the node either.
+/// Forwards between a node and the proxy until either disconnects or a fault ends the connection.
+async fn carry(mut node: TcpStream, target: SocketAddr, handle: FaultHandle, mut random: Random) {
+    // If the proxy is down, close the node's connection too.
     let Ok(mut proxy) = TcpStream::connect(target).await else {
         return;
     };
@@ -138,8 +140,8 @@ async fn carry(mut node: TcpStream, target: SocketAddr, suffered: Suffered, mut 
     let end = {
         let (from_node, to_node) = node.split();
         let (from_proxy, to_proxy) = proxy.split();
-        let up = Lane::new(&name, suffered.clone(), random.fork());
-        let down = Lane::new(&name, suffered, random.fork());
+        let up = Lane::new(&name, handle.clone(), random.fork());
+        let down = Lane::new(&name, handle, random.fork());
         tokio::select! {
             end = up.carry(from_node, to_proxy) => end,
             end = down.carry(from_proxy, to_node) => end,

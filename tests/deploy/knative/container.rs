@@ -1,4 +1,4 @@
-//! What the one container of a node may be, and what is mounted into it.
+//! The schema of a node's single container and its volumes.
 
 use crate::{
     knative::{CPU, MEMORY, NAME},
@@ -11,7 +11,7 @@ use crate::{
 /// Variables that Knative sets.
 const RESERVED_VARIABLES: [&str; 4] = ["PORT", "K_SERVICE", "K_CONFIGURATION", "K_REVISION"];
 
-/// Where nothing may be mounted.
+/// Paths at which Knative forbids mounts.
 const RESERVED_PATHS: [&str; 6] = ["/", "/dev", "/dev/log", "/tmp", "/var", "/var/log"];
 pub(super) const CONTAINER: Shape = Fields(&[
     ("name", May, NAME),
@@ -55,7 +55,7 @@ pub(super) const CONTAINER: Shape = Fields(&[
                 (
                     "mountPath",
                     Must,
-                    Spelt("a path of one's own", |path| {
+                    Spelt("an absolute path that is not reserved", |path| {
                         path.starts_with('/') && !RESERVED_PATHS.contains(&path)
                     }),
                 ),
@@ -74,7 +74,7 @@ const VARIABLE: Shape = Fields(&[
         }),
     ),
     ("value", May, Text),
-    // No fieldRef and no resourceFieldRef: they need a flag.
+    // No fieldRef or resourceFieldRef: they require a feature flag.
     (
         "valueFrom",
         May,
@@ -107,7 +107,7 @@ const AMOUNTS: Shape = Fields(&[
     ("ephemeral-storage", May, MEMORY),
 ]);
 
-/// Whatever else it would take, the restricted profile of Pod Security needs all of this.
+/// The security context that the restricted Pod Security profile requires. Knative allows more.
 const SECURITY: Shape = Fields(&[
     ("runAsNonRoot", Must, Only(true)),
     ("runAsUser", May, Whole(1, 65535)),

@@ -1,27 +1,27 @@
-//! What a connection can suffer.
+//! The faults that can be injected into a connection.
 
 use std::time::Duration;
 
-/// What happens to all that a connection carries.
+/// A fault that applies to all traffic of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It arrives.
+    /// Traffic is forwarded unchanged.
     #[default]
     None,
-    /// It arrives later, in either direction.
+    /// Traffic is delayed by this long in each direction.
     Late(Duration),
-    /// No more than so many bytes a second arrive, in either direction.
+    /// Traffic is limited to this many bytes per second in each direction.
     Slow(u64),
-    /// Nothing arrives, and neither end gets an error. What was begun so ends with a
-    /// reset when it is over, as after a route that was lost and found.
+    /// Traffic is discarded, and neither end gets an error. When the fault ends, connections that
+    /// lost traffic are reset, as after a route is lost and restored.
     HalfOpen,
-    /// Nothing moves; it goes on where it stopped.
+    /// Traffic is held back, and resumes when the fault ends.
     Paused,
-    /// Each connection is reset before it has carried so many bytes.
+    /// Each connection is reset after a random number of bytes below this limit.
     Reset(u64),
-    /// Each connection ends within a frame before it has carried about so many bytes.
+    /// Each connection is closed in the middle of a frame, after at most about this many bytes.
     CutOff(u64),
-    /// Of one frame in so many, one bit is another.
+    /// One bit of this part is flipped in one of this many frames, on average.
     Corrupt(Part, u64),
 }
 

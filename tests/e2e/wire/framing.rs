@@ -1,32 +1,33 @@
-//! Where in a frame a stream is, told from the bytes that pass.
+//! Tracks frame boundaries in a byte stream.
 
 use infinicache_wire::frame::{HEADER_LEN, Header};
 
 use super::Part;
 use crate::random::Random;
 
-/// Follows the frames of one direction.
+/// The position within the current frame, for one direction of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Framing {
     header: Vec<u8>,
-    /// Bytes of payload that have not passed.
+    /// The payload bytes left in the current frame.
     left: usize,
-    /// In how many bytes of this part one is to be changed.
+    /// The distance to the byte of the current part that will be corrupted, if any.
     victim: Option<usize>,
 }
 
 impl Framing {
-    /// Whether no frame has begun.
+    /// Returns whether the stream is at a frame boundary.
     pub(super) fn is_between(&self) -> bool {
         self.header.is_empty() && self.left == 0
     }
 
-    /// Lets bytes pass unchanged.
+    /// Advances over `bytes` without changing them.
     pub(super) fn pass(&mut self, bytes: &mut [u8]) {
         self.walk(bytes, &mut |_, _| None);
     }
 
-    /// Lets bytes pass; in one of so many frames a bit of this part is flipped. How many were.
+    /// Advances over `bytes`, flipping a bit of `part` in one of `one_in` frames. Returns the number
+    /// of bits flipped.
     pub(super) fn corrupt(
         &mut self,
         bytes: &mut [u8],
@@ -45,8 +46,8 @@ impl Framing {
         changed.len()
     }
 
-    /// Walks over bytes. Asks at the start of each part which of its bytes is to
-    /// be changed, and returns where those are.
+    /// Advances over `bytes`, and returns the positions to corrupt. At the start of each part,
+    /// `choose` gets its length and may pick an offset in it.
     fn walk(
         &mut self,
         bytes: &[u8],
@@ -76,7 +77,7 @@ impl Framing {
             if in_header {
                 self.header.extend_from_slice(&bytes[at..at + step]);
                 if let Ok(header) = <&[u8; HEADER_LEN]>::try_from(&self.header[..]) {
-                    // What is no frame has no payload that we could follow.
+                    // Treat an invalid header as having no payload.
                     self.left = Header::decode(header).map_or(0, |it| it.length as usize);
                     self.header.clear();
                     self.victim = choose(Part::Payload, self.left);
@@ -107,7 +108,7 @@ mod tests {
         stream
     }
 
-    /// The places that differ after a corruption in pieces of so many bytes.
+    /// Corrupts a stream in pieces of `piece` bytes, and returns the positions that changed.
     fn hits(part: Part, piece: usize) -> Vec<usize> {
         let mut stream = stream();
         let before = stream.clone();
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_frame_one_byte_of_the_part_is_changed() {
+    fn corrupt_changes_one_byte_per_frame() {
         let starts = [0, 48, 101, 149, 497];
         for piece in [1, 7, 48, 1000] {
             let headers = hits(Part::Header, piece);
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_is_unchanged_and_a_frame_has_an_end() {
+    fn pass_tracks_boundaries_and_changes_nothing() {
         let mut framing = Framing::default();
         let mut bytes = stream();
         framing.pass(&mut bytes[..60]);

@@ -1,4 +1,4 @@
-//! One direction of one connection.
+//! Forwards one direction of one connection, applying its fault.
 
 use std::{
     future,
@@ -14,16 +14,17 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Fault, Suffered, Suffering, framing::Framing};
+use super::{Fault, FaultHandle, FaultTable, framing::Framing};
 use crate::random::Random;
 
-/// Most bytes that are taken at once.
+/// The maximum number of bytes per read.
 const PIECE: usize = 16 << 10;
 
-/// Most pieces on their way: what a long wire holds.
+/// The maximum number of pieces in flight.
+// RENAME ON_THEIR_WAY MAX_IN_FLIGHT
 const ON_THEIR_WAY: usize = 64;
 
-/// How a connection ends.
+/// The way a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Closed,
@@ -31,34 +32,34 @@ pub(super) enum End {
 }
 
 pub(super) struct Lane<'a> {
-    /// The name in the node's hello, once it has passed.
+    /// The node's name, once its hello has passed.
     name: &'a OnceLock<String>,
-    suffered: Suffered,
+    handle: FaultHandle,
     random: Random,
 }
 
 impl<'a> Lane<'a> {
-    pub(super) fn new(name: &'a OnceLock<String>, suffered: Suffered, random: Random) -> Self {
+    pub(super) fn new(name: &'a OnceLock<String>, handle: FaultHandle, random: Random) -> Self {
         Self {
             name,
-            suffered,
+            handle,
             random,
         }
     }
 
-    /// Carries what one side says to the other until the end.
+    /// Forwards from `from` to `to` until the connection ends.
     pub(super) async fn carry(self, from: ReadHalf<'_>, to: WriteHalf<'_>) -> End {
         let (give, take) = mpsc::channel(ON_THEIR_WAY);
         let writer = Writer {
             name: self.name,
-            suffering: self.suffered.suffering.clone(),
+            faults: self.handle.faults.clone(),
         };
         let reading = self.read(from, give);
         let writing = writer.write(to, take);
         tokio::pin!(reading, writing);
         tokio::select! {
             end = &mut reading => match end {
-                // What was taken before still arrives.
+                // Deliver the pieces that were already read.
                 End::Closed => writing.await,
                 End::Reset => End::Reset,
             },
@@ -71,30 +72,30 @@ impl<'a> Lane<'a> {
         let mut head = Vec::new();
         let mut carried = 0;
         let mut swallowed = false;
-        // How many bytes end the connection, if that is what it suffers.
-        let mut doom = None;
+        // The offset at which a `Reset` or `CutOff` fault ends the connection.
+        let mut cut_at = None;
         loop {
-            let fault = fault(self.name, &self.suffered.suffering);
+            let fault = fault(self.name, &self.handle.faults);
             if swallowed && fault != Fault::HalfOpen {
                 return End::Reset;
             }
             if fault == Fault::Paused {
-                self.harmed(1);
-                changed(&mut self.suffered.suffering).await;
+                self.count_injections(1);
+                changed(&mut self.handle.faults).await;
                 continue;
             }
             let mut piece = Vec::with_capacity(PIECE);
             let read = tokio::select! {
                 // A new fault must apply to the bytes that were sent after it was set.
                 biased;
-                () = changed(&mut self.suffered.suffering) => continue,
+                () = changed(&mut self.handle.faults) => continue,
                 read = from.read_buf(&mut piece) => read,
             };
             if fault == Fault::HalfOpen {
                 swallowed = true;
-                self.harmed(1);
+                self.count_injections(1);
                 if !matches!(read, Ok(1..)) {
-                    changed(&mut self.suffered.suffering).await;
+                    changed(&mut self.handle.faults).await;
                 }
                 continue;
             }
@@ -107,27 +108,28 @@ impl<'a> Lane<'a> {
             match fault {
                 Fault::Reset(after) | Fault::CutOff(after) => {
                     let random = &mut self.random;
-                    let doom = *doom.get_or_insert_with(|| carried + random.below(after.max(1)));
-                    if carried + piece.len() as u64 > doom {
-                        self.harmed(1);
+                    let cut_at =
+                        *cut_at.get_or_insert_with(|| carried + random.below(after.max(1)));
+                    if carried + piece.len() as u64 > cut_at {
+                        self.count_injections(1);
                         if let Fault::Reset(_) = fault {
                             return End::Reset;
                         }
-                        let kept = cut(&mut framing, &piece, (doom - carried) as usize);
+                        let kept = cut(&mut framing, &piece, (cut_at - carried) as usize);
                         let _ = give.send((Instant::now(), piece[..kept].to_vec())).await;
                         return End::Closed;
                     }
                     framing.pass(&mut piece);
                 }
                 Fault::Corrupt(part, one_in) => {
-                    doom = None;
+                    cut_at = None;
                     let changed = framing.corrupt(&mut piece, part, one_in, &mut self.random);
-                    self.harmed(changed);
+                    self.count_injections(changed);
                 }
                 _ => {
-                    doom = None;
+                    cut_at = None;
                     framing.pass(&mut piece);
-                    self.harmed(usize::from(fault != Fault::None));
+                    self.count_injections(usize::from(fault != Fault::None));
                 }
             }
             carried += piece.len() as u64;
@@ -141,12 +143,12 @@ impl<'a> Lane<'a> {
         }
     }
 
-    fn harmed(&self, times: usize) {
-        self.suffered.harmed.fetch_add(times as u64, Relaxed);
+    fn count_injections(&self, times: usize) {
+        self.handle.injections.fetch_add(times as u64, Relaxed);
     }
 
-    /// Looks for the name in the first frame that passes, which is the hello of the node
-    /// or the proxy's welcome.
+    /// Extracts the node's name from the first frame. That is the node's hello in one direction, and
+    /// the proxy's welcome in the other.
     fn learn_name(&self, head: &mut Vec<u8>, piece: &[u8]) {
         if self.name.get().is_some() {
             return;
@@ -168,10 +170,10 @@ impl<'a> Lane<'a> {
     }
 }
 
-/// The other end of a lane.
+/// The writing half of a lane.
 struct Writer<'a> {
     name: &'a OnceLock<String>,
-    suffering: watch::Receiver<Suffering>,
+    faults: watch::Receiver<FaultTable>,
 }
 
 impl Writer<'_> {
@@ -185,7 +187,7 @@ impl Writer<'_> {
             if to.write_all(&piece).await.is_err() {
                 return End::Reset;
             }
-            if let Fault::Slow(rate) = fault(self.name, &self.suffering) {
+            if let Fault::Slow(rate) = fault(self.name, &self.faults) {
                 let seconds = piece.len() as f64 / rate.max(1) as f64;
                 time::sleep(Duration::from_secs_f64(seconds)).await;
             }
@@ -194,19 +196,20 @@ impl Writer<'_> {
     }
 }
 
-fn fault(name: &OnceLock<String>, suffering: &watch::Receiver<Suffering>) -> Fault {
-    let suffering = suffering.borrow();
-    let own = name.get().and_then(|name| suffering.nodes.get(name));
-    *own.unwrap_or(&suffering.all)
+fn fault(name: &OnceLock<String>, faults: &watch::Receiver<FaultTable>) -> Fault {
+    let faults = faults.borrow();
+    let own = name.get().and_then(|name| faults.nodes.get(name));
+    *own.unwrap_or(&faults.all)
 }
 
-async fn changed(suffering: &mut watch::Receiver<Suffering>) {
-    if suffering.changed().await.is_err() {
+async fn changed(faults: &mut watch::Receiver<FaultTable>) {
+    if faults.changed().await.is_err() {
         future::pending::<()>().await;
     }
 }
 
-/// How much of a piece is kept when the stream shall end at `at`, or a little later: within a frame.
+/// Returns how many bytes of `piece` to keep so that the stream ends inside a frame, at `at` or
+/// just after it.
 fn cut(framing: &mut Framing, piece: &[u8], at: usize) -> usize {
     let mut piece = piece.to_vec();
     framing.pass(&mut piece[..at]);

@@ -1,4 +1,4 @@
-//! The wire itself, between a client and one who echoes.
+//! Tests the wire itself, between a client and an echo server.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -13,17 +13,18 @@ use tokio::{
 use super::*;
 use crate::{cluster::until, processes::DEADLINE};
 
-/// So long that nothing comes any more if nothing has come.
+/// An injected delay, and the time to wait for traffic that must not arrive.
+// RENAME A_WHILE DELAY
 const A_WHILE: Duration = Duration::from_millis(100);
 
-/// A frame with the hello of a node of this name.
+/// Returns an encoded hello frame for the node `name`.
 fn hello(name: &str) -> Vec<u8> {
     let payload = format!(r#"{{"node":"{name}"}}"#);
     let frame = Frame::new(Header::of(Kind::Hello), Bytes::from(payload));
     [&frame.header.encode()[..], &frame.payload].concat()
 }
 
-/// A wire to one who echoes.
+/// Starts an echo server and a wire to it.
 async fn wire() -> Wire {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let target = listener.local_addr().unwrap();
@@ -38,7 +39,7 @@ async fn wire() -> Wire {
     Wire::start(target, Random::new("wire")).await
 }
 
-/// A node of this name that has said hello.
+/// Connects as the node `name`, and exchanges its hello.
 async fn node(wire: &Wire, name: &str) -> TcpStream {
     let mut stream = TcpStream::connect(wire.address()).await.unwrap();
     let hello = hello(name);
@@ -51,12 +52,12 @@ async fn echo(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<Vec<u8>> 
     let mut answer = vec![0; bytes.len()];
     time::timeout(DEADLINE, stream.read_exact(&mut answer))
         .await
-        .expect("an answer or an end")?;
+        .expect("the connection should reply or close")?;
     Ok(answer)
 }
 
 #[tokio::test]
-async fn what_suffers_nothing_arrives() {
+async fn traffic_passes_without_a_fault() {
     let wire = wire().await;
     let mut stream = node(&wire, "a").await;
     let bytes = vec![5; 100_000];
@@ -70,7 +71,7 @@ async fn what_suffers_nothing_arrives() {
 }
 
 #[tokio::test]
-async fn what_is_late_comes_later_and_what_is_slow_takes_its_time() {
+async fn late_and_slow_delay_traffic() {
     let wire = wire().await;
     let mut stream = node(&wire, "a").await;
     wire.harm("a", Fault::Late(A_WHILE));
@@ -86,14 +87,14 @@ async fn what_is_late_comes_later_and_what_is_slow_takes_its_time() {
 }
 
 #[tokio::test]
-async fn one_node_suffers_and_another_does_not() {
+async fn fault_affects_only_its_node() {
     let wire = wire().await;
     let (mut a, mut b) = (node(&wire, "a").await, node(&wire, "b").await);
     wire.harm("a", Fault::Paused);
     let paused = time::timeout(A_WHILE, echo(&mut a, b"ping"));
     assert!(paused.await.is_err());
     assert_eq!(echo(&mut b, b"pong").await.unwrap(), b"pong");
-    // It goes on where it stopped.
+    // The paused traffic resumes.
     wire.heal();
     let mut answer = [0; 4];
     a.read_exact(&mut answer).await.unwrap();
@@ -101,12 +102,15 @@ async fn one_node_suffers_and_another_does_not() {
 }
 
 #[tokio::test]
-async fn a_half_open_connection_swallows_everything_and_is_reset_when_it_is_over() {
+async fn half_open_discards_traffic_then_resets() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
     wire.harm_all(Fault::HalfOpen);
     let swallowed = time::timeout(A_WHILE, echo(&mut a, b"ping"));
-    assert!(swallowed.await.is_err(), "neither an answer nor an end");
+    assert!(
+        swallowed.await.is_err(),
+        "expected neither a reply nor a close"
+    );
     until("the bytes are discarded", async || {
         (wire.harmed() > 0).then_some(())
     })
@@ -117,7 +121,7 @@ async fn a_half_open_connection_swallows_everything_and_is_reset_when_it_is_over
 }
 
 #[tokio::test]
-async fn a_reset_is_a_reset() {
+async fn reset_returns_connection_reset() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
     wire.harm("a", Fault::Reset(1));
@@ -126,7 +130,7 @@ async fn a_reset_is_a_reset() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_cut_off_ends_within_a_frame() {
+async fn cut_off_ends_inside_a_frame() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let target = listener.local_addr().unwrap();
     let wire = Wire::start(target, Random::new("cut off")).await;
@@ -134,19 +138,19 @@ async fn a_connection_that_is_cut_off_ends_within_a_frame() {
     let frame = hello("a");
     for _ in 0..20 {
         let mut node = TcpStream::connect(wire.address()).await.unwrap();
-        // Fails if the end comes before all is written.
+        // The write fails if the wire closes the connection first.
         let _ = node.write_all(&frame.repeat(10)).await;
         let (mut proxy, _) = listener.accept().await.unwrap();
         let mut came = Vec::new();
         let read = time::timeout(DEADLINE, proxy.read_to_end(&mut came)).await;
-        read.expect("an end").unwrap();
+        read.expect("the connection should close").unwrap();
         assert!(came.len() < 10 * frame.len());
-        assert_ne!(came.len() % frame.len(), 0, "at the end of a frame");
+        assert_ne!(came.len() % frame.len(), 0, "closed at a frame boundary");
     }
 }
 
 #[tokio::test]
-async fn a_payload_that_is_corrupted_differs_in_one_bit() {
+async fn corrupt_flips_one_payload_bit() {
     let wire = wire().await;
     let mut a = node(&wire, "a").await;
     wire.harm("a", Fault::Corrupt(Part::Payload, 1));
@@ -155,7 +159,7 @@ async fn a_payload_that_is_corrupted_differs_in_one_bit() {
     assert_eq!(answer[..48], sent[..48]);
     let flipped = |(a, b): (&u8, &u8)| (a ^ b).count_ones();
     let flipped: u32 = answer.iter().zip(&sent).map(flipped).sum();
-    // One in each direction, perhaps the same.
+    // One bit per direction. If both pick the same bit, they cancel out.
     assert!(flipped == 2 || flipped == 0, "{flipped} bits");
     assert_eq!(wire.harmed(), 2);
 }
