@@ -71,7 +71,8 @@ async fn rolling_restart_loses_no_value_or_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_replaced_together_hand_over_to_successors() {
-    // The activator stops idle nodes much sooner than this proxy expects, so all are replaced repeatedly.
+    // The activator stops idle nodes much sooner than this proxy expects, so all are replaced
+    // repeatedly.
     let cluster = Cluster::start(|up| up.idle_window("4s").env("INFINICACHE_SECRET", SECRET)).await;
     let env = [
         ("INFINICACHE_NODE_IDLE_WINDOW", "600s"),

@@ -200,7 +200,8 @@ fn proxy_rejects_empty_oversized_and_invalid_files() {
     let sparse = fs::File::create(&large).unwrap();
     sparse.set_len(17 << 20).unwrap();
     let invalid = write(&files, "invalid", "# keys\r\n\r\na/* ttl=soon\r\n");
-    // A proxy that wrongly accepts its files then fails to bind this port instead of running forever.
+    // A proxy that wrongly accepts its files then fails to bind this port instead of running
+    // forever.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let [admin] = ports();
     for (flag, file, reason) in [

@@ -31,7 +31,8 @@ async fn job_warms_nodes_keeps_quota_and_survives_restart() {
     let cluster =
         Cluster::start(|up| up.nodes(6).code(3, 1).env("INFINICACHE_POLICY_FILE", &file)).await;
     let prefix = job("start sort --capacity 1MiB --latency-bound".into(), &file).await;
-    // The job needs two nodes. A slow wake can add a third, but the pool's own code would need four.
+    // The job needs two nodes. A slow wake can add a third, but the pool's own code would need
+    // four.
     until("nodes are woken for the job", async || {
         (2..4).contains(&cluster.awake().await.len()).then_some(())
     })

@@ -352,8 +352,8 @@ async fn doctor_accepts_manifests_and_finds_missing_rights() {
     let platform = Platform::start().await;
     administered(&platform);
     let expected = [
-        "doubtful secret infinicache clients need no password",
-        "unknown wakes not tried for 14 nodes: its name means nothing outside the cluster",
+        "doubtful secret infinicache no client password is set",
+        "unknown wakes skipped for 14 nodes: their names do not resolve outside the cluster",
     ];
     assert_eq!(
         examined(&platform).await,
@@ -366,6 +366,6 @@ async fn doctor_accepts_manifests_and_finds_missing_rights() {
     });
     let (is_good, problems) = examined(&platform).await;
     assert!(!is_good);
-    let expected = "bad rights of the proxy it may not watch pods";
+    let expected = "bad rights of the proxy not allowed to watch pods";
     assert!(problems.iter().any(|it| it == expected), "{problems:?}");
 }

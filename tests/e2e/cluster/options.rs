@@ -15,7 +15,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Returns options for a small cache with the default code. `INFINICACHE_LOG` sets its log filter.
+    /// Returns options for a small cache with the default code. `INFINICACHE_LOG` sets its log
+    /// filter.
     pub(super) fn new(redis: u16, admin: u16, tls_port: u16) -> Self {
         let log = env::var("INFINICACHE_LOG").unwrap_or_else(|_| "info".into());
         let options = Self {

@@ -129,7 +129,8 @@ struct Version<'a> {
     value: Value,
     write: &'a Event,
     reads: Vec<&'a Event>,
-    /// The earliest completion of an operation that saw the value, or [`NEVER`] if none is known to have.
+    /// The earliest completion of an operation that saw the value, or [`NEVER`] if none is known to
+    /// have.
     // RENAME first_over first_completed
     first_over: Time,
     /// The latest invocation of an operation that saw the value.

@@ -75,7 +75,8 @@ fn lose_host(platform: &Platform, leader: &Proxy, nodes: usize) -> Vec<Seen> {
     pods
 }
 
-/// Waits until a new leader reports lost objects, which a background task counts after the takeover.
+/// Waits until a new leader reports lost objects, which a background task counts after the
+/// takeover.
 async fn until_losses_are_counted(leader: &Proxy) -> CacheReport {
     until("the losses are counted", async || {
         Some(leader.report().await).filter(|it| it.lost_objects > 0)

@@ -122,7 +122,8 @@ impl Platform {
         Self::start_with(&[]).await
     }
 
-    /// Starts a cache with additional entries in the proxy's configuration, and waits until it is ready.
+    /// Starts a cache with additional entries in the proxy's configuration, and waits until it is
+    /// ready.
     pub(crate) async fn start_with(entries: &[(&str, &str)]) -> Self {
         let mut platform = Self::without_proxy(usize::MAX).await;
         platform.configure(entries);
