@@ -73,7 +73,7 @@ fn nodes_outlive_a_ten_minute_proxy_outage() {
                     .unwrap(),
             )
         };
-        // Worst case: the proxy dies just before the next wake, a third of the window after the last.
+        // Worst case: the proxy dies just before a wake, a third of the window after the last one.
         let left = annotation("window") * 2 / 3 + annotation("scale-to-zero-pod-retention-period");
         assert!(left > Duration::from_mins(10), "{left:?}");
     }

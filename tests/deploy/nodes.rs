@@ -72,5 +72,5 @@ fn invalid_option_fails_without_output() {
     let output = outside::run(command.args(["manifests", "--survive-outage", "2h"]));
     assert!(!output.status.success());
     assert!(output.stdout.is_empty());
-    assert!(outside::said(&output).contains("at most 3600s possible"));
+    assert!(outside::said(&output).contains("at most 3600s"));
 }

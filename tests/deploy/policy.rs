@@ -1,8 +1,8 @@
 //! Evaluates network policies as Kubernetes defines them.
 //!
 //! Both sides must allow a connection: the Egress policies that select the source pod, and the
-//! Ingress policies that select the destination pod. A pod that no policy selects for a direction is
-//! unrestricted in that direction. Address ranges also match pods, as in some network plugins.
+//! Ingress policies that select the destination pod. A pod that no policy selects for a direction
+//! is unrestricted in that direction. Address ranges also match pods, as in some network plugins.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -26,8 +26,8 @@ impl Framing {
         self.walk(bytes, &mut |_, _| None);
     }
 
-    /// Advances over `bytes`, flipping a bit of `part` in one of `one_in` frames. Returns the number
-    /// of bits flipped.
+    /// Advances over `bytes`, flipping a bit of `part` in one of `one_in` frames. Returns the
+    /// number of bits flipped.
     pub(super) fn corrupt(
         &mut self,
         bytes: &mut [u8],

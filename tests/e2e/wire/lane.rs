@@ -147,7 +147,7 @@ impl<'a> Lane<'a> {
         self.handle.injections.fetch_add(times as u64, Relaxed);
     }
 
-    /// Extracts the node's name from the first frame. That is the node's hello in one direction, and
+    /// Extracts the node's name from the first frame: the node's hello in one direction, and
     /// the proxy's welcome in the other.
     fn learn_name(&self, head: &mut Vec<u8>, piece: &[u8]) {
         if self.name.get().is_some() {
