@@ -1,33 +1,32 @@
-//! Why a node says goodbye: the payload of a [`Kind::Bye`] frame.
+//! The payload of a [`Kind::Bye`] frame: the reason that a node ends its session.
 //!
-//! | reason | what follows |
+//! | reason | effect |
 //! | --- | --- |
-//! | `session_over` | nothing: link and chunks stay, but nothing keeps the platform from stopping the node |
-//! | `terminated` | the node goes once it is emptied, or when its time is over |
+//! | `session_over` | the link and chunks remain, but Knative may now stop the node |
+//! | `terminated` | the node exits once it has been evacuated or its grace period ends |
 //!
-//! A reason that this version does not know is carried as it is: a goodbye is
-//! never a broken frame.
+//! Unknown reasons are preserved, so a `Bye` frame is never malformed.
 
 use bytes::Bytes;
 
 use crate::frame::{Frame, Header, Kind};
 
-/// Most bytes that are kept of a reason.
+/// Maximum length of an unknown reason, in bytes. Longer ones are truncated.
 const MAX_REASON: usize = 64;
 
-/// Why a node says goodbye.
+/// The reason in a `Bye` frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ByeReason {
-    /// Its session is over; it rests until the next wake.
+    /// The session has ended. The node is idle until the next wake.
     SessionOver,
-    /// Its process got SIGTERM.
+    /// The node received SIGTERM.
     Terminated,
-    /// Something that this version does not know.
+    /// A reason that this version does not know.
     Other(String),
 }
 
 impl ByeReason {
-    /// The reason as it travels.
+    /// Returns the reason as it is sent on the wire.
     pub fn as_str(&self) -> &str {
         match self {
             Self::SessionOver => "session_over",
@@ -36,7 +35,7 @@ impl ByeReason {
         }
     }
 
-    /// Reads a reason. Whatever it is, it is one.
+    /// Parses a reason. Unknown input becomes [`Self::Other`].
     pub fn from_bytes(bytes: &[u8]) -> Self {
         match bytes {
             b"session_over" => Self::SessionOver,
@@ -48,7 +47,7 @@ impl ByeReason {
         }
     }
 
-    /// The goodbye as a frame.
+    /// Builds a `Bye` frame with this reason.
     pub fn to_frame(&self) -> Frame {
         let payload = match self {
             Self::SessionOver => Bytes::from_static(b"session_over"),
@@ -58,7 +57,7 @@ impl ByeReason {
         Frame::new(Header::of(Kind::Bye), payload)
     }
 
-    /// The reason that a frame carries, if it is a goodbye.
+    /// Returns the reason in `frame`, or `None` if it is not a `Bye` frame.
     pub fn from_frame(frame: &Frame) -> Option<Self> {
         (frame.header.kind == Kind::Bye).then(|| Self::from_bytes(&frame.payload))
     }
@@ -69,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_read_back_from_their_frames() {
+    fn reasons_round_trip() {
         let unknown = ByeReason::Other("bored".into());
         for reason in [ByeReason::SessionOver, ByeReason::Terminated, unknown] {
             assert_eq!(ByeReason::from_frame(&reason.to_frame()), Some(reason));
@@ -79,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_or_unreadable_reason_is_one_of_bounded_length() {
+    fn unknown_reason_is_truncated() {
         for bytes in [vec![b'x'; 100_000], vec![0xff; 100], vec![]] {
             let ByeReason::Other(kept) = ByeReason::from_bytes(&bytes) else {
-                panic!("nobody knows this reason");
+                panic!("expected an unknown reason");
             };
             assert!(kept.chars().count() <= MAX_REASON);
         }

@@ -1,6 +1,7 @@
-//! What a proxy tells its operator of a cache, as JSON on its admin port: `GET /report`.
+//! The JSON status report that a proxy serves to the operator at `GET /report` on its admin port.
 //!
-//! The proxy computes, the operator copies: it is the proxy that knows what its nodes hold.
+//! Only the proxy knows what its nodes hold, so it computes the values and the operator copies
+//! them.
 
 use std::{fmt, time::Duration};
 
@@ -12,118 +13,118 @@ use crate::{Secret, control::NodeStatus};
 /// While fewer exist, a write waits for new nodes before it evicts.
 pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
 
-/// How a cache is, as its proxy sees it.
+/// The state of a cache, as seen by its proxy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CacheReport {
-    /// Why clients are not answered, if they are not.
+    /// The reason that the proxy is not serving clients, or `None` if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed: Option<ClosedReason>,
-    /// How many values there are.
+    /// Number of objects.
     pub objects: u64,
-    /// How many of them are on no node.
+    /// Number of objects that are parked, and therefore on no node.
     pub parked_objects: u64,
-    /// Bytes of the parked values.
+    /// Total size of the parked objects.
     pub parked_bytes: u64,
     /// The backing store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreReport>,
-    /// How many of them lack chunks.
+    /// Number of objects that are missing chunks.
     pub degraded_objects: u64,
-    /// How many nodes may be lost at once without any value being lost.
+    /// Number of nodes that can fail simultaneously without data loss.
     pub losses_survivable: u32,
     /// Reads that found a value, since the proxy started.
     pub hits: u64,
-    /// Reads that found none.
+    /// Reads that found no value, since the proxy started.
     pub misses: u64,
-    /// By which an operator that knows the secret of proxies and nodes sees whether it is in use:
-    /// [`Secret::fingerprint`].
+    /// The [`Secret::fingerprint`] of the pool's secret. The operator uses it to check which secret
+    /// is in use.
     pub key: String,
-    /// For how long no client has used the cache, in seconds: [probes](is_probe) do not count.
+    /// Seconds since a client last used the cache. [Probes](is_probe) do not count.
     pub idle_seconds: u64,
-    /// Bytes that the nodes of the class `memory` which are awake may hold.
+    /// Total capacity of the awake nodes of the class `memory`.
     pub capacity_bytes: u64,
-    /// Bytes that values and their parity take there.
+    /// Bytes of data and parity stored on those nodes.
     pub used_bytes: u64,
-    /// The nodes of the pool, and those that are leaving it.
+    /// The nodes of the pool, including those that are leaving it.
     pub nodes: Vec<NodeStatus>,
-    /// Names that are not in the pool any more, behind which nothing is held.
+    /// Names of nodes that have left the pool and hold no data.
     pub released: Vec<String>,
-    /// Bytes of the chunks that values lack.
+    /// Total size of the missing chunks.
     pub repair_backlog_bytes: u64,
-    /// Chunks that were rebuilt, since the proxy started.
+    /// Chunks rebuilt since the proxy started.
     pub repaired_chunks: u64,
-    /// Values lost since then, including those that the proxy found lost when it took over.
+    /// Objects lost since the proxy started, including those found lost during takeover.
     pub lost_objects: u64,
     /// Identifies the leader's term: the counters restart when it changes. 0 if not reported.
     pub epoch: u64,
-    /// Whether the leader reached too few nodes to recover the content, and started empty.
+    /// True if the leader reached too few nodes to recover the contents, and started empty.
     pub restarted_empty: bool,
-    /// Number of the degraded objects that lack no chunk, and only wait to leave a draining node.
+    /// Number of degraded objects that miss no chunk and are only waiting to leave a draining node.
     pub evacuating_objects: u64,
-    /// Seconds since a value was last evicted because the pool had no room, if that has happened.
+    /// Seconds since the last eviction for lack of space, if there has been one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_eviction_seconds: Option<u64>,
     /// Number of memory nodes that the proxy needs now or soon. The operator creates that many, up to
     /// `nodes.max`. Proxies of 0.1.0 do not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wanted_nodes: Option<usize>,
-    /// What was moved in the last minutes, the latest last.
+    /// Throughput over the last few minutes, oldest sample first.
     pub throughput: Vec<ThroughputSample>,
-    /// The last commands that took long, the latest first.
+    /// Recent slow commands, newest first.
     pub slow_commands: Vec<SlowCommandReport>,
 }
 
-/// How a backing store is.
+/// The state of a backing store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoreReport {
-    /// Values that outlive the pool.
+    /// Number of objects that would survive the loss of the pool.
     pub objects: u64,
-    /// Their bytes.
+    /// Total size of those objects.
     pub bytes: u64,
-    /// For how long the oldest backup that is not done has been due, in seconds.
+    /// Seconds since the oldest pending backup became due.
     pub lag_seconds: u64,
-    /// Why requests fail, if they do.
+    /// The current error, if requests are failing.
     pub failure: Option<String>,
 }
 
-/// What a cache has moved in a second, on average over [`ThroughputSample::SPAN`].
+/// Per-second throughput, averaged over [`ThroughputSample::SPAN`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThroughputSample {
-    /// Reads of clients, hits and misses.
+    /// Client reads, including misses.
     pub reads: u64,
-    /// Bytes that nodes have received, parity included.
+    /// Bytes received by nodes, including parity.
     pub bytes_in: u64,
-    /// Bytes that nodes have given back.
+    /// Bytes sent by nodes.
     pub bytes_out: u64,
 }
 
 impl ThroughputSample {
-    /// From one to the next.
+    /// The interval between samples.
     pub const SPAN: Duration = Duration::from_secs(5);
 }
 
-/// A command of the slow log, without its arguments: the admin port asks for no password.
+/// A slow log entry. Arguments are omitted because the admin port is unauthenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowCommandReport {
-    /// Its id in `SLOWLOG GET`.
+    /// The entry's ID in `SLOWLOG GET`.
     pub id: u64,
-    /// Its name.
+    /// The command name.
     pub command: String,
-    /// How long it took, in microseconds.
+    /// Execution time in microseconds.
     pub micros: u64,
-    /// How long ago that was, in seconds.
+    /// Seconds since the command ran.
     pub age_seconds: u64,
 }
 
 impl CacheReport {
-    /// Whether the proxy uses this secret.
+    /// Returns whether the proxy uses `secret`.
     pub fn uses(&self, secret: &str) -> bool {
         Secret::new(secret.as_bytes()).is_ok_and(|secret| secret.fingerprint() == self.key)
     }
 
-    /// Whether the cache may sleep: it got no command for so long, and has nothing on nodes.
+    /// Returns whether the cache may hibernate: it is idle for `span` and has no data on nodes.
     pub fn is_idle_for(&self, span: Duration) -> bool {
         let is_empty = self.objects == self.parked_objects
             && self.nodes.iter().all(|node| node.member.is_none());
@@ -131,39 +132,39 @@ impl CacheReport {
     }
 }
 
-/// Commands that clients send when they connect, or to see whether a cache is there. A cache that gets no
-/// others is idle.
+/// Commands that clients send on connecting or as health checks. A cache that receives only these
+/// is idle.
 const PROBES: [&str; 16] = [
     "acl", "auth", "client", "command", "config", "echo", "hello", "ic.front", "ic.link",
     "ic.nodes", "ic.peer", "info", "ping", "quit", "reset", "select",
 ];
 
-/// Whether a command, in small letters, is one that no cache has to be awake for.
+/// Returns whether the lowercase `command` is a probe, which does not need the cache to be awake.
 pub fn is_probe(command: &str) -> bool {
     PROBES.contains(&command)
 }
 
-/// Why a proxy does not answer clients.
+/// The reason that a proxy is not serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClosedReason {
-    /// It asks its nodes what they hold.
+    /// The proxy is recovering its catalog from the nodes.
     Loading,
-    /// Too few of its nodes answer: another proxy may lead them by now.
+    /// Too few members respond, so another proxy may have taken over.
     OutOfTouch,
-    /// It knows no node that can be used.
+    /// No node is available.
     NoNode,
-    /// It does not lead: another does, or none for a moment.
+    /// The proxy is not the leader. Another proxy is, or a failover is in progress.
     Following,
 }
 
 impl fmt::Display for ClosedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Loading => "asking nodes what they hold",
-            Self::OutOfTouch => "too few members answer",
-            Self::NoNode => "no node can be used",
-            Self::Following => "another proxy leads",
+            Self::Loading => "recovering the catalog from the nodes",
+            Self::OutOfTouch => "too few members are responding",
+            Self::NoNode => "no node is available",
+            Self::Following => "another proxy is the leader",
         })
     }
 }

@@ -1,13 +1,13 @@
-//! What each unit is sealed with by its writer and verified with by its reader.
+//! The checksum that the writer of a unit computes and the reader verifies.
 
 use twox_hash::XxHash3_64;
 
 use crate::id::ChunkId;
 
-/// The XXH3-64 of a unit, seeded with its place.
+/// Returns the XXH3-64 of a unit, seeded with its position.
 ///
-/// The seed is the XXH3-64 of write id, chunk index and unit number, so a unit
-/// that is whole but of another write, chunk or place fails as well.
+/// The seed is the XXH3-64 of the write ID, chunk index and unit number, so an intact unit that
+/// belongs to another write, chunk or position also fails verification.
 pub fn checksum(chunk: ChunkId, unit: u32, bytes: &[u8]) -> u64 {
     let mut place = [0; 21];
     place[0..8].copy_from_slice(&chunk.write.epoch.to_le_bytes());
@@ -23,7 +23,7 @@ mod tests {
     use crate::id::WriteId;
 
     #[test]
-    fn the_same_bytes_elsewhere_have_another_checksum() {
+    fn checksum_depends_on_position() {
         let chunk = ChunkId {
             write: WriteId {
                 epoch: 1,
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn the_algorithm_is_pinned() {
+    fn algorithm_is_pinned() {
         let chunk = ChunkId {
             write: WriteId {
                 epoch: 1,

@@ -1,42 +1,43 @@
-//! Classes of nodes. All chunks of a value are on nodes of one class.
+//! Node classes. All chunks of a value are stored on nodes of the same class.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The label of a Knative Service that names the class of its node.
+/// The label on a Knative Service that sets its node's class.
 pub const CLASS_LABEL: &str = "infinicache.io/class";
 
+// RENAME LONGEST MAX_NAME_LEN
 const LONGEST: usize = 15;
 
-/// A class of nodes. The nearer one is less: `memory`, `disk`, then the others by their names.
+/// A node class. Classes sort nearest first: `memory`, `disk`, then the others by name.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum NodeClass {
-    /// Where values go first.
+    /// The class that values are written to first.
     #[default]
     Memory,
     /// Nodes with a local volume.
     Disk,
-    /// Any other, such as `remote`: its name, and zeros behind it.
+    /// Any other class, such as `remote`. Holds the name, padded with zeros.
     Other([u8; LONGEST]),
 }
 
-/// A text is not the name of a class.
+/// The error for an invalid class name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a class is 1 to {LONGEST} of a-z and 0-9")]
+#[error("a class name must be 1 to {MAX_NAME_LEN} characters from a-z and 0-9")]
 pub struct ParseClassError;
 
 impl NodeClass {
-    /// How many [levels](Self::level) there are.
+    /// The number of [levels](Self::level).
     pub const LEVELS: usize = 3;
 
-    /// Whether it is the nearest.
+    /// Returns whether this is the class `memory`.
     pub fn is_memory(&self) -> bool {
         *self == Self::Memory
     }
 
-    /// 0 for memory, 1 for disks, and 2 for all others.
+    /// Returns 0 for `memory`, 1 for `disk` and 2 for all other classes.
     pub fn level(self) -> u8 {
         match self {
             Self::Memory => 0,
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_nearest_then_disks_then_the_others_by_name() {
+    fn classes_sort_nearest_first() {
         let names = ["memory", "disk", "a", "a1", "remote", "zzzzzzzzzzzzzzz"];
         let classes = names.map(|it| it.parse::<NodeClass>().unwrap());
         assert!(classes.is_sorted());
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_part_of_a_name_is_no_class() {
+    fn invalid_names_are_rejected() {
         for text in ["", "Disk", "a-b", "\0", "zzzzzzzzzzzzzzzz"] {
             assert_eq!(text.parse::<NodeClass>(), Err(ParseClassError));
         }

@@ -1,43 +1,41 @@
-//! The `IC.*` commands, by which a smart client and the proxy agree on where chunks are, and the
-//! documents that answer them.
+//! The `IC.*` commands, which a smart client uses to place and locate chunks, and their replies.
 //!
-//! Commands are Redis commands on the proxy's Redis port: the client encodes a [`ControlCommand`], the
-//! proxy parses it. Their answers are the documents here, as JSON in a bulk string.
+//! They are Redis commands sent to the proxy's Redis port: the client encodes a [`ControlCommand`]
+//! and the proxy parses it. Replies are the types in this module, as JSON in a bulk string.
 //!
 //! ```text
 //! IC.NODES                                        -> PoolStatus
 //! IC.OPEN key size|? [member,...|-] [DIRECT] [BLIND]
-//!                                                 -> Opened        a placement may be proposed
-//! IC.RESERVE write bytes                          -> integer       before more than is reserved is sent:
-//!                                                                  how many bytes now are
+//!                                                 -> Opened        may propose a placement
+//! IC.RESERVE write bytes                          -> integer       extends the reservation, and
+//!                                                                  returns its new size in bytes
 //! IC.REPLACE write index [DIRECT]                 -> Placed        when a chunk's member failed
 //! IC.COMMIT write size [REPLACES version] [option ...]
-//!                                                 -> CommitReply   options as of SET, but for GET
+//!                                                 -> CommitReply   the options of SET, except GET
 //! IC.ABORT write                                  -> OK
 //! IC.LOCATE key [DIRECT] [PEEK]                   -> Located, or nil
-//! IC.RELEASE lease                                -> OK            the read that began at LOCATE ended
-//! IC.RELEASE write                                -> OK            deprecated form of the same
+//! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
+//! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways
 //! ```
 //!
-//! A write belongs to the connection over which it was opened, and a lease to the one over which
-//! its value was located: when that ends, so do they. The other commands may come over any
-//! connection. So a client keeps a connection open until its writes are committed or aborted and
-//! its leases are released, though it need not use it for anything else.
+//! A write belongs to the connection that opened it, and a lease to the connection that located its
+//! value. Both end when that connection closes. The other commands may use any connection. A client
+//! must therefore keep a connection open, even if idle, until its writes are committed or aborted
+//! and its leases are released.
 //!
-//! With `DIRECT`, the answer tells the routes to the members besides, and gives tokens for them.
-//! With `PEEK`, the value is not to be read: it does not count as used, and there is no lease.
+//! With `DIRECT`, the reply also includes routes and tokens for the members. With `PEEK`, the value
+//! will not be read: the lookup does not count as an access and takes no lease.
 //!
-//! Times go over the wire as what is left of them: a value lives for so long
-//! (`PX` of a commit) from when the proxy decides the commit, whatever the
-//! clock of the client says.
+//! Times are sent as remaining durations, so the client's clock does not matter: the `PX` of a
+//! commit counts from when the proxy decides the commit.
 //!
-//! A write is `BLIND` if its commit will have no condition and keep no time to
-//! live: the value that the key has may go before the new one is there.
+//! A write is `BLIND` if its commit will be unconditional and will not keep the TTL. The key's
+//! current value may then be removed before the new one is committed.
 //!
-//! Refusals are Redis errors; their first word tells what to do: `OOM` there is
-//! no room, `LOST` too few chunks are left, `TRYAGAIN` the pool cannot serve
-//! just now, `NOWRITE` the write is unknown or was given up, `ERR` the rest.
+//! Failures are Redis errors with these prefixes: `OOM` (out of space), `LOST` (too few chunks
+//! remain), `TRYAGAIN` (the pool is temporarily unavailable), `NOWRITE` (the write is unknown or
+//! was aborted) and `ERR` (anything else).
 
 mod command;
 
@@ -52,169 +50,170 @@ use crate::{
     id::{InstanceId, MemberId, Version, WriteId},
 };
 
-/// A write that may begin.
+/// The reply to `IC.OPEN`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
-    /// Its id.
+    /// The ID of the new write.
     pub write: WriteId,
-    /// How many data chunks to cut the value into.
+    /// Number of data chunks to split the value into.
     pub data: u8,
-    /// How many parity chunks to add.
+    /// Number of parity chunks to add.
     pub parity: u8,
-    /// Who shall hold which chunk, by index.
+    /// The member for each chunk, by chunk index.
     pub members: Vec<MemberId>,
-    /// How many bytes of value may be sent before more are reserved.
+    /// Bytes of the value that may be sent before reserving more.
     pub reserved: u64,
-    /// How to reach members directly, if that was asked for.
+    /// Direct routes to the members, if requested.
     #[serde(rename = "ways", default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
-    /// What [stands for the value](crate::write_reference) in the command of a front; the id, if none.
+    /// The [reference](crate::write_reference) that a front sends in place of the value. If `None`,
+    /// the front sends the write ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
 }
 
-/// Who shall hold a chunk instead.
+/// The reply to `IC.REPLACE`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placed {
-    /// The member.
+    /// The replacement member.
     pub member: MemberId,
-    /// How to reach it directly, if that was asked for.
+    /// A direct route to the member, if requested.
     #[serde(rename = "way", default, skip_serializing_if = "Option::is_none")]
     pub route: Option<Route>,
 }
 
-/// How a member is reached directly, and what proves that it may be: a
-/// [`Token`](crate::token::Token).
+/// A member's direct address, with the fields of the [`Token`](crate::token::Token) that authorizes
+/// access to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The member.
     pub member: MemberId,
-    /// `host:port` of its direct listener.
+    /// The `host:port` of the member's direct listener.
     pub address: String,
-    /// Until when the token is good, in milliseconds since 1970 by the clocks of proxy and node.
+    /// Token expiry in Unix milliseconds, by the clocks of the proxy and the node.
     pub until_ms: u64,
-    /// For how long that is from now on, in milliseconds.
+    /// The token's remaining lifetime in milliseconds.
     pub ttl_ms: u64,
-    /// Its proof.
+    /// The token's proof.
     pub proof: String,
 }
 
-/// What became of a commit.
+/// The reply to `IC.COMMIT`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum CommitReply {
-    /// The value is now the one of its key.
+    /// The value was stored.
     Stored {
-        /// Its version.
+        /// The new version.
         version: Version,
     },
-    /// A condition (NX, XX, REPLACES) did not hold; the write is gone.
+    /// A condition (NX, XX, REPLACES) failed, and the write was discarded.
     ConditionFailed,
-    /// Members did not complete these chunks. Rebuild them elsewhere and commit again.
+    /// Some members did not complete their chunks. Rebuild those elsewhere and commit again.
     Incomplete {
-        /// The chunks.
+        /// Indexes of the incomplete chunks.
         chunks: Vec<u8>,
     },
 }
 
-/// Where a value is.
+/// The reply to `IC.LOCATE`: the location of a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Located {
-    /// The write that made it.
+    /// The write that created the value.
     pub write: WriteId,
-    /// Its version.
+    /// The value's version.
     pub version: Version,
-    /// Its length in bytes.
+    /// The value's size in bytes.
     pub size: u64,
-    /// How many data chunks it has.
+    /// Number of data chunks.
     pub data: u8,
-    /// How many parity chunks it has.
+    /// Number of parity chunks.
     pub parity: u8,
-    /// In how many milliseconds it expires.
+    /// Milliseconds until the value expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// The lease that keeps its bytes for the reader, if there is one: a value of one stripe is
-    /// read anew if it is replaced meanwhile.
+    /// The lease that keeps the value readable. A single-stripe value may have none: the reader
+    /// retries if it is overwritten during the read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
-    /// Whether it is on no node, but in the backing store or at its origin.
+    /// True if the value is not on any node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,
     /// The [level](NodeClass::level) of its members' class.
     #[serde(default)]
     pub level: u8,
-    /// Which member holds which chunk, by index; none, if it is lost.
+    /// The member that holds each chunk, by chunk index. `None` for a lost chunk.
     pub members: Vec<Option<MemberId>>,
-    /// How to reach them directly, if that was asked for.
+    /// Direct routes to the members, if requested.
     #[serde(rename = "ways", default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
 }
 
-/// The pool as the proxy sees it.
+/// The reply to `IC.NODES`: the state of the pool as seen by the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolStatus {
-    /// The run of the proxy.
+    /// The leader's epoch.
     pub epoch: u64,
-    /// Data chunks of a large object.
+    /// Number of data chunks of a large object.
     pub data: u8,
-    /// Parity chunks of an object.
+    /// Number of parity chunks of an object.
     pub parity: u8,
-    /// Largest value in bytes.
+    /// Maximum value size in bytes.
     pub max_object_bytes: u64,
-    /// Its nodes, by name.
+    /// The nodes, sorted by name.
     pub nodes: Vec<NodeStatus>,
-    /// The proxies that serve it, if there are several.
+    /// The proxies that serve the pool, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyStatus>,
 }
 
-/// One of several proxies, as the one sees it that leads.
+/// The state of one replica, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyStatus {
-    /// Where it is heard.
+    /// The replica's address.
     pub address: String,
-    /// What it is to the pool.
+    /// The replica's role.
     pub role: ProxyRole,
-    /// Whether it is about to go.
+    /// True if the replica is shutting down.
     pub is_draining: bool,
-    /// What failovers have cost its clients.
+    /// The impact of failovers on the replica's clients.
     #[serde(default)]
     pub counts: FailoverCounts,
 }
 
-/// What one of several proxies has counted since it started.
+/// A replica's failover statistics since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailoverCounts {
-    /// How often it saw another leader take over.
+    /// Number of leader changes observed.
     pub failovers: u64,
-    /// For how many milliseconds it knew no leader the last time.
+    /// Duration of the most recent period without a leader, in milliseconds.
     pub last_failover_ms: u64,
-    /// Sessions that wait for a leader now.
+    /// Sessions currently waiting for a leader.
     pub waiting: u64,
-    /// Commands that it sent again.
+    /// Commands that were retried.
     pub repeated: u64,
     /// Commands whose outcome is unknown.
     pub in_doubt: u64,
 }
 
-/// What a proxy is to its pool.
+/// The role of a proxy in its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyRole {
-    /// It passes on what its clients ask for.
+    /// Forwards its clients' commands to the leader.
     Follower,
-    /// It tries to lead.
+    /// Is trying to become the leader.
     Candidate,
-    /// It owns the metadata.
+    /// Owns the metadata.
     Leader,
 }
 
 impl ProxyRole {
-    /// The three of them.
+    /// All roles.
     pub const ALL: [Self; 3] = [Self::Follower, Self::Candidate, Self::Leader];
 
-    /// Its name in metrics and tables.
+    /// Returns the name used in metrics and tables.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Follower => "follower",
@@ -224,20 +223,20 @@ impl ProxyRole {
     }
 }
 
-/// One node as the proxy sees it.
+/// The state of one node, as seen by the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its class.
+    /// The node's class.
     #[serde(default)]
     pub class: NodeClass,
-    /// Where it is in its life.
+    /// The node's lifecycle state.
     pub state: NodeState,
-    /// The member behind the name, if any.
+    /// The node's current member, if any.
     #[serde(default)]
     pub member: Option<MemberId>,
-    /// The instance behind the name, if any.
+    /// The node's current instance, if any.
     #[serde(default)]
     pub instance: Option<InstanceId>,
     /// Failure domain: the host.
@@ -246,41 +245,41 @@ pub struct NodeStatus {
     /// Failure domain: the zone.
     #[serde(default)]
     pub zone: String,
-    /// Bytes it may hold.
+    /// Capacity in bytes.
     pub capacity: u64,
-    /// Bytes that are placed on it.
+    /// Bytes placed on the node.
     pub used: u64,
-    /// Chunks that are placed on it.
+    /// Number of chunks placed on the node.
     pub chunks: u64,
-    /// Milliseconds since it was last heard.
+    /// Milliseconds since the last message from the node.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// Whether it is late with its answers, or with signs of life.
+    /// True if the node's replies or heartbeats are late.
     #[serde(default)]
     pub slow: bool,
-    /// Whether its session is over, so that it is woken when it is needed next.
+    /// True if the node's session has ended, so it must be woken before its next use.
     #[serde(default)]
     pub resting: bool,
-    /// Why its last wake failed, until one succeeds.
+    /// The reason that the last wake failed. Cleared by a successful wake.
     #[serde(default)]
     pub wake_failure: Option<WakeFailure>,
 }
 
-/// The nodes of one class, together.
+/// Totals for the nodes of one class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClassUsage {
-    /// Their class.
+    /// The class.
     pub class: NodeClass,
-    /// How many there are.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Bytes that are placed on them.
+    /// Bytes placed on the nodes.
     pub used: u64,
-    /// Bytes that those may hold which have been awake.
+    /// Total capacity in bytes of the nodes that have been awake.
     pub capacity: u64,
 }
 
 impl ClassUsage {
-    /// That of each class among `nodes`, the nearest first.
+    /// Returns the totals for each class in `nodes`, nearest class first.
     pub fn of(nodes: &[NodeStatus]) -> Vec<Self> {
         let mut classes = BTreeMap::<NodeClass, Self>::new();
         for node in nodes {
@@ -294,42 +293,42 @@ impl ClassUsage {
     }
 }
 
-/// Why a wake failed.
+/// The reason that a wake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WakeFailure {
-    /// There was no connection to the node's URL, or it broke.
+    /// The connection to the node's URL failed or was lost.
     Unreachable,
-    /// No answer came in time.
+    /// The request timed out.
     TimedOut,
-    /// The node, or a proxy before it, refused it.
+    /// The node, or an HTTP proxy in front of it, rejected the request.
     Refused,
-    /// The node follows a proxy of a later epoch.
+    /// The node follows a leader with a newer epoch.
     #[serde(rename = "superseded")]
     Fenced,
-    /// Another run of the proxy leads the node.
+    /// The node follows another active leader.
     #[serde(rename = "led")]
     OtherLeader,
-    /// The node speaks no version of the protocol that the proxy does.
+    /// The node and the proxy have no protocol version in common.
     Incompatible,
-    /// What was answered is not what nodes answer.
+    /// The response was not a valid node response.
     #[serde(rename = "garbage")]
     Malformed,
-    /// A node of another name answered.
+    /// A node with a different name responded.
     OtherNode,
-    /// Another process than the member behind the name answered.
+    /// An instance other than the node's current member responded.
     OtherInstance,
-    /// The answer did not prove the pool's secret.
+    /// The response had no valid proof of the pool's secret.
     Forged,
-    /// It was accepted, but no instance dialled back.
+    /// The wake was accepted, but no instance connected back.
     NeverDialled,
-    /// Something that this version does not know.
+    /// A reason that this version does not know.
     #[serde(other)]
     Other,
 }
 
 impl WakeFailure {
-    /// Each that this version knows.
+    /// All known reasons.
     pub const ALL: [Self; 11] = [
         Self::Unreachable,
         Self::TimedOut,
@@ -344,7 +343,7 @@ impl WakeFailure {
         Self::NeverDialled,
     ];
 
-    /// The failure in one lower-case word.
+    /// Returns the reason in snake case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
@@ -363,24 +362,24 @@ impl WakeFailure {
     }
 }
 
-/// Where a node is in its life.
+/// The lifecycle state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// No process is known behind the name.
+    /// The node has no known instance.
     Asleep,
-    /// It was woken and has not dialled back yet.
+    /// The node was woken and has not connected back yet.
     Waking,
-    /// It is linked and takes chunks.
+    /// The node is connected and accepts chunks.
     Active,
-    /// It is about to go and takes no chunks.
+    /// The node is shutting down and accepts no new chunks.
     Draining,
-    /// Its process was lost; nothing it held counts any more.
+    /// The node's instance was lost, and its chunks no longer count.
     Lost,
 }
 
 impl NodeState {
-    /// The state in one lower-case word.
+    /// Returns the state's name in lowercase.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Asleep => "asleep",

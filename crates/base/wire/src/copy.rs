@@ -1,7 +1,6 @@
-//! What a Copy asks for: that a chunk be put on another node, from node to node.
+//! The payload of a `Copy` request, which asks a node to send a chunk directly to another node.
 //!
-//! The chunk and the number of its units are in the frame's header; its payload
-//! is a [`Target`] as JSON.
+//! The frame header holds the chunk ID and its unit count. The payload is a [`Target`] as JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,46 +9,47 @@ use crate::{
     id::InstanceId,
 };
 
-/// Most bytes of a [`Target`] as it travels.
+/// Maximum size of an encoded [`Target`], in bytes.
 pub const MAX_TARGET: usize = 1024;
 
-/// The longest that a copy may take: a minute.
+/// Maximum deadline of a copy: one minute.
+// RENAME MOST_DEADLINE_MS MAX_DEADLINE_MS
 pub const MOST_DEADLINE_MS: u32 = 60_000;
 
-/// Where a chunk is to be put, and within which bounds.
+/// The destination and limits of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// `host:port` of its direct listener.
+    /// The `host:port` of the destination's direct listener.
     pub address: String,
-    /// The process that is to answer there.
+    /// The instance expected at that address.
     pub instance: InstanceId,
-    /// No unit of the chunk is longer than this.
+    /// An upper bound on the chunk's unit length, in bytes.
     pub longest: u32,
-    /// How long it may take, in milliseconds.
+    /// The time limit in milliseconds.
     pub deadline_ms: u32,
 }
 
 impl Target {
-    /// The document as it travels.
+    /// Encodes the target as JSON.
     pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("plain data has a JSON form")
+        serde_json::to_vec(self).expect("JSON serialization cannot fail")
     }
 
-    /// Reads the document.
+    /// Parses a target from JSON.
     ///
     /// # Errors
     ///
-    /// If it is none, or has no usable address, length or deadline.
+    /// Fails if the JSON is malformed or the address, length or deadline is invalid.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, FrameError> {
         let malformed = FrameError::Malformed(Kind::Copy);
         if bytes.len() > MAX_TARGET {
             return Err(malformed);
         }
         let target: Self = serde_json::from_slice(bytes).map_err(|_| malformed)?;
-        let usable = (1..=253).contains(&target.address.len())
+        let is_valid = (1..=253).contains(&target.address.len())
             && target.longest as usize <= MAX_PAYLOAD
             && (1..=MOST_DEADLINE_MS).contains(&target.deadline_ms);
-        usable.then_some(target).ok_or(malformed)
+        is_valid.then_some(target).ok_or(malformed)
     }
 }
 
@@ -69,15 +69,15 @@ mod tests {
     }
 
     #[test]
-    fn a_target_reads_back() {
+    fn target_round_trips() {
         assert_eq!(Target::from_bytes(&target().to_bytes()), Ok(target()));
     }
 
     #[test]
-    fn what_no_node_could_follow_is_refused() {
+    fn invalid_targets_are_rejected() {
         let (address, long) = (String::new(), "x".repeat(254));
         let longest = MAX_PAYLOAD as u32 + 1;
-        for unusable in [
+        for invalid in [
             Target {
                 address,
                 ..target()
@@ -100,8 +100,8 @@ mod tests {
             },
         ] {
             assert!(
-                Target::from_bytes(&unusable.to_bytes()).is_err(),
-                "{unusable:?}"
+                Target::from_bytes(&invalid.to_bytes()).is_err(),
+                "{invalid:?}"
             );
         }
         assert!(Target::from_bytes(&[b' '; MAX_TARGET + 1]).is_err());

@@ -1,7 +1,7 @@
-//! Bytes to frames, without a copy of large payloads.
+//! Decodes a byte stream into frames without copying large payloads.
 //!
 //! The owner of the socket reads into [`Decoder::buffer`] and calls
-//! [`Decoder::decode`] until it gives no more frames:
+//! [`Decoder::decode`] until it returns no more frames:
 //!
 //! ```text
 //! loop {
@@ -10,13 +10,13 @@
 //! }
 //! ```
 //!
-//! Small frames are read many at a time and split off one shared buffer. A
-//! large payload is read into a buffer of its own that becomes the payload. Large
-//! frames come in rows, so near one only a glance is taken at what follows: enough
-//! for a few small frames, and for a short read, which tells that the socket is
-//! empty without another system call. Of a payload at most [`READ_AHEAD`] bytes are
-//! copied, and in such a row a glance. A reader that [expects](Decoder::expect) a large
-//! payload gets it with its header, in one read and without a copy.
+//! Small frames are read in batches and split off a shared buffer. A large payload is read into a
+//! dedicated buffer, which becomes the payload. Large frames tend to arrive in sequence, so after
+//! one the decoder reads only a little ahead: enough for a few small frames, and enough to get a
+//! short read, which shows that the socket is drained without another system call. At most
+//! [`READ_AHEAD`] bytes of a payload are copied, and within such a sequence only the short
+//! read-ahead. A reader that [expects](Decoder::expect) a large payload receives it together with
+//! its header, in one read and without a copy.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::Limit};
 
@@ -25,47 +25,52 @@ use crate::{
     frame::{Frame, FrameError, HEADER_LEN, Header, MAX_PAYLOAD},
 };
 
-/// How many bytes are read at once while frames are small.
+/// The read size in bytes while frames are small.
 pub const READ_AHEAD: usize = 16 * 1024;
 
-/// Payloads of at least this many bytes get a buffer of their own.
+/// Payloads of at least this many bytes get a dedicated buffer.
 pub const LARGE_PAYLOAD: usize = 4 * 1024;
 
-/// How far from the beginning of a page is far enough.
+/// The offset from a page boundary that avoids 4K aliasing, in bytes.
+// RENAME LEAD PAYLOAD_OFFSET
 const LEAD: usize = 1024;
 
-/// How many bytes are read ahead near a large payload.
+/// The read-ahead in bytes around a large payload.
+// RENAME GLANCE SHORT_READ_AHEAD
 const GLANCE: usize = 512;
 
-/// For how many frames a large one is near: a Finish and a Free stand between two units.
+/// Number of frames after a large one that use the short read-ahead. A `Finish` and a `Free` can
+/// come between two units.
+// RENAME NEAR SHORT_READ_FRAMES
 const NEAR: u8 = 3;
 
-/// Cuts a byte stream into frames.
+/// A decoder that splits a byte stream into frames.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Read, but not yet part of a frame.
+    /// Bytes that have been read but not yet assigned to a frame.
     ahead: BytesMut,
-    /// A header whose payload is not whole yet.
+    /// The header whose payload is still incomplete.
     header: Option<Header>,
-    /// What has been read of a large payload.
+    /// The part of a large payload read so far.
     payload: BytesMut,
-    /// For how many more frames a large one is near.
+    /// Number of further frames that use the short read-ahead.
     near_large: u8,
-    /// How far from the beginning of its buffer a large payload is.
+    /// The offset of a large payload within its allocation.
     lead: usize,
-    /// The length of the large payload that `ahead` was made for.
+    /// The payload length that `ahead` was allocated for.
     expected: Option<usize>,
-    /// Whether another came. Payloads are copied out of `ahead` then: a short one would keep all of it.
+    /// True if the expected length was wrong. Payloads are then copied out of `ahead`, because a
+    /// small one would keep the entire allocation alive.
     is_oversized: bool,
 }
 
 impl Decoder {
-    /// A decoder at the start of a stream.
+    /// Creates a decoder at the start of a stream.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A decoder of a stream whose first bytes have been read already.
+    /// Creates a decoder for a stream whose first bytes have already been read.
     pub fn starting_with(ahead: BytesMut) -> Self {
         Self {
             ahead,
@@ -73,20 +78,20 @@ impl Decoder {
         }
     }
 
-    /// The same, which does not let a large payload begin at the beginning of its buffer, and
-    /// that is of a page.
+    /// Makes large payloads start at an offset from their buffer's start, which is page-aligned.
     ///
-    /// For payloads that are sent on behind some bytes of another protocol. Where a system copies
-    /// from the beginning of a page to a little after the beginning of another, some CPUs take each
-    /// load for one that depends on the store before (4K aliasing), and take three times as long.
+    /// Use this for payloads that are forwarded after a short header of another protocol. When the
+    /// kernel copies from the start of one page to just past the start of another, some CPUs treat
+    /// each load as dependent on the preceding store (4K aliasing) and take three times as long.
     #[must_use]
+    // RENAME off_pages avoid_page_alignment
     pub fn off_pages(mut self) -> Self {
         self.lead = LEAD;
         self
     }
 
-    /// The next frame is likely to have `length` bytes of payload, at most [`MAX_PAYLOAD`]. The
-    /// decoder takes memory for a large one now. A wrong guess costs a copy.
+    /// Hints that the next payload has `length` bytes, at most [`MAX_PAYLOAD`]. If that is large,
+    /// the buffer is allocated now. A wrong hint costs a copy.
     pub fn expect(&mut self, length: usize) {
         let expected = Some(length).filter(|it| (LARGE_PAYLOAD..=MAX_PAYLOAD).contains(it));
         if expected == self.expected || !self.is_between_frames() {
@@ -102,11 +107,11 @@ impl Decoder {
         };
     }
 
-    /// Where the next bytes of the stream belong. Never without room.
+    /// Returns the buffer to read the next bytes into. It always has spare capacity.
     pub fn buffer(&mut self) -> Limit<&mut BytesMut> {
         if let Some(header) = self.large_header() {
             let length = header.length as usize;
-            // It takes no page for what follows: a node keeps the buffer.
+            // The read-ahead must not add a page, because a node keeps this buffer.
             let end = self.lead + length;
             let room = (end + GLANCE).min(end.next_multiple_of(PAGE as usize)) - self.lead;
             if self.payload.capacity() == 0 {
@@ -134,24 +139,25 @@ impl Decoder {
         (&mut self.ahead).limit(room)
     }
 
-    /// The header of the frame whose payload is being read.
+    /// Returns the header of the frame whose payload is being read.
     ///
-    /// Memory for a large payload is taken by the next call of
-    /// [`buffer`](Self::buffer), so a reader with a budget can reserve it first.
+    /// A large payload is only allocated by the next call to [`buffer`](Self::buffer), so a reader
+    /// with a memory budget can reserve the memory first.
+    // RENAME awaited pending_header
     pub fn awaited(&self) -> Option<&Header> {
         self.header.as_ref()
     }
 
-    /// Whether no part of the next frame has been read.
+    /// Returns whether no part of the next frame has been read.
     pub fn is_between_frames(&self) -> bool {
         self.header.is_none() && self.ahead.is_empty()
     }
 
-    /// The next frame, or `None` when more bytes are needed.
+    /// Returns the next frame, or `None` if more bytes are needed.
     ///
     /// # Errors
     ///
-    /// When the stream is not made of frames; it cannot be resynchronised.
+    /// Fails if a header is invalid. The stream cannot be resynchronized after that.
     pub fn decode(&mut self) -> Result<Option<Frame>, FrameError> {
         let header = match self.header {
             Some(header) => header,
@@ -180,7 +186,8 @@ impl Decoder {
         Ok(Some(Frame { header, payload }))
     }
 
-    /// A payload of `length` bytes begins. It gets the buffer that was made for it.
+    /// Starts a payload of `length` bytes, using the preallocated buffer if the hint was right.
+    // RENAME settle begin_payload
     fn settle(&mut self, length: usize) {
         match self.expected.take() {
             Some(expected) if expected == length => self.payload = std::mem::take(&mut self.ahead),
@@ -209,7 +216,8 @@ impl Decoder {
     }
 }
 
-/// An empty buffer for `room` bytes that begins `lead` bytes into its allocation.
+/// Returns an empty buffer of capacity `room` that starts `lead` bytes into its allocation.
+// RENAME behind offset_buffer
 fn behind(lead: usize, room: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(lead + room);
     buffer.put_bytes(0, lead);
@@ -269,7 +277,7 @@ mod tests {
         bytes
     }
 
-    /// Feeds `bytes` as a socket would that never has more than `step` at once.
+    /// Decodes `bytes` in reads of at most `step` bytes.
     fn decode_all(bytes: &[u8], step: usize) -> Result<(Vec<Frame>, Decoder), FrameError> {
         decode_with(Decoder::new(), bytes, step)
     }
@@ -282,7 +290,7 @@ mod tests {
         decode_expecting(decoder, bytes, step, |_| 0)
     }
 
-    /// `guess` gives the length that is expected of a frame, by its number.
+    /// Decodes `bytes`, hinting `guess(n)` as the payload length of frame `n`.
     fn decode_expecting(
         mut decoder: Decoder,
         mut bytes: &[u8],
@@ -300,7 +308,7 @@ mod tests {
             decoder.expect(guess(frames.len()));
             let mut buffer = decoder.buffer();
             let count = step.min(bytes.len()).min(buffer.remaining_mut());
-            assert!(count > 0, "a decoder always has room");
+            assert!(count > 0, "the decoder's buffer is full");
             buffer.put(bytes.split_to_slice(count));
         }
     }
@@ -321,7 +329,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn frames_come_out_as_they_went_in(frames in frames(), step in 1usize..400_000) {
+        fn frames_round_trip(frames in frames(), step in 1usize..400_000) {
             let (decoded, _) = decode_all(&bytes_of(&frames), step.max(97)).unwrap();
             prop_assert_eq!(&decoded, &frames);
             let off_pages = Decoder::new().off_pages();
@@ -330,7 +338,7 @@ mod tests {
         }
 
         #[test]
-        fn right_and_wrong_guesses_change_no_frame(
+        fn length_hints_do_not_affect_frames(
             frames in frames(),
             guesses in prop::collection::vec(prop::option::of(0..2 * MAX_PAYLOAD), 12),
             step in prop_oneof![20usize..200, 200usize..400_000],
@@ -343,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn a_proper_prefix_never_gives_the_last_frame(
+        fn truncated_stream_omits_last_frame(
             frames in frames(),
             cut in any::<prop::sample::Index>(),
         ) {
@@ -360,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_lengths_are_refused_before_allocation() {
+    fn oversized_length_is_rejected_before_allocation() {
         let mut bytes = Header::of(Kind::Put).encode();
         bytes[..4].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(
@@ -375,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_row_of_full_units_a_glance_is_copied_and_no_page_added() {
+    fn full_units_use_short_read_ahead_and_no_extra_page() {
         let large = Frame::new(Header::of(Kind::Put), vec![1; MAX_PAYLOAD].into());
         let bytes = bytes_of(&[large.clone(), large]);
         let (_, mut decoder) = decode_all(&bytes[..HEADER_LEN + MAX_PAYLOAD], usize::MAX).unwrap();
@@ -392,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expected_unit_takes_one_short_read_and_stays_where_it_was_read() {
+    fn expected_unit_takes_one_read_and_no_copy() {
         let frame = Frame::new(Header::of(Kind::Reply), vec![1; 25_600].into());
         let bytes = bytes_of(std::slice::from_ref(&frame));
         let mut decoder = Decoder::new().off_pages();
@@ -407,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_payload_does_not_keep_the_memory_of_a_unit_that_was_expected() {
+    fn small_payload_does_not_retain_hinted_buffer() {
         let frames = [5_000, 100, 200_000]
             .map(|length| Frame::new(Header::of(Kind::Reply), vec![1; length].into()));
         let (bytes, guess) = (bytes_of(&frames), |_| MAX_PAYLOAD);
@@ -415,14 +423,17 @@ mod tests {
             decode_expecting(Decoder::new(), &bytes, usize::MAX, guess).unwrap();
         assert_eq!(decoded, frames);
         for frame in decoded {
-            let own = frame.payload.try_into_mut().expect("it shares no buffer");
+            let own = frame
+                .payload
+                .try_into_mut()
+                .expect("the buffer should not be shared");
             assert_eq!(own.capacity(), own.len());
         }
         assert!(decoder.ahead.capacity() < READ_AHEAD);
     }
 
     #[test]
-    fn a_unit_between_two_small_frames_takes_two_reads_of_which_the_last_is_short() {
+    fn unit_between_small_frames_takes_two_reads() {
         let frames =
             [0, 25_600, 90].map(|length| Frame::new(Header::of(Kind::Put), vec![1; length].into()));
         let bytes = bytes_of(&frames);

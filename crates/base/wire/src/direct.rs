@@ -1,17 +1,17 @@
-//! How a link from node to node, or from client to node, begins.
+//! The handshake of a direct link to a node.
 //!
 //! ```text
-//!  the caller                                       the node
-//!    |------ Call: whom I want, my epoch, my nonce --->|
-//!    |<----- Answer: who I am, my nonce, proof --------|
-//!    |------ Seal: proof ----------------------------->|
+//!  caller                                            node
+//!    |------ Call: instance, epoch, nonce ------------>|
+//!    |<----- Answer: instance, nonce, proof -----------|
+//!    |------ Proof ----------------------------------->|
 //!    |------ Put, Get, ... --------------------------->|
 //! ```
 //!
-//! Both prove that they know the pool's secret, over both nonces, so neither
-//! proof can be used again. The epoch is that of the proxy by whose order the units
-//! come: a node that follows a later one begins no chunk for it. Requests may follow the Seal at once: a node that
-//! does not believe it closes the link.
+//! Both sides prove that they know the pool's secret. The proofs cover both nonces, so they cannot
+//! be replayed. The epoch is that of the leader that ordered the transfer: a node that follows a
+//! newer leader starts no chunk for it. Requests may immediately follow the caller's proof, because
+//! a node that rejects the proof closes the link.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -22,69 +22,69 @@ use crate::{
     secret::Secret,
 };
 
-/// Most bytes of each of the documents: neither side has proved anything yet.
+/// Maximum size of a handshake message in bytes. It is small because the peer is unauthenticated.
 pub const MAX_DOCUMENT: usize = 512;
 
 /// A random number that is used once.
 pub type Nonce = [u64; 2];
 
-/// What the dialling side says first.
+/// The caller's first message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectCall {
-    /// The versions of the protocol that they speak.
+    /// The protocol versions that the caller supports.
     pub protocols: Protocols,
-    /// The process that they want.
+    /// The instance that the caller wants to reach.
     pub instance: InstanceId,
-    /// The epoch of the proxy that they follow.
+    /// The epoch of the leader that the caller follows.
     pub epoch: u64,
-    /// Theirs.
+    /// The caller's nonce.
     pub nonce: Nonce,
-    /// Fields of later versions.
+    /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: LaterFields,
 }
 
-/// What the node answers.
+/// The node's reply to a [`DirectCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectAnswer {
-    /// The version of the protocol that both speak from now on.
+    /// The negotiated protocol version.
     pub protocol: u16,
-    /// The process that it is.
+    /// The node's instance.
     pub instance: InstanceId,
-    /// Its own.
+    /// The node's nonce.
     pub nonce: Nonce,
     /// Proof of the secret.
     pub proof: String,
 }
 
-/// What the dialling side says last.
+/// The caller's final message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectProof {
     /// Proof of the secret.
     pub proof: String,
 }
 
-/// Why a direct link does not come about.
+/// The reason that a direct handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DirectRefused {
-    /// The other side speaks other versions.
-    #[error("{0}, this is {ours}", ours = Protocols::OURS)]
+    /// The peer supports no common protocol version.
+    #[error("peer supports {0}, but this process supports {ours}", ours = Protocols::OURS)]
     Protocol(Protocols),
-    /// Another process than the one that was wanted.
-    #[error("instance {found} where {wanted} was wanted")]
+    /// The instance is not the expected one.
+    #[error("expected instance {wanted}, found {found}")]
     OtherInstance {
-        /// Who was wanted.
+        /// The expected instance.
         wanted: InstanceId,
-        /// Who is there.
+        /// The actual instance.
         found: InstanceId,
     },
-    /// The other side does not know the secret.
-    #[error("no proof of the secret")]
+    /// The peer does not know the secret.
+    #[error("invalid proof of the pool secret")]
     Forged,
 }
 
 impl DirectCall {
-    /// A call for `instance` by one who follows a proxy of `epoch`.
+    /// Creates a call to `instance` from a caller that follows the leader of `epoch`.
     pub fn new(instance: InstanceId, epoch: u64, nonce: Nonce) -> Self {
         Self {
             protocols: Protocols::OURS,
@@ -95,25 +95,25 @@ impl DirectCall {
         }
     }
 
-    /// The document as a frame.
+    /// Encodes the call as a frame.
     pub fn to_frame(&self) -> Frame {
         to_frame(self)
     }
 
-    /// Reads it off a frame.
+    /// Parses a call from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is of another kind, or its payload no such document.
+    /// Fails if the frame has another kind or a malformed payload.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         from_frame(frame)
     }
 
-    /// What `instance` answers.
+    /// Returns the answer that `instance` gives to this call.
     ///
     /// # Errors
     ///
-    /// If it is not the one that was called, or cannot understand the caller.
+    /// Fails if the call is for another instance or there is no common protocol version.
     pub fn answer(
         &self,
         instance: InstanceId,
@@ -132,11 +132,11 @@ impl DirectCall {
         })
     }
 
-    /// What is said last to the node that gave `answer`.
+    /// Verifies the node's `answer` and returns the caller's proof.
     ///
     /// # Errors
     ///
-    /// If they are not to be spoken to.
+    /// Fails if the answer has the wrong instance, an unsupported version or an invalid proof.
     pub fn seal(
         &self,
         answer: &DirectAnswer,
@@ -147,10 +147,10 @@ impl DirectCall {
         if !Protocols::OURS.contains(protocol) {
             return Err(DirectRefused::Protocol((protocol, protocol).into()));
         }
-        let said = said(self, protocol, answer.nonce);
-        if secret.verify("direct answer", &[&said], &answer.proof) {
+        let signed = said(self, protocol, answer.nonce);
+        if secret.verify("direct answer", &[&signed], &answer.proof) {
             Ok(DirectProof {
-                proof: secret.prove("direct seal", &[&said]),
+                proof: secret.prove("direct seal", &[&signed]),
             })
         } else {
             Err(DirectRefused::Forged)
@@ -168,60 +168,61 @@ impl DirectCall {
 }
 
 impl DirectAnswer {
-    /// The document as a frame.
+    /// Encodes the answer as a frame.
     pub fn to_frame(&self) -> Frame {
         to_frame(self)
     }
 
-    /// Reads it off a frame.
+    /// Parses an answer from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is of another kind, or its payload no such document.
+    /// Fails if the frame has another kind or a malformed payload.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         from_frame(frame)
     }
 }
 
 impl DirectProof {
-    /// Checks it at the side that gave `answer` to `call`.
+    /// Verifies the proof on the node that replied to `call` with `answer`.
     ///
     /// # Errors
     ///
-    /// If it was not made with the secret, for these two.
+    /// Fails if the proof was not made with the secret for this call and answer.
     pub fn check(
         &self,
         call: &DirectCall,
         answer: &DirectAnswer,
         secret: &Secret,
     ) -> Result<(), DirectRefused> {
-        let said = said(call, answer.protocol, answer.nonce);
-        let is_genuine = secret.verify("direct seal", &[&said], &self.proof);
+        let signed = said(call, answer.protocol, answer.nonce);
+        let is_genuine = secret.verify("direct seal", &[&signed], &self.proof);
         is_genuine.then_some(()).ok_or(DirectRefused::Forged)
     }
 
-    /// The document as a frame.
+    /// Encodes the proof as a frame.
     pub fn to_frame(&self) -> Frame {
         to_frame(self)
     }
 
-    /// Reads it off a frame.
+    /// Parses a proof from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is of another kind, or its payload no such document.
+    /// Fails if the frame has another kind or a malformed payload.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         from_frame(frame)
     }
 }
 
-/// All that is proved: the call, and what answers it.
+/// Returns the bytes that both proofs cover: the call, and the answer's version and nonce.
+// RENAME said signed_bytes
 fn said(call: &DirectCall, protocol: u16, nonce: Nonce) -> Vec<u8> {
     claims(&(call, protocol, nonce))
 }
 
 fn to_frame(document: &impl Serialize) -> Frame {
-    let document = serde_json::to_vec(document).expect("plain data has a JSON form");
+    let document = serde_json::to_vec(document).expect("JSON serialization cannot fail");
     Frame::new(Header::of(Kind::Direct), document.into())
 }
 
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn two_who_know_the_secret_believe_each_other() {
+    fn handshake_succeeds_with_shared_secret() {
         let call = DirectCall::new(NODE, EPOCH, [u64::MAX, 2]);
         let call = DirectCall::from_frame(&call.to_frame()).unwrap();
         let answer = call.answer(NODE, [3, 4], &ours()).unwrap();
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_side_believes_a_peer_that_does_not_know_it() {
+    fn both_sides_reject_a_peer_without_the_secret() {
         let theirs = secret("fedcba9876543210");
         let call = DirectCall::new(NODE, EPOCH, [1, 2]);
         let forged = call.answer(NODE, [3, 4], &theirs).unwrap();
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proof_can_be_used_again() {
+    fn proofs_cannot_be_replayed() {
         let call = DirectCall::new(NODE, EPOCH, [1, 2]);
         let answer = call.answer(NODE, [3, 4], &ours()).unwrap();
         let seal = call.seal(&answer, &ours()).unwrap();
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_distinguishes_another_process_from_another_version() {
+    fn wrong_instance_and_version_give_distinct_errors() {
         let call = DirectCall::new(NODE, EPOCH, [1, 2]);
         let (wanted, found) = (NODE, InstanceId(8));
         let other = DirectRefused::OtherInstance { wanted, found };
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_document_is_refused() {
+    fn malformed_messages_are_rejected() {
         let of = |kind, text: String| Frame::new(Header::of(kind), text.into());
         let malformed = Err(FrameError::Malformed(Kind::Direct));
         assert_eq!(

@@ -1,29 +1,29 @@
-//! How much of a node's memory a chunk takes.
+//! Computes how much of a node's memory a chunk uses.
 //!
-//! The node enforces its capacity by this measure and the proxy plans by it, so
-//! that what the proxy places, the node takes.
+//! The node enforces its capacity and the proxy plans placement with the same formula, so a node
+//! accepts every chunk that the proxy places on it.
 
-/// Bytes that a chunk takes beside its units: its place in the table, its label.
+/// Per-chunk overhead in bytes, for its table entry and label.
 pub const CHUNK_OVERHEAD: u64 = 256;
 
-/// Bytes that a unit takes beside its payload: its place in the chunk, the allocator's share.
+/// Per-unit overhead in bytes, for its entry in the chunk and for the allocator.
 pub const UNIT_OVERHEAD: u64 = 96;
 
 /// Bytes of a label that [`CHUNK_OVERHEAD`] covers.
 pub const LABEL_ALLOWANCE: usize = 128;
 
-/// Bytes that a label takes beyond what every chunk takes.
+/// Returns the bytes of a label that exceed [`LABEL_ALLOWANCE`].
 pub fn label_weight(label: usize) -> u64 {
     label.saturating_sub(LABEL_ALLOWANCE) as u64
 }
 
-/// Longest unit that shares pages with others, in bytes.
+/// Maximum size in bytes of a unit that shares pages with other units.
 pub const SHARED_PAGES_MAX: u64 = 16 * 1024;
 
-/// Bytes of a page of memory, as far as it is accounted for.
+/// The page size in bytes that memory accounting assumes.
 pub const PAGE: u64 = 4096;
 
-/// Bytes of a node's memory that a unit of `bytes` bytes takes: a long one takes whole pages.
+/// Returns the memory used by a unit of `bytes` bytes. Large units are rounded up to whole pages.
 pub fn unit_weight(bytes: u64) -> u64 {
     let taken = if bytes > SHARED_PAGES_MAX {
         bytes.next_multiple_of(PAGE)
@@ -33,8 +33,8 @@ pub fn unit_weight(bytes: u64) -> u64 {
     taken + UNIT_OVERHEAD
 }
 
-/// Bytes of a node's memory that a chunk takes: of `bytes` bytes, in units of `unit` bytes but for
-/// the last, with `label` bytes of label.
+/// Returns the memory used by a chunk of `bytes` bytes with a label of `label` bytes. All units
+/// except the last have `unit` bytes.
 pub fn footprint(bytes: u64, unit: u64, label: usize) -> u64 {
     let rest = match bytes.checked_rem(unit) {
         None | Some(0) => 0,
@@ -44,12 +44,15 @@ pub fn footprint(bytes: u64, unit: u64, label: usize) -> u64 {
     CHUNK_OVERHEAD + label_weight(label) + full + rest
 }
 
-/// Longest key of a value on a disk, in bytes: labels stay in memory.
+/// Maximum key length in bytes for a value on disk. It is limited because labels stay in memory.
+// RENAME LONGEST_KEY_ON_DISK MAX_KEY_LEN_ON_DISK
 pub const LONGEST_KEY_ON_DISK: usize = 512;
 
-/// How many chunks a node with `memory` bytes can hold on a disk of `capacity` bytes.
+/// Returns how many chunks a node with `memory` bytes can hold on a disk of `capacity` bytes.
 ///
-/// Half of its memory is for buffers. Of the rest a full unit takes 256 bytes, and a chunk 1 KiB.
+/// Half of the memory is for buffers. In the other half, each full unit uses 256 bytes and each
+/// chunk 1 KiB.
+// RENAME most_chunks max_disk_chunks
 pub fn most_chunks(memory: u64, capacity: u64) -> u64 {
     (memory / 2).saturating_sub(capacity >> 10) >> 10
 }
@@ -59,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_takes_what_its_units_and_its_label_take() {
+    fn footprint_sums_units_and_label() {
         for (bytes, unit, units) in [
             (0, 0, vec![]),
             (1000, 1000, vec![1000]),

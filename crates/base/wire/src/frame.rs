@@ -1,4 +1,4 @@
-//! A frame: a header of fixed size, then at most one unit of payload.
+//! The frame format: a fixed-size header followed by at most one unit of payload.
 //!
 //! ```text
 //!   0        4    5     6        8        12       16              32      36      40          48
@@ -8,28 +8,28 @@
 //!      u32     u8   u8     u16      u32      u32      u64 + u64       u32     u32       u64      length bytes
 //! ```
 //!
-//! All numbers are little-endian. `length` counts the payload alone and never
-//! exceeds [`MAX_PAYLOAD`]. Every kind uses the same header, so that a reader
-//! knows after 48 bytes exactly how many more belong to the frame; fields that a
-//! kind does not use are zero when written and ignored when read.
+//! All numbers are little-endian. `length` counts only the payload and never exceeds
+//! [`MAX_PAYLOAD`]. All kinds use the same header, so a reader knows the frame's length after 48
+//! bytes. Fields that a kind does not use are written as zero and ignored when read.
 //!
-//! `id` is chosen by the side that asks and repeated in the answer. `member`
-//! routes a frame through a relay; on a direct link it is ignored.
+//! The requester chooses `id`, and the reply echoes it. `member` routes a frame through a relay and
+//! is ignored on a direct link.
 
 use bytes::Bytes;
 
 use crate::id::{ChunkId, MemberId, WriteId};
 
-/// Bytes of a frame's header.
+/// The size of a frame header in bytes.
 pub const HEADER_LEN: usize = 48;
 
-/// Most bytes of payload in one frame: one unit.
+/// Maximum payload size in bytes: one unit.
 pub const MAX_PAYLOAD: usize = 256 * 1024;
 
-/// The id of a frame whose sender waits for no reply. A node sends none to such a `Delete` or `Free`.
+/// The ID of a request that needs no reply. A node does not reply to such a `Delete` or `Free`.
+// RENAME UNANSWERED NO_REPLY_ID
 pub const UNANSWERED: u32 = 0;
 
-/// An enum of which each variant travels as a byte.
+/// Defines an enum whose variants are each encoded as one byte.
 macro_rules! bytes {
     ($(#[$of_enum:meta])* pub enum $name:ident { $($(#[$meta:meta])* $variant:ident = $byte:literal,)* }) => {
         $(#[$of_enum])*
@@ -50,94 +50,94 @@ macro_rules! bytes {
 }
 
 bytes! {
-    /// What a frame is for.
+    /// The type of a frame.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
     pub enum Kind {
         /// Node to pool, first frame: a [`Hello`](crate::handshake::Hello) as JSON.
         Hello = 1,
-        /// Pool to node, answer to it: a [`Welcome`](crate::handshake::Welcome) as JSON.
+        /// Pool to node, reply to `Hello`: a [`Welcome`](crate::handshake::Welcome) as JSON.
         Welcome = 2,
-        /// Are you alive?
+        /// Checks that the node is alive.
         Ping = 3,
         /// Stores one unit of a chunk.
         Put = 4,
         /// Completes a chunk.
         Finish = 5,
-        /// Asks for one unit.
+        /// Reads one unit.
         Get = 6,
-        /// The chunk is dead: it is not read anew. Its memory stays until [`Kind::Free`].
+        /// Marks a chunk as dead, so no new read starts. Its memory stays until [`Kind::Free`].
         Delete = 7,
-        /// The memory of a chunk is needed no longer, whatever its state.
+        /// Releases a chunk's memory, whatever its state.
         Free = 8,
-        /// Node to pool: goodbye, for the [reason](crate::bye) in the payload.
+        /// Node to pool: ends the session, for the [reason](crate::bye) in the payload.
         Bye = 9,
         /// Changes when a complete chunk expires.
         Expire = 10,
-        /// Asks for a page of the chunks that are complete.
+        /// Requests a page of the list of complete chunks.
         Inventory = 11,
-        /// Whose chunks count from now on.
+        /// Stores a membership view.
         StoreView = 12,
-        /// Asks what the node remembers of earlier runs of the proxy.
+        /// Requests the state that the node has kept from previous leaders.
         ReadState = 13,
-        /// Asks the node to put a chunk on [another](crate::copy).
+        /// Asks the node to [copy](crate::copy) a chunk to another node.
         Copy = 14,
-        /// Opens a [direct link](crate::direct): one of three documents as JSON.
+        /// One of the three JSON handshake messages of a [direct link](crate::direct).
         Direct = 15,
-        /// The answer to any request; `status` says which.
+        /// The reply to any request. `status` holds the result.
         Reply = 16,
-        /// Client to node: what it [may do](crate::token).
+        /// Client to node: an [access token](crate::token).
         Token = 17,
-        /// Stores a chunk of one unit and completes it, [in one](crate::labelled_unit).
+        /// Stores and completes a single-unit chunk in [one frame](crate::labelled_unit).
         Store = 18,
-        /// Has units of another write be those of a chunk too.
+        /// Reuses units of another write in a pending chunk.
         Duplicate = 19,
     }
 }
 
-/// The fixed part of a frame.
+/// The fixed-size header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Bytes of payload that follow.
+    /// The payload length in bytes.
     pub length: u32,
-    /// What the frame is for.
+    /// The frame type.
     pub kind: Kind,
     /// Index of the chunk.
     pub chunk: u8,
-    /// What became of the request, in a reply.
+    /// The result of the request, in a reply.
     pub status: u16,
-    /// Which request of this link.
+    /// The request ID, scoped to the link.
     pub id: u32,
-    /// To which member a relay shall pass the frame.
+    /// The member that a relay forwards the frame to.
     pub member: MemberId,
-    /// Which write.
+    /// The write that the chunk belongs to.
     pub write: WriteId,
-    /// Number of the unit; the count of units in a Finish, the label's length in a Store.
+    /// The unit number. In a `Finish` it is the unit count, and in a `Store` the label length.
     pub unit: u32,
-    /// How long the answer may be, so that a relay can set memory aside for it.
+    /// The maximum payload length of the reply, so that a relay can reserve memory for it.
     pub want: u32,
     /// Checksum of the unit.
     pub checksum: u64,
 }
 
-/// Why bytes are no frame. The link cannot be used any further.
+/// An error for an invalid frame. The link is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The kind is none that this version knows.
+    /// The frame kind is unknown to this version.
     #[error("unknown frame kind {0}")]
     UnknownKind(u8),
-    /// The payload would be longer than a frame may carry.
+    /// The payload length exceeds [`MAX_PAYLOAD`].
     #[error("payload of {0} bytes exceeds the limit of {MAX_PAYLOAD}")]
     TooLong(u32),
-    /// A frame came that has no place here.
+    /// The frame kind is not allowed at this point.
     #[error("unexpected {0:?} frame")]
     Unexpected(Kind),
-    /// A field has a value that its kind does not allow.
+    /// A field has a value that is invalid for the frame kind.
     #[error("malformed {0:?} frame")]
     Malformed(Kind),
 }
 
 impl Header {
-    /// A header of `kind` whose other fields are zero.
+    /// Creates a header of `kind` with all other fields zero.
     pub fn of(kind: Kind) -> Self {
         Self {
             length: 0,
@@ -156,7 +156,7 @@ impl Header {
         }
     }
 
-    /// The chunk that the frame is about.
+    /// Returns the chunk that the frame refers to.
     pub fn chunk_id(&self) -> ChunkId {
         ChunkId {
             write: self.write,
@@ -164,7 +164,7 @@ impl Header {
         }
     }
 
-    /// The header as it travels.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];
         bytes[0..4].copy_from_slice(&self.length.to_le_bytes());
@@ -181,11 +181,11 @@ impl Header {
         bytes
     }
 
-    /// Reads a header.
+    /// Decodes a header.
     ///
     /// # Errors
     ///
-    /// [`FrameError::UnknownKind`] or [`FrameError::TooLong`]; nothing has been allocated then.
+    /// Returns [`FrameError::UnknownKind`] or [`FrameError::TooLong`], without allocating.
     pub fn decode(bytes: &[u8; HEADER_LEN]) -> Result<Self, FrameError> {
         let u32_at = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
@@ -218,14 +218,14 @@ impl Header {
 /// A header and its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// The fixed part; `length` is that of `payload`.
+    /// The header. Its `length` equals the length of `payload`.
     pub header: Header,
-    /// The bytes that follow it.
+    /// The payload.
     pub payload: Bytes,
 }
 
 impl Frame {
-    /// Joins a header and a payload.
+    /// Creates a frame and sets the header's `length`.
     ///
     /// # Panics
     ///
@@ -233,7 +233,7 @@ impl Frame {
     pub fn new(mut header: Header, payload: Bytes) -> Self {
         assert!(
             payload.len() <= MAX_PAYLOAD,
-            "payload of {} bytes",
+            "payload of {} bytes is too large for a frame",
             payload.len()
         );
         header.length = payload.len() as u32;

@@ -1,37 +1,36 @@
-//! How a front speaks for its clients.
+//! The protocol that a front uses to forward its clients' commands to the leader.
 //!
-//! A front serves Redis clients, and passes their commands on to the proxy over a connection for
-//! each. Long values do not go that way: the front exchanges their units with the nodes, and
-//! references stand in their place.
+//! A front serves Redis clients and forwards their commands over one connection per client. Large
+//! values bypass that connection: the front transfers their units directly to and from the nodes,
+//! and references take their place.
 //!
 //! ```text
-//! IC.FRONT address       -> the proxy's run: the front speaks for the client that has connected to it
-//!                           from there
-//! ...                       commands that restore the session that the client had at another proxy;
-//!                           they are not answered
-//! IC.AHEAD position ...     one of them: what the front is about to repeat
-//! IC.BEGIN                  what follows are the client's commands
+//! IC.FRONT address       -> the leader's run; starts a session for the client at this address
+//! ...                       commands that restore the client's session from another proxy;
+//!                           they get no replies
+//! IC.AHEAD position ...     one of those: announces a command that the front will retry
+//! IC.BEGIN                  the client's commands follow
 //!
-//! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n@size write\r\n\r\n   the value is what the write has, which the
-//!                                                     front has opened and sent
-//! IC.REFUSE text         -> this error: what the client has asked for goes no further than the front
-//! IC.AGAIN version          the next command was sent to another proxy after this commit, and was not
-//!                           answered
+//! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n@size write\r\n\r\n   the value is the content of this write,
+//!                                                     which the front has opened and sent
+//! IC.REFUSE text         -> this error; the front has rejected the client's command
+//! IC.AGAIN version          the next command was sent to another proxy after this commit, and got
+//!                           no reply
 //! ```
 //!
-//! [`FrontCommand`] has all that a front says for itself. One that knows the pool's secret can restore the
-//! sessions of all users. It proves that before:
+//! [`FrontCommand`] lists the front's own commands. A front that knows the pool's secret can
+//! restore any user's session. It first proves that it does:
 //!
 //! ```text
 //! IC.PEER                -> a challenge
 //! IC.PEER proof          -> OK
 //! ```
 //!
-//! A proxy that does not lead serves clients, but no fronts, and relays nothing. It answers the first
-//! command of a front, and `IC.LINK`, with where the one is that leads: `-REDIRECT 10.0.0.7:6379`.
+//! A follower serves clients, but does not accept fronts or relay frames. It replies to a front's
+//! first command, and to `IC.LINK`, with the leader's address: `-REDIRECT 10.0.0.7:6379`.
 //!
-//! Among the replies are lines that the front keeps: [references](ValueReference) to parts of values
-//! where a bulk string would stand, and [marks](Mark) between replies.
+//! The reply stream also contains lines that the front consumes: [references](ValueReference) to
+//! value ranges in place of bulk strings, and [marks](Mark) between replies.
 
 mod command;
 
@@ -42,72 +41,75 @@ use serde::{Deserialize, Serialize};
 pub use self::command::FrontCommand;
 use crate::{control::Located, id::Version, secret::Secret};
 
-/// The command by which a front begins to speak for a client.
+/// The command that starts a forwarded session for a client.
 pub const COMMAND: &str = "IC.FRONT";
 
-/// The command that is answered with an error: the front's answer to a client, in its turn.
+/// The command that echoes an error, so that a front's own error keeps its place among the replies.
 pub const REFUSE: &str = "IC.REFUSE";
 
-/// The first word of the error that says where the proxy is that leads.
+/// The prefix of the error that carries the leader's address.
 pub const REDIRECT: &str = "REDIRECT";
 
-/// What proofs for [`FrontCommand::Peer`] are bound to.
+/// The purpose that proofs for [`FrontCommand::Peer`] are bound to.
 const PURPOSE: &str = "peer";
 
-/// Proves that the secret is known, for this challenge.
+/// Returns a proof of `secret` for `challenge`.
 pub fn prove(secret: &Secret, challenge: &[u8]) -> String {
     secret.prove(PURPOSE, &[challenge])
 }
 
-/// Whether a proof was made by [`prove`]; in constant time.
+/// Verifies a proof from [`prove`] in constant time.
+// RENAME is_proof verify_proof
 pub fn is_proof(secret: &Secret, challenge: &[u8], proof: &str) -> bool {
     secret.verify(PURPOSE, &[challenge], proof)
 }
 
-/// A part of a value, to be read from the nodes.
+/// A range of a value that the front reads from the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueReference {
-    /// Where it begins.
+    /// The start of the range, in bytes.
     pub offset: u64,
-    /// How many bytes it has.
+    /// The length of the range, in bytes.
     pub length: u64,
-    /// The value. There is a lease on it, which the front releases.
+    /// The value's location. The front must release its lease.
     pub located: Located,
 }
 
-/// What a proxy tells a front between two replies.
+/// A control message from the leader to a front, sent between replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// Whether the client has said who it is, or need not: until then it can send no values.
+    /// True if the client is authenticated or need not be. Until then it cannot send values.
+    // RENAME Known Authenticated
     Known(bool),
-    /// So many more commands have been answered, and nothing is left to be said of them.
+    /// More commands have been fully answered.
     Answered {
-        /// How many.
+        /// Number of commands answered since the previous such mark.
         commands: usize,
-        /// So many of those that were answered last wait for `EXEC`.
+        /// Number of the most recently answered commands that are queued for `EXEC`.
         waiting: usize,
     },
-    /// This was the last commit.
+    /// The version of the latest commit.
     Committed(Version),
-    /// So many bytes follow, and a line end: commands that restore the session as it is now.
+    /// Precedes the commands that would restore the current session, and a line ending.
     Session {
-        /// How many.
+        /// The length of the commands in bytes.
         length: usize,
-        /// Whether the client wants no replies.
+        /// True if the client has turned replies off.
         is_silent: bool,
     },
     /// The session cannot be restored elsewhere.
     Bound,
-    /// The session ends here, as it should.
+    /// The session has ended normally.
     End,
-    /// The session is to go on at another proxy, or later at this one. What was not answered has not
-    /// been begun.
+    /// The session must resume at another proxy, or later at this one. Commands without a reply
+    /// have not been started.
     Away,
 }
 
-/// A line that is no mark.
+/// The error for a line that is not a valid [`Mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no mark")]
+#[error("invalid mark")]
+// RENAME NoMark ParseMarkError
 pub struct NoMark;
 
 impl fmt::Display for Mark {
@@ -133,11 +135,11 @@ impl fmt::Display for Mark {
 }
 
 impl Mark {
-    /// Reads the text of a line; `None` if that is a [reference](ValueReference).
+    /// Parses a line. Returns `None` if it is a [reference](ValueReference).
     ///
     /// # Errors
     ///
-    /// If it is neither.
+    /// Fails if the line is neither a mark nor a reference.
     pub fn parse(line: &[u8]) -> Result<Option<Self>, NoMark> {
         if line.starts_with(b"{") {
             return Ok(None);
@@ -191,20 +193,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_mark_is_read_as_it_was_written(mark in mark()) {
+        fn marks_round_trip(mark in mark()) {
             let line = mark.to_string();
             prop_assert!(!line.contains(['\r', '\n']));
             prop_assert_eq!(Mark::parse(line.as_bytes()), Ok(Some(mark)));
         }
 
         #[test]
-        fn any_other_line_is_none(line: Vec<u8>) {
+        fn arbitrary_lines_never_panic(line: Vec<u8>) {
             let _ = Mark::parse(&line);
         }
     }
 
     #[test]
-    fn parsing_distinguishes_a_reference_from_what_is_no_mark() {
+    fn references_are_distinguished_from_invalid_marks() {
         assert_eq!(Mark::parse(br#"{"offset":0}"#), Ok(None));
         for line in [
             "",
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_for_one_challenge() {
+    fn proof_is_bound_to_its_challenge() {
         let secret = Secret::new(b"the secret of the pool").unwrap();
         let proof = prove(&secret, b"challenge");
         assert!(is_proof(&secret, b"challenge", &proof));

@@ -1,9 +1,8 @@
-//! How a node and a pool introduce themselves on a fresh link.
+//! The handshake on a new link between a node and its pool.
 //!
-//! The node dials and says [`Hello`]; the pool answers [`Welcome`] or closes.
-//! Both prove that they know the pool's secret. The proofs cover all that the
-//! documents claim, the session of the wake that the node answers included, and
-//! the Welcome's also the Hello that it answers.
+//! The node connects and sends [`Hello`]. The pool replies with [`Welcome`] or closes the link.
+//! Both prove that they know the pool's secret. Each proof covers all fields of its message,
+//! including the session of the wake, and the `Welcome`'s proof also covers the `Hello`.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -14,44 +13,45 @@ use crate::{
     secret::Secret,
 };
 
-/// What a node says first.
+/// The first message that a node sends on a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The versions of the protocol that the node speaks.
+    /// The protocol versions that the node supports.
     pub protocols: Protocols,
     /// Name of the node in the pool.
     pub node: String,
-    /// The process behind the name.
+    /// The node's instance.
     pub instance: InstanceId,
-    /// Session of the wake that it answers.
+    /// The session of the wake that the node is responding to.
     pub session: String,
-    /// The pod it runs in, or the empty string.
+    /// The node's pod, or an empty string.
     #[serde(default)]
     pub pod: String,
-    /// The host it runs on, or the empty string: a failure domain.
+    /// The node's host (a failure domain), or an empty string.
     #[serde(default)]
     pub host: String,
-    /// The zone of that host, or the empty string: a failure domain.
+    /// The host's zone (a failure domain), or an empty string.
     #[serde(default)]
     pub zone: String,
-    /// Bytes that it may hold.
+    /// Capacity in bytes.
     pub capacity: u64,
-    /// Bytes of its memory, if it holds units on a disk: they [bound](crate::footprint::most_chunks) its chunks.
+    /// The memory of a disk node in bytes, which [limits](crate::footprint::max_disk_chunks) its
+    /// number of chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
-    /// Bytes that it holds.
+    /// Bytes in use.
     pub used: u64,
-    /// `host:port` at which it is reached [directly](crate::direct), or the empty string.
+    /// The `host:port` for [direct links](crate::direct), or an empty string.
     #[serde(default)]
     pub direct: String,
-    /// The highest epoch that it has followed a run of the proxy of, or 0.
+    /// The highest epoch that the node has followed, or 0.
     pub epoch: u64,
-    /// That run.
+    /// The leader of that epoch.
     pub run: RunId,
-    /// The latest commit of that run that it knows to be gone, with no other in its place.
+    /// That leader's latest commit that the node knows to be removed without a replacement.
     #[serde(default)]
     pub removed: Option<u64>,
-    /// Fields of later versions.
+    /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: LaterFields,
     /// Proof of the secret.
@@ -60,53 +60,54 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Signs the document.
+    /// Signs the message.
     #[must_use]
     pub fn signed(mut self, secret: &Secret) -> Self {
         self.proof = secret.prove("hello", &[&self.said()]);
         self
     }
 
-    /// Whether it was signed by a process that knows the secret.
+    /// Returns whether the message was signed with `secret`.
     pub fn is_genuine(&self, secret: &Secret) -> bool {
         secret.verify("hello", &[&self.said()], &self.proof)
     }
 
+    // RENAME said signed_bytes
     fn said(&self) -> Vec<u8> {
         claims(self)
     }
 
-    /// The document as a frame.
+    /// Encodes the message as a frame.
     pub fn to_frame(&self) -> Frame {
         document(Kind::Hello, self)
     }
 
-    /// Reads it off a frame.
+    /// Parses a `Hello` from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is of another kind, or its payload no such document.
+    /// Fails if the frame has another kind or a malformed payload.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         parse(Kind::Hello, frame)
     }
 }
 
-/// What the pool answers.
+/// The pool's reply to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The version of the protocol that both speak from now on.
+    /// The negotiated protocol version.
     pub protocol: u16,
-    /// The number under which the instance is a member.
+    /// The member ID assigned to the instance.
     pub member: MemberId,
-    /// The epoch of the leading proxy.
+    /// The leader's epoch.
     pub epoch: u64,
-    /// Its process: the node follows no other of the same epoch.
+    /// The leader's ID. The node follows no other leader with the same epoch.
     pub run: RunId,
-    /// For how long the run relies on the node from the moment it sends this, in milliseconds.
+    /// The lease duration in milliseconds, counted from when the leader sends this message.
     pub lease_ms: u32,
-    /// Whether the pool counts on nothing that the instance holds: it shall drop it all.
+    /// True if the pool relies on none of the instance's chunks, so the node must drop them all.
     pub fresh: bool,
-    /// Fields of later versions.
+    /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: LaterFields,
     /// Proof of the secret.
@@ -115,32 +116,33 @@ pub struct Welcome {
 }
 
 impl Welcome {
-    /// Signs the document as the answer to `hello`.
+    /// Signs the message as the reply to `hello`.
     #[must_use]
     pub fn signed(mut self, secret: &Secret, hello: &Hello) -> Self {
         self.proof = secret.prove("welcome", &[&self.said(), &hello.said()]);
         self
     }
 
-    /// Whether it was signed, as the answer to `hello`, by a process that knows the secret.
+    /// Returns whether the message was signed with `secret` as the reply to `hello`.
     pub fn is_genuine(&self, secret: &Secret, hello: &Hello) -> bool {
         secret.verify("welcome", &[&self.said(), &hello.said()], &self.proof)
     }
 
+    // RENAME said signed_bytes
     fn said(&self) -> Vec<u8> {
         claims(self)
     }
 
-    /// The document as a frame.
+    /// Encodes the message as a frame.
     pub fn to_frame(&self) -> Frame {
         document(Kind::Welcome, self)
     }
 
-    /// Reads it off a frame.
+    /// Parses a `Welcome` from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is of another kind, or its payload no such document.
+    /// Fails if the frame has another kind or a malformed payload.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         parse(Kind::Welcome, frame)
     }
@@ -151,7 +153,7 @@ fn document(kind: Kind, document: &impl Serialize) -> Frame {
 }
 
 fn json(document: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(document).expect("plain data has a JSON form")
+    serde_json::to_vec(document).expect("JSON serialization cannot fail")
 }
 
 fn parse<T: DeserializeOwned>(kind: Kind, frame: &Frame) -> Result<T, FrameError> {
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_passes_only_with_the_secret_and_for_its_session() {
+    fn hello_is_bound_to_secret_and_session() {
         let ours = secret("0123456789abcdef");
         let signed = hello().signed(&ours);
         let read = Hello::from_frame(&signed.to_frame()).unwrap();
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_of_a_later_version_is_read_and_proven() {
+    fn hello_with_unknown_fields_is_verified() {
         let ours = secret("0123456789abcdef");
         let mut newer = hello();
         newer.protocols.newest = 99;
@@ -220,11 +222,14 @@ mod tests {
         assert!(read.is_genuine(&ours));
         assert_eq!(read.protocols.common(Protocols::OURS), Some(1));
         read.later.clear();
-        assert!(!read.is_genuine(&ours), "all that was said is proven");
+        assert!(
+            !read.is_genuine(&ours),
+            "the proof must cover unknown fields"
+        );
     }
 
     #[test]
-    fn a_welcome_answers_one_hello() {
+    fn welcome_is_bound_to_its_hello() {
         let ours = secret("0123456789abcdef");
         let welcome = Welcome {
             protocol: PROTOCOL_VERSION,

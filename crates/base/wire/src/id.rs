@@ -1,12 +1,12 @@
-//! The names of things that travel.
+//! Identifiers used on the wire.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// A member of the pool: one instance of one node, numbered by the proxy when it joins.
+/// The ID that the proxy assigns to an instance when it joins the pool.
 ///
-/// Never used again for another instance while the proxy lives.
+/// A proxy never reuses an ID for another instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberId(pub u32);
@@ -17,28 +17,28 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// One attempt to write an object: given by the proxy at open, never given twice.
+/// The unique ID of one attempt to write an object, assigned by the proxy when the write is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WriteId {
-    /// The run of the proxy that opened the write.
+    /// The epoch of the leader that opened the write.
     pub epoch: u64,
-    /// Counts the writes of that run.
+    /// The write's sequence number within that epoch.
     pub sequence: u64,
 }
 
-/// When a write was committed: later versions are greater.
+/// The version of a committed write. Later commits have greater versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Version {
-    /// The run of the proxy that committed the write.
+    /// The epoch of the leader that committed the write.
     pub epoch: u64,
-    /// When that was, in microseconds since 1970 by the clock of the pool; or one more than the commit
-    /// before, if that was no earlier.
+    /// The commit time in Unix microseconds by the pool's clock, or the previous commit's counter
+    /// plus one if that is greater.
     pub counter: u64,
 }
 
-/// A string is not the `epoch-number` of a write or version.
+/// The error for a malformed ID or version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not of the form <epoch>-<number> in hexadecimal")]
+#[error("expected <epoch>-<number> in hexadecimal")]
 pub struct ParseIdError;
 
 fn parse_pair(text: &str) -> Result<(u64, u64), ParseIdError> {
@@ -47,7 +47,7 @@ fn parse_pair(text: &str) -> Result<(u64, u64), ParseIdError> {
 }
 
 fn parse_hex(digits: &str) -> Result<u64, ParseIdError> {
-    // `from_str_radix` alone would take "+2".
+    // `from_str_radix` alone would accept "+2".
     if digits.starts_with('+') {
         Err(ParseIdError)
     } else {
@@ -83,7 +83,7 @@ impl FromStr for Version {
     }
 }
 
-/// Serializes an id as its text, which survives JSON readers that know only doubles.
+/// Serializes IDs as strings, because some JSON parsers read all numbers as doubles.
 macro_rules! serde_as_text {
     ($($id:ty),*) => {$(
         impl Serialize for $id {
@@ -102,12 +102,12 @@ macro_rules! serde_as_text {
 }
 serde_as_text!(WriteId, Version, InstanceId, RunId);
 
-/// One chunk of one write: what a node stores under.
+/// The ID of one chunk of a write. Nodes store chunks under this key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ChunkId {
     /// The write that the chunk belongs to.
     pub write: WriteId,
-    /// Which of its chunks, counted from the first data chunk.
+    /// The chunk's index, starting with the first data chunk.
     pub index: u8,
 }
 
@@ -117,7 +117,7 @@ impl fmt::Display for ChunkId {
     }
 }
 
-/// A process behind a node's name: random, made anew at each start.
+/// The ID of a node process, chosen randomly at each start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct InstanceId(pub u64);
 
@@ -135,10 +135,10 @@ impl FromStr for InstanceId {
     }
 }
 
-/// A process of the proxy: random, made anew at each start.
+/// The ID of a leader, chosen randomly at each start.
 ///
-/// Two that began at once may go by the same epoch. Nodes follow one of them, and tell it apart by
-/// this.
+/// Two leaders that start concurrently may have the same epoch. A node follows only one of them,
+/// and uses this ID to distinguish them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RunId(pub u128);
 
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_read_back_from_their_text() {
+    fn ids_round_trip() {
         let write = WriteId {
             epoch: u64::MAX,
             sequence: 7,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_ids() {
+    fn malformed_ids_are_rejected() {
         for text in [
             "",
             "-",

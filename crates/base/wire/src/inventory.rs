@@ -1,6 +1,6 @@
-//! An inventory: what a node tells of its complete chunks, a page at a time.
+//! The inventory: a node's paginated list of its complete chunks.
 //!
-//! A page is a sequence of entries without anything between or around them:
+//! A page is a sequence of entries with no separators or framing:
 //!
 //! ```text
 //!   0       8          16      17      21          25       33       37
@@ -10,8 +10,8 @@
 //!     u64     u64        u8      u32     u32         u64      u32      length bytes
 //! ```
 //!
-//! All numbers are little-endian. Entries are in the order of their chunks, from page to page. An empty
-//! page ends the inventory.
+//! All numbers are little-endian. Entries are sorted by chunk ID across pages. An empty page ends
+//! the inventory.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -20,40 +20,40 @@ use crate::{
     id::{ChunkId, WriteId},
 };
 
-/// Bytes of an entry before its label.
+/// The size of an entry without its label, in bytes.
 const HEAD: usize = 37;
 
-/// Longest label that an entry can carry.
+/// Maximum label length in bytes.
 pub const MAX_LABEL: usize = MAX_PAYLOAD - HEAD;
 
-/// A change of when a chunk expires.
+/// An update to a chunk's expiration time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Expiry {
-    /// Counts the changes of the object; 0 if there has been none, and the label tells.
+    /// Counts the updates to the object's expiry. If 0, the expiry in the label applies.
     pub sequence: u32,
-    /// Milliseconds since 1970; 0 is never.
+    /// The expiration time in Unix milliseconds, or 0 for never.
     pub at_ms: u64,
 }
 
-/// One complete chunk.
+/// The inventory entry of one complete chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InventoryEntry {
-    /// Which chunk.
+    /// The chunk's ID.
     pub chunk: ChunkId,
-    /// How many units it has.
+    /// Number of units.
     pub units: u32,
-    /// The last change of its expiry.
+    /// The latest update to the chunk's expiry.
     pub expiry: Expiry,
-    /// What it was labelled with.
+    /// The chunk's label.
     pub label: Bytes,
 }
 
-/// A page under construction.
+/// A builder for an inventory page.
 #[derive(Debug, Default)]
 pub struct Page(BytesMut);
 
 impl Page {
-    /// Adds an entry; `false` if it does not fit any more.
+    /// Appends an entry. Returns `false` if it does not fit.
     pub fn push(&mut self, chunk: ChunkId, units: u32, expiry: Expiry, label: &[u8]) -> bool {
         let length = HEAD + label.len();
         if self.0.len() + length > MAX_PAYLOAD {
@@ -71,22 +71,22 @@ impl Page {
         true
     }
 
-    /// Whether it has no entry.
+    /// Returns whether the page has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The page as it travels.
+    /// Returns the encoded page.
     pub fn into_bytes(self) -> Bytes {
         self.0.freeze()
     }
 }
 
-/// Reads a page. The labels share its memory.
+/// Parses a page. The labels share its memory.
 ///
 /// # Errors
 ///
-/// If the bytes are not entries from the first to the last.
+/// Fails if the page ends in the middle of an entry.
 pub fn read_page(mut page: Bytes) -> Result<Vec<InventoryEntry>, FrameError> {
     let mut entries = Vec::new();
     while !page.is_empty() {
@@ -158,12 +158,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_entered_is_read(entries in prop::collection::vec(entry(), 0..20)) {
+        fn entries_round_trip(entries in prop::collection::vec(entry(), 0..20)) {
             prop_assert_eq!(read_page(page(&entries)).unwrap(), entries);
         }
 
         #[test]
-        fn a_page_that_is_cut_within_an_entry_is_refused(entry in entry()) {
+        fn truncated_entry_is_rejected(entry in entry()) {
             let whole = page(&[entry]);
             for end in 1..whole.len() {
                 prop_assert!(read_page(whole.slice(..end)).is_err());
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_takes_no_more_than_a_frame_and_the_longest_label_fits_alone() {
+    fn longest_label_exactly_fills_a_page() {
         let chunk = ChunkId {
             write: WriteId {
                 epoch: 1,

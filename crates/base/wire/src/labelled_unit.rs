@@ -1,4 +1,4 @@
-//! A whole chunk in one payload: a label, and the only unit there is.
+//! The payload of a `Store` request: a chunk's label and its only unit.
 //!
 //! ```text
 //!   0                unit                 length
@@ -7,23 +7,23 @@
 //!   +----------------+--------------------+
 //! ```
 //!
-//! The header's `unit` tells where the label ends. All chunks of a small value are alike but
-//! for their index, so one payload does for all who hold one.
+//! The header's `unit` field holds the label length. The chunks of a small value differ only in
+//! their index, so the same payload is sent to every member.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::frame::{FrameError, Kind, MAX_PAYLOAD};
 
-/// A chunk of one unit, and its label.
+/// A single-unit chunk with its label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LabelledUnit {
     payload: Bytes,
-    /// Where the label ends and the unit begins.
+    /// The offset at which the label ends and the unit begins.
     split: usize,
 }
 
 impl LabelledUnit {
-    /// Joins a label and a unit of at least a byte; `None` if they are too long for a frame.
+    /// Joins a label and a unit. Returns `None` if the unit is empty or they do not fit in a frame.
     pub fn new(label: &[u8], unit: &[u8]) -> Option<Self> {
         let length = label.len() + unit.len();
         if unit.is_empty() || length > MAX_PAYLOAD {
@@ -38,11 +38,11 @@ impl LabelledUnit {
         })
     }
 
-    /// Reads one off a frame's payload, of which the first `split` bytes are the label.
+    /// Parses a payload whose first `split` bytes are the label.
     ///
     /// # Errors
     ///
-    /// If nothing is left for the unit.
+    /// Fails if the unit would be empty.
     pub(crate) fn from_payload(payload: Bytes, split: u32) -> Result<Self, FrameError> {
         let split = split as usize;
         if split < payload.len() {
@@ -52,22 +52,22 @@ impl LabelledUnit {
         }
     }
 
-    /// What the node keeps with the chunk.
+    /// Returns the label, which the node stores with the chunk.
     pub fn label(&self) -> Bytes {
         self.payload.slice(..self.split)
     }
 
-    /// The unit.
+    /// Returns the unit.
     pub fn unit(&self) -> Bytes {
         self.payload.slice(self.split..)
     }
 
-    /// Both, one behind the other.
+    /// Returns the label followed by the unit.
     pub(crate) fn payload(&self) -> &Bytes {
         &self.payload
     }
 
-    /// Where the label ends.
+    /// Returns the label length.
     pub(crate) fn split(&self) -> u32 {
         self.split as u32
     }
@@ -78,19 +78,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_and_a_unit_travel_together() {
-        let whole = LabelledUnit::new(b"label", b"unit").unwrap();
-        assert_eq!(whole.payload()[..], b"labelunit"[..]);
-        let read = LabelledUnit::from_payload(whole.payload().clone(), whole.split());
-        assert_eq!(read, Ok(whole.clone()));
+    fn label_and_unit_round_trip() {
+        let joined = LabelledUnit::new(b"label", b"unit").unwrap();
+        assert_eq!(joined.payload()[..], b"labelunit"[..]);
+        let read = LabelledUnit::from_payload(joined.payload().clone(), joined.split());
+        assert_eq!(read, Ok(joined.clone()));
         assert_eq!(
-            (&whole.label()[..], &whole.unit()[..]),
+            (&joined.label()[..], &joined.unit()[..]),
             (&b"label"[..], &b"unit"[..])
         );
     }
 
     #[test]
-    fn what_leaves_nothing_for_the_unit_is_refused() {
+    fn empty_or_oversized_unit_is_rejected() {
         let malformed = Err(FrameError::Malformed(Kind::Store));
         for split in [3, 4, u32::MAX] {
             assert_eq!(

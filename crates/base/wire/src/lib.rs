@@ -1,28 +1,28 @@
-//! What travels between the pool, its nodes and its clients, as bytes and as types.
+//! The wire protocol between proxies, nodes and clients: message types and their encodings.
 //!
 //! This crate does no I/O and reads no clock: the owner of the socket feeds a [`Decoder`] and
 //! drains an [`Outbox`]. It knows nothing of erasure codes, RESP or Kubernetes.
 //!
 //! In reading order:
 //!
-//! - [`id`]: the names of things: members, writes, versions, chunks;
-//! - [`frame`]: the picture of a frame, and its header;
+//! - [`id`]: IDs of members, writes, versions and chunks;
+//! - [`frame`]: the frame format;
 //! - [`message`]: the requests and replies that frames carry;
-//! - [`decode`] and [`outbox`]: bytes to frames, frames to bytes, without copying payload;
-//! - [`mod@checksum`]: what each unit is sealed with;
-//! - [`mod@footprint`]: what a chunk takes of a node's memory;
-//! - [`protocol`]: which versions of all this a process speaks;
-//! - [`handshake`]: how a node and a pool introduce themselves;
-//! - [`direct`]: how the dialling side introduces itself to a node;
-//! - [`mod@copy`]: what nodes are asked to pass on to each other;
-//! - [`view`]: whose chunks count; [`inventory`]: what a node tells of its chunks;
-//! - [`wake`] and [`wake_answer`]: the document that wakes a node, and what it answers;
-//! - [`bye`]: why a node says goodbye;
-//! - [`terms`]: on which terms a write becomes a value, and how `SET` says so;
-//! - [`control`]: the `IC.*` commands and the documents that answer them;
-//! - [`cache_report`]: what a proxy tells of its cache;
-//! - [`front`]: how a front speaks for its clients, and refers to values;
-//! - [`class`]: classes of nodes;
+//! - [`decode`] and [`outbox`]: frame decoding and encoding, without copying payloads;
+//! - [`mod@checksum`]: unit checksums;
+//! - [`mod@footprint`]: the memory that a chunk uses on a node;
+//! - [`protocol`]: version negotiation;
+//! - [`handshake`]: the handshake between a node and its pool;
+//! - [`direct`]: the handshake of a direct link to a node;
+//! - [`mod@copy`]: chunk copies between nodes;
+//! - [`view`]: the membership view; [`inventory`]: a node's list of chunks;
+//! - [`wake`] and [`wake_answer`]: the request that wakes a node, and the response;
+//! - [`bye`]: the reasons that a node ends its session;
+//! - [`WriteOptions`]: the options of `SET`;
+//! - [`control`]: the `IC.*` commands and their replies;
+//! - [`cache_report`]: the status report that a proxy serves to the operator;
+//! - [`front`]: the protocol between a front and the leader;
+//! - [`class`]: node classes;
 //! - [`secret`]: proofs of the pool's shared secret.
 #![forbid(unsafe_code)]
 

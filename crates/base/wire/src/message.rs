@@ -2,27 +2,26 @@
 //!
 //! | request | asks the node to | replies |
 //! | --- | --- | --- |
-//! | [`Ping`](Request::Ping) | show that it is alive | `Done` with a [`NodeReport`] |
-//! | [`Put`](Request::Put) | keep one unit of a pending chunk | `Done`, `Full`, `Conflict` |
-//! | [`Finish`](Request::Finish) | make a chunk complete | `Done`, `Incomplete`, `Full` |
-//! | [`Store`](Request::Store) | keep a chunk of one unit, and make it complete | `Done`, `Full`, `Conflict` |
-//! | [`Get`](Request::Get) | give one unit back | `Done` with the unit, `NotFound` |
-//! | [`Delete`](Request::Delete) | hold a chunk for dead | `Done` |
-//! | [`Free`](Request::Free) | let go of a chunk's memory | `Done` |
+//! | [`Ping`](Request::Ping) | confirm that it is alive | `Done` with a [`NodeReport`] |
+//! | [`Put`](Request::Put) | store one unit of a pending chunk | `Done`, `Full`, `Conflict` |
+//! | [`Finish`](Request::Finish) | complete a chunk | `Done`, `Incomplete`, `Full` |
+//! | [`Store`](Request::Store) | store and complete a single-unit chunk | `Done`, `Full`, `Conflict` |
+//! | [`Get`](Request::Get) | return one unit | `Done` with the unit, `NotFound` |
+//! | [`Delete`](Request::Delete) | mark a chunk as dead | `Done` |
+//! | [`Free`](Request::Free) | release a chunk's memory | `Done` |
 //! | [`Expire`](Request::Expire) | change when a complete chunk expires | `Done`, `NotFound` |
-//! | [`Inventory`](Request::Inventory) | tell of its complete chunks | `Done` with a [page](crate::inventory) |
-//! | [`ReadState`](Request::ReadState) | tell what it remembers of earlier runs of the proxy | `Done` with a [`PromiseInfo`](crate::view::PromiseInfo) |
-//! | [`Copy`](Request::Copy) | put a complete chunk on another node | `Done` when that holds every unit, `NotFound`, or why not: `Full`, `Conflict`, `Unreachable`, `Late` |
-//! | [`Duplicate`](Request::Duplicate) | have units of another write be those of a pending chunk too | `Done`, `NotFound`, `Full`, `Conflict` |
-//! | [`StoreView`](Request::StoreView) | keep the list of members | `Done`, `Conflict` if it knows a later one |
+//! | [`Inventory`](Request::Inventory) | list its complete chunks | `Done` with a [page](crate::inventory) |
+//! | [`ReadState`](Request::ReadState) | return the state kept from previous leaders | `Done` with a [`PromiseInfo`](crate::view::PromiseInfo) |
+//! | [`Copy`](Request::Copy) | copy a complete chunk to another node | `Done` once the target has every unit, `NotFound`, or the target's failure: `Full`, `Conflict`, `Unreachable`, `Late` |
+//! | [`Duplicate`](Request::Duplicate) | reuse units of another write in a pending chunk | `Done`, `NotFound`, `Full`, `Conflict` |
+//! | [`StoreView`](Request::StoreView) | store the membership view | `Done`, `Conflict` if it has a newer one |
 //!
-//! Every request may be repeated: a second Put of the same unit, a Finish of a
-//! complete chunk, a Store of the same chunk, a Delete or Free of an unknown one, an Expire that is older
-//! than what the chunk has are answered `Done`.
-//! Where in a frame the fields of each travel is in one table, in `table`.
+//! All requests are idempotent. The reply is `Done` for a repeated `Put` or `Store`, a `Finish` of
+//! a complete chunk, a `Delete` or `Free` of an unknown chunk, and an outdated `Expire`. The module
+//! `table` maps each request's fields to frame fields.
 //!
-//! A relay answers `Unreachable` for members that it has no link to and `Late`
-//! for those that do not answer in time.
+//! A relay replies `Unreachable` if it has no link to the member, and `Late` if the member times
+//! out.
 
 mod table;
 
@@ -40,125 +39,128 @@ use crate::{
     view::MembershipView,
 };
 
-/// Most units that one [`Request::Duplicate`] is about: a node seals 16 MiB anew in some
-/// milliseconds, and does nothing else meanwhile.
+/// Maximum number of units in a [`Request::Duplicate`]. Recomputing the checksums of 16 MiB blocks
+/// a node for a few milliseconds.
+// RENAME MOST_DUPLICATED MAX_DUPLICATE_UNITS
 pub const MOST_DUPLICATED: u32 = 64;
 
-/// What a run of the proxy relies on after a node has answered a request of it.
+/// The lease that a leader holds once a node has replied to its request.
 ///
-/// A Ping says how long that is, until the next one; any other request that is answered renews the
-/// lease. The run counts it from when it sent the request, the node from when it read it.
-/// Senders that know nothing of it leave the fields at 0, which grants nothing.
+/// A `Ping` sets the duration until the next `Ping`, and every other answered request renews the
+/// lease. The leader counts from when it sent the request and the node from when it read it, so the
+/// lease expires at the leader first. Senders without lease support leave the fields at 0, which
+/// grants nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseOffer {
-    /// For how long, in milliseconds from when the request was sent.
+    /// The duration in milliseconds, from when the request was sent.
     pub ms: u32,
-    /// Whether the run leads: it has a majority of its members, and is not a candidate that
-    /// still finds out what there is.
+    /// True if the sender is an established leader with a majority of its members, rather than a
+    /// candidate that is still recovering.
     pub leads: bool,
 }
 
-/// What a node can be asked.
+/// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Are you alive?
+    /// Checks that the node is alive.
     Ping {
-        /// The pool's time, in milliseconds since 1970: kept, so that a later proxy's
-        /// clock is not behind it.
+        /// The pool's time in Unix milliseconds. The node stores it so that a later leader's clock
+        /// does not start behind it.
         now_ms: u64,
-        /// What the sender relies on once this is answered.
+        /// The lease that a reply grants to the sender.
         lease: LeaseOffer,
     },
-    /// Keep one unit of a chunk that is being written.
+    /// Stores one unit of a pending chunk.
     Put {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// Which of its units.
+        /// The unit number.
         unit: u32,
-        /// What the writer sealed it with.
+        /// The checksum computed by the writer.
         checksum: u64,
         /// The unit, 1 to [`MAX_PAYLOAD`] bytes.
         bytes: Bytes,
     },
-    /// The chunk has `units` units: if you hold them all, it is complete.
+    /// Completes a chunk if the node has all its units.
     Finish {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// How many units it has.
+        /// Number of units in the chunk.
         units: u32,
-        /// Kept with the chunk and given back as it is: the node does not read it.
+        /// Opaque metadata that the node stores with the chunk and returns unchanged.
         label: Bytes,
     },
-    /// Keep a chunk that has one unit, as if it had been put and the chunk finished.
+    /// Stores a single-unit chunk. Equivalent to `Put` followed by `Finish`.
     Store {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// What the writer sealed its unit with.
+        /// The unit's checksum, computed by the writer.
         checksum: u64,
-        /// The unit, and the label that is kept with the chunk.
+        /// The unit and the chunk's label.
+        // RENAME whole labelled
         whole: LabelledUnit,
     },
-    /// Give one unit back.
+    /// Reads one unit.
     Get {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// Which of its units.
+        /// The unit number.
         unit: u32,
-        /// How long it is, in bytes.
+        /// The unit's length in bytes.
         want: u32,
     },
-    /// The chunk is dead. Reads that have begun may go on until it is freed.
+    /// Marks a chunk as dead. Reads in progress may continue until it is freed.
     Delete {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// The latest commit of this run whose value is gone, and no other has taken its place.
+        /// This leader's latest commit whose value was removed without a replacement.
         removed: u64,
     },
-    /// Let go of the chunk's memory, whether pending, complete or dead.
+    /// Releases a chunk's memory, whether it is pending, complete or dead.
     Free {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// As of a `Delete`.
+        /// This leader's latest commit whose value was removed without a replacement.
         removed: u64,
     },
-    /// The chunk expires at another time than its label says.
+    /// Overrides the expiration time in a chunk's label.
     Expire {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// When; of several changes the one with the highest sequence counts.
+        /// The new expiry. The update with the highest sequence number wins.
         expiry: Expiry,
     },
-    /// Tell of the complete chunks that follow `after`, in the order of their ids.
+    /// Lists the complete chunks after `after`, sorted by ID.
     Inventory {
-        /// The last chunk of the page before; `None` begins anew.
+        /// The last chunk of the previous page, or `None` for the first page.
         after: Option<ChunkId>,
     },
-    /// Put all units of a complete chunk on another node, where they are pending then.
+    /// Copies all units of a complete chunk to another node, where the chunk is then pending.
     Copy {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// How many units it has.
+        /// Number of units in the chunk.
         units: u32,
-        /// Where to.
+        /// The destination.
         target: Target,
     },
-    /// Hold units of another write's chunk for those of a chunk that is being written too.
+    /// Adds units from another write's chunk to a pending chunk.
     Duplicate {
-        /// The chunk that is being written.
+        /// The pending chunk.
         chunk: ChunkId,
-        /// The other write: its chunk of the same index.
+        /// The source write. Its chunk with the same index is used.
         of: WriteId,
-        /// Which units, 1 to [`MOST_DUPLICATED`].
+        /// The range of unit numbers, with a length of 1 to [`MAX_DUPLICATE_UNITS`].
         units: Range<u32>,
     },
-    /// Keep the view, unless you know a later one.
+    /// Stores the view, unless the node has a newer one.
     StoreView(MembershipView),
-    /// Tell what you remember of earlier runs of the proxy.
+    /// Returns the state that the node has kept from previous leaders.
     ReadState,
 }
 
 impl Request {
-    /// How many bytes of payload the answer may carry.
+    /// Returns the maximum payload length of the reply.
     pub fn want(&self) -> usize {
         match self {
             Self::Get { want, .. } => *want as usize,
@@ -167,7 +169,7 @@ impl Request {
         }
     }
 
-    /// How many bytes of payload the request itself carries.
+    /// Returns the payload length of the request.
     pub fn payload_len(&self) -> usize {
         match self {
             Self::Put { bytes, .. } => bytes.len(),
@@ -180,7 +182,8 @@ impl Request {
         }
     }
 
-    /// Whether it asks for what a unit can be.
+    /// Returns whether the request's sizes are within the protocol's limits.
+    // RENAME makes_sense is_valid
     fn makes_sense(&self) -> bool {
         match self {
             Self::Put { bytes, .. } => !bytes.is_empty(),
@@ -191,38 +194,38 @@ impl Request {
     }
 }
 
-/// What became of a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// It was done. For a Get, the unit and the checksum that it was stored with.
+    /// The request succeeded. For a `Get`, holds the unit and its stored checksum.
     Done {
-        /// The unit, or the report of a Ping, or nothing.
+        /// The payload, such as a unit or the report for a `Ping`. May be empty.
         bytes: Bytes,
-        /// What the unit was sealed with.
+        /// The unit's checksum.
         checksum: u64,
     },
-    /// The node holds no such unit.
+    /// The node does not have the unit.
     NotFound,
-    /// The node has no room for the unit.
+    /// The node has no space for the unit.
     Full,
-    /// The chunk lacks units, and was not completed.
+    /// The chunk is missing units, and was not completed.
     Incomplete,
-    /// The chunk is complete or dead already, and takes no unit.
+    /// The chunk is already complete or dead, and accepts no more units.
     Conflict,
     /// A relay has no link to the member.
     Unreachable,
-    /// A relay waited for the member in vain.
+    /// The member did not reply to the relay in time.
     Late,
 }
 
 impl Reply {
-    /// A request done that gives nothing back.
+    /// A successful reply with no payload.
     pub const DONE: Self = Self::Done {
         bytes: Bytes::new(),
         checksum: 0,
     };
 
-    /// The reply as a frame, to the request numbered `id`.
+    /// Encodes the reply to request `id` as a frame.
     pub fn into_frame(self, id: u32) -> Frame {
         let header = Header {
             id,
@@ -235,11 +238,11 @@ impl Reply {
         }
     }
 
-    /// Reads a reply off a frame.
+    /// Parses a reply from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is no reply.
+    /// Fails if the frame is not a reply or has an unknown status.
     pub fn from_frame(frame: Frame) -> Result<Self, FrameError> {
         let Frame { header, payload } = frame;
         if header.kind != Kind::Reply {
@@ -255,7 +258,7 @@ impl Reply {
     }
 }
 
-/// Replies without a payload, and the status of each. That of `Done` is 0.
+/// Maps the replies without a payload to their status codes. The status of `Done` is 0.
 macro_rules! statuses {
     ($($reply:ident = $status:literal),*) => {
         impl Reply {
@@ -284,37 +287,37 @@ statuses!(
     Late = 6
 );
 
-/// What a node tells of itself with each Pong, as JSON: the proxy exports it,
-/// so that Prometheus need not scrape, and thereby wake, the node.
+/// The statistics that a node returns as JSON for each `Ping`. The proxy exports them, because a
+/// Prometheus scrape of the node would wake it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
-    /// Bytes that it may hold.
+    /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// Bytes that it holds, whatever their state.
+    /// Bytes of all chunks, in any state.
     pub used_bytes: u64,
     /// Bytes of chunks that are being written.
     pub pending_bytes: u64,
     /// Bytes of chunks that are dead but not freed.
     pub dead_bytes: u64,
-    /// Complete chunks.
+    /// Number of complete chunks.
     pub chunks: u64,
-    /// Units stored since the start.
+    /// Units stored since the node started.
     pub puts: u64,
-    /// Units given back since the start.
+    /// Units read since the node started.
     pub gets: u64,
-    /// Units asked for that it did not hold.
+    /// Requests for units that the node did not have.
     pub not_found: u64,
-    /// Units refused for want of room.
+    /// Units rejected for lack of space.
     pub full: u64,
-    /// Units that its disk did not take, or did not give back as they were.
+    /// Units that could not be written to disk or read back intact.
     #[serde(default)]
     pub disk_errors: u64,
-    /// Pending chunks dropped because no proxy went on writing them.
+    /// Pending chunks dropped because no proxy continued writing them.
     pub abandoned: u64,
-    /// Bytes received in units.
+    /// Bytes of units received.
     pub bytes_in: u64,
-    /// Bytes given back in units.
+    /// Bytes of units sent.
     pub bytes_out: u64,
     /// Resident memory of the process.
     pub resident_bytes: u64,
@@ -442,7 +445,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn requests_read_back_from_their_frames(request in request(), id: u32, member: u32) {
+        fn requests_round_trip(request in request(), id: u32, member: u32) {
             let frame = request.clone().into_frame(id, MemberId(member));
             prop_assert_eq!(frame.header.id, id);
             prop_assert_eq!(frame.header.member, MemberId(member));
@@ -451,7 +454,7 @@ mod tests {
         }
 
         #[test]
-        fn replies_read_back_from_their_frames(reply in reply(), id: u32) {
+        fn replies_round_trip(reply in reply(), id: u32) {
             let frame = reply.clone().into_frame(id);
             prop_assert_eq!(frame.header.id, id);
             prop_assert_eq!(Reply::from_frame(frame), Ok(reply));
@@ -459,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_make_no_sense_are_refused() {
+    fn invalid_frames_are_rejected() {
         let empty = |header| Frame::new(header, Bytes::new());
         let put = empty(Header::of(Kind::Put));
         assert_eq!(
@@ -479,7 +482,10 @@ mod tests {
             of: Header::of(Kind::Duplicate).write,
             units,
         };
-        #[expect(clippy::reversed_empty_ranges, reason = "that is what makes no sense")]
+        #[expect(
+            clippy::reversed_empty_ranges,
+            reason = "the test needs invalid ranges"
+        )]
         for units in [3..3, 4..3, 0..MOST_DUPLICATED + 1] {
             let frame = duplicate(units).into_frame(1, MemberId(1));
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Frames to bytes: a queue that is drained by vectored writes.
+//! A queue of outgoing frames that is drained by vectored writes.
 
 use std::io::IoSlice;
 
@@ -6,16 +6,15 @@ use bytes::Buf;
 
 use crate::frame::{Frame, HEADER_LEN};
 
-/// Frames on their way out, as one [`Buf`].
+/// A queue of outgoing frames, exposed as one [`Buf`].
 ///
-/// Payload is referred to, never copied: a vectored write takes headers and
-/// payloads from where they are. A payload is let go as soon as its last byte
-/// has been written.
+/// Payloads are never copied: a vectored write reads headers and payloads in place. A payload is
+/// dropped as soon as its last byte has been written.
 #[derive(Debug, Default)]
 pub struct Outbox(crate::write_queue::Outbox<[u8; HEADER_LEN]>);
 
 impl Outbox {
-    /// An empty queue.
+    /// Creates an empty queue.
     pub fn new() -> Self {
         Self::default()
     }
@@ -25,7 +24,7 @@ impl Outbox {
         self.0.push(frame.header.encode(), frame.payload);
     }
 
-    /// How many frames have not been written to their end.
+    /// Returns the number of frames that have not been fully written.
     pub fn frames(&self) -> usize {
         self.0.len()
     }
@@ -57,7 +56,7 @@ mod tests {
     use crate::frame::{Header, Kind};
 
     #[test]
-    fn frames_are_written_header_first_and_counted_until_their_end() {
+    fn frame_is_counted_until_fully_written() {
         let frame = |payload| Frame::new(Header::of(Kind::Put), Bytes::from_static(payload));
         let mut outbox = Outbox::new();
         outbox.push(frame(b"one"));

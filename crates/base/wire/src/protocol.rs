@@ -1,18 +1,17 @@
-//! Which versions of the protocol a process speaks, and how documents outlive them.
+//! Protocol version negotiation and forward compatibility.
 //!
-//! While a pool is upgraded, processes of two versions talk to each other. The document that one
-//! begins with tells the range that it speaks, and the answer which version it is from then on: the
-//! newest that both know.
+//! During a rolling update, processes of two versions talk to each other. The first message states
+//! the sender's range of supported versions, and the reply selects the newest common one.
 //!
 //! ```text
-//!  a node that speaks 1 to 3                     a proxy that speaks 2 to 4
+//!  node, supports 1 to 3                        proxy, supports 2 to 4
 //!    |------ Hello {"protocols":[1,3], ...} ------->|
 //!    |<----- Welcome {"protocol":3, ...} -----------|
 //! ```
 //!
-//! A later version adds fields to these documents, and changes none that there are. Who does not
-//! know a field passes over it; its proof covers it all the same. Fractions are no field's value:
-//! they do not read back as they were written.
+//! A newer version may add fields to these messages but never changes existing ones. A receiver
+//! ignores unknown fields, although the proof still covers them. Fields must not hold
+//! floating-point numbers, because those do not round-trip exactly.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -22,36 +21,37 @@ use serde_json::Value;
 /// The newest version of the frame protocol, of the handshake and of the wake document.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// The oldest version that is spoken still.
+/// The oldest supported version.
 const OLDEST: u16 = 1;
 
 /// Fields that this version does not know.
+// RENAME LaterFields UnknownFields
 pub type LaterFields = BTreeMap<String, Value>;
 
-/// The versions that a process speaks.
+/// The range of protocol versions that a process supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u16, u16)", into = "(u16, u16)")]
 pub struct Protocols {
-    /// The first of them.
+    /// The oldest supported version.
     pub oldest: u16,
-    /// The last.
+    /// The newest supported version.
     pub newest: u16,
 }
 
 impl Protocols {
-    /// Those of this process.
+    /// The versions that this process supports.
     pub const OURS: Self = Self {
         oldest: OLDEST,
         newest: PROTOCOL_VERSION,
     };
 
-    /// The version that processes of these speak with each other, if there is one.
+    /// Returns the newest version in both ranges, if any.
     pub fn common(self, other: Self) -> Option<u16> {
         let newest = self.newest.min(other.newest);
         (newest >= self.oldest.max(other.oldest)).then_some(newest)
     }
 
-    /// Whether a version is one of them.
+    /// Returns whether `version` is in the range.
     pub fn contains(self, version: u16) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
@@ -80,15 +80,15 @@ impl fmt::Display for Protocols {
     }
 }
 
-/// All that a document claims, for its proof: every field but that, in the order of their names,
-/// which is the same for all versions.
+/// Returns the bytes that a message's proof covers: all fields except `proof`, sorted by name so
+/// that every version computes the same bytes.
 pub(crate) fn claims(document: &impl Serialize) -> Vec<u8> {
-    let mut document = serde_json::to_value(document).expect("plain data has a JSON form");
+    let mut document = serde_json::to_value(document).expect("JSON serialization cannot fail");
     if let Some(fields) = document.as_object_mut() {
         fields.remove("proof");
     }
     document.sort_all_objects();
-    serde_json::to_vec(&document).expect("it is JSON")
+    serde_json::to_vec(&document).expect("JSON serialization cannot fail")
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_speak_the_newest_version_that_both_know() {
+    fn newest_common_version_is_chosen() {
         for (one, other, common) in [
             (range(1, 3), range(2, 4), Some(3)),
             (range(1, 1), range(1, 4), Some(1)),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_written_as_two_numbers() {
+    fn range_serializes_as_two_numbers() {
         let text = serde_json::to_string(&range(1, 3)).unwrap();
         assert_eq!(text, "[1,3]");
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_claimed_does_not_depend_on_the_order_of_fields() {
+    fn claims_ignore_field_order() {
         let read = |text| serde_json::from_str::<Value>(text).unwrap();
         let one = read(r#"{"b":{"d":1,"c":2},"a":3,"proof":"x"}"#);
         let other = read(r#"{"a":3,"b":{"c":2,"d":1}}"#);

@@ -1,10 +1,9 @@
-//! The secret that the members of a pool share, and proofs of knowing it.
+//! The pool's shared secret, and proofs of knowing it.
 //!
-//! A secret can be rotated while all processes run. Not all learn of the new one
-//! at the same moment, so while there is a previous one it is accepted too, and
-//! proofs are made with both: a process that has not heard of the new one
-//! believes the second. A proof is thus one or two tags, separated by a full
-//! stop.
+//! The secret can be rotated without a restart. Processes load the new one at different times, so
+//! during a rotation both secrets are accepted and proofs are made with both. A process that has
+//! not loaded the new secret accepts the second tag. A proof is therefore one or two tags,
+//! separated by a period.
 
 use std::{fmt, sync::Arc};
 
@@ -12,10 +11,9 @@ use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::RwLock;
 use sha2::Sha256;
 
-/// A secret: never printed, compared only in constant time.
+/// A shared secret. It is never printed, and proofs are compared in constant time.
 ///
-/// Clones are handles to the same: when it is [rotated](Self::rotate), all who hold it use the
-/// new one from then on.
+/// Clones share their state, so a [rotation](Self::rotate) applies to all of them.
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Keys>>);
 
@@ -25,68 +23,67 @@ struct Keys {
     previous: Option<Vec<u8>>,
 }
 
-/// A secret that is too short to protect anything.
+/// The error for a secret that is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("secret of {0} bytes, at least {MIN_SECRET} needed")]
+#[error("secret is {0} bytes long, but must be at least {MIN_SECRET}")]
 pub struct WeakSecret(usize);
 
-/// Fewest bytes of a secret.
+/// Minimum length of a secret in bytes.
 pub const MIN_SECRET: usize = 16;
 
 impl Secret {
-    /// Takes the bytes of a secret, without white space around them.
+    /// Creates a secret from `bytes`, trimming surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// If fewer than [`MIN_SECRET`] bytes are left.
+    /// Fails if fewer than [`MIN_SECRET`] bytes remain.
     pub fn new(bytes: &[u8]) -> Result<Self, WeakSecret> {
         let keys = Keys::new(bytes, None)?;
         Ok(Self(Arc::new(RwLock::new(keys))))
     }
 
-    /// From now on `current` is the secret, and `previous` is accepted beside it; whether
-    /// anything is other than before.
+    /// Makes `current` the secret, and also accepts `previous`. Returns whether anything changed.
     ///
     /// # Errors
     ///
-    /// If one of them has fewer than [`MIN_SECRET`] bytes; nothing has changed then.
+    /// Fails, and changes nothing, if either has fewer than [`MIN_SECRET`] bytes.
     pub fn rotate(&self, current: &[u8], previous: Option<&[u8]>) -> Result<bool, WeakSecret> {
         let keys = Keys::new(current, previous)?;
         let mut held = self.0.write();
-        let is_other = *held != keys;
+        let changed = *held != keys;
         *held = keys;
-        Ok(is_other)
+        Ok(changed)
     }
 
-    /// Proves knowledge of the secret, bound to a purpose and to what is said: HMAC-SHA-256, in
-    /// hexadecimal, and while there is a previous secret another one by that.
+    /// Returns a proof of the secret over `purpose` and `parts`: a hexadecimal HMAC-SHA-256,
+    /// followed during a rotation by a second one made with the previous secret.
     ///
-    /// `purpose` keeps a proof made for one document from passing in another.
-    pub fn prove(&self, purpose: &str, said: &[&[u8]]) -> String {
+    /// `purpose` prevents a proof for one type of message from being accepted for another.
+    pub fn prove(&self, purpose: &str, parts: &[&[u8]]) -> String {
         let mut proof = String::with_capacity(2 * TAG_DIGITS + 1);
         for key in self.keys().each() {
             use fmt::Write;
             if !proof.is_empty() {
                 proof.push(SEPARATOR);
             }
-            for byte in mac(key, purpose, said).finalize().into_bytes() {
-                write!(proof, "{byte:02x}").expect("a string takes everything");
+            for byte in mac(key, purpose, parts).finalize().into_bytes() {
+                write!(proof, "{byte:02x}").expect("writing to a String cannot fail");
             }
         }
         proof
     }
 
-    /// What tells it from others, to who knows it.
+    /// Returns a fingerprint that identifies the current secret without revealing it.
     pub fn fingerprint(&self) -> String {
         let mut proof = self.prove("fingerprint", &[]);
-        // Without that of the previous one.
+        // Drop the tag of the previous secret.
         proof.truncate(TAG_DIGITS);
         proof
     }
 
-    /// Whether `proof` was made by [`prove`](Self::prove) of the same, by a process that knows the
-    /// secret or the previous one; in constant time.
-    pub fn verify(&self, purpose: &str, said: &[&[u8]], proof: &str) -> bool {
+    /// Returns whether `proof` was made by [`prove`](Self::prove) for the same arguments, with the
+    /// current or previous secret. Runs in constant time.
+    pub fn verify(&self, purpose: &str, parts: &[&[u8]], proof: &str) -> bool {
         let mut tags = Vec::with_capacity(MOST_TAGS);
         for tag in proof.splitn(MOST_TAGS, SEPARATOR) {
             match unhex(tag) {
@@ -95,16 +92,15 @@ impl Secret {
             }
         }
         let keys = self.keys();
-        // Each is compared whatever the others were, so that the time tells nothing.
+        // Do not short-circuit, so that timing reveals nothing.
         keys.each().fold(false, |is_genuine, key| {
-            let mac = mac(key, purpose, said);
+            let mac = mac(key, purpose, parts);
             let fits = |tag: &Vec<u8>| mac.clone().verify_slice(tag).is_ok();
             tags.iter().fold(is_genuine, |any, tag| any | fits(tag))
         })
     }
 
     fn keys(&self) -> Keys {
-        // Replaced as a whole, so that a panic leaves nothing half done.
         let keys = self.0.read();
         keys.clone()
     }
@@ -124,6 +120,7 @@ impl Keys {
     }
 }
 
+// RENAME strong validate_key
 fn strong(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
     let bytes = bytes.trim_ascii();
     match bytes.len() {
@@ -132,19 +129,20 @@ fn strong(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
     }
 }
 
-/// Between the tags of a proof.
+/// The separator between the tags of a proof.
 const SEPARATOR: char = '.';
 
-/// By the secret and the previous one.
+/// One tag each for the current and the previous secret.
+// RENAME MOST_TAGS MAX_TAGS
 const MOST_TAGS: usize = 2;
 
-/// Of an HMAC-SHA-256.
+/// Number of hexadecimal digits in an HMAC-SHA-256.
 const TAG_DIGITS: usize = 64;
 
-fn mac(key: &[u8], purpose: &str, said: &[&[u8]]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("any length will do");
-    // Each part is preceded by its length, so that no two lists of parts look the same.
-    for part in std::iter::once(purpose.as_bytes()).chain(said.iter().copied()) {
+fn mac(key: &[u8], purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
+    // Length prefixes keep different lists of parts from producing the same input.
+    for part in std::iter::once(purpose.as_bytes()).chain(parts.iter().copied()) {
         mac.update(&(part.len() as u64).to_le_bytes());
         mac.update(part);
     }
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_holds_for_exactly_what_was_said() {
+    fn proof_is_bound_to_purpose_and_parts() {
         let proof = secret().prove("hello", &[b"a", b"bc"]);
         assert!(secret().verify("hello", &[b"a", b"bc"], &proof));
         assert!(!secret().verify("wake", &[b"a", b"bc"], &proof));
@@ -189,7 +187,7 @@ mod tests {
         assert!(!other.verify("hello", &[b"a", b"bc"], &proof));
     }
 
-    /// A secret, perhaps with the one before it.
+    /// Returns a secret with an optional previous secret.
     fn rotated(current: &[u8], previous: Option<&[u8]>) -> Secret {
         let secret = Secret::new(current).unwrap();
         secret.rotate(current, previous).unwrap();
@@ -200,24 +198,24 @@ mod tests {
     const NEW: &[u8] = b"the new secret of the pool";
 
     #[test]
-    fn while_a_secret_is_rotated_all_believe_each_other() {
+    fn adjacent_rotation_stages_accept_each_other() {
         let (before, during) = (rotated(OLD, None), rotated(NEW, Some(OLD)));
         let after = rotated(NEW, None);
-        let believes = |one: &Secret, other: &Secret| {
+        let accepts = |one: &Secret, other: &Secret| {
             let proof = other.prove("hello", &[b"it is me"]);
             one.verify("hello", &[b"it is me"], &proof)
         };
         for (one, other) in [(&before, &during), (&during, &after)] {
-            assert!(believes(one, one) && believes(other, other));
-            assert!(believes(one, other) && believes(other, one));
+            assert!(accepts(one, one) && accepts(other, other));
+            assert!(accepts(one, other) && accepts(other, one));
         }
-        assert!(!believes(&before, &after) && !believes(&after, &before));
+        assert!(!accepts(&before, &after) && !accepts(&after, &before));
         let stranger = rotated(b"a secret of somebody else", None);
-        assert!(!believes(&during, &stranger) && !believes(&stranger, &during));
+        assert!(!accepts(&during, &stranger) && !accepts(&stranger, &during));
     }
 
     #[test]
-    fn a_rotation_reaches_all_who_hold_the_secret_and_tells_whether_there_was_one() {
+    fn rotation_applies_to_clones_and_reports_change() {
         let secret = rotated(OLD, None);
         let held = secret.clone();
         assert_eq!(secret.rotate(NEW, Some(OLD)), Ok(true));
@@ -231,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_weak_secret_takes_the_place_of_none() {
+    fn rotation_to_weak_secret_changes_nothing() {
         let secret = rotated(OLD, None);
         assert_eq!(secret.rotate(b"short", None), Err(WeakSecret(5)));
         assert_eq!(secret.rotate(NEW, Some(b"")), Err(WeakSecret(0)));
@@ -239,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_of_many_tags_is_none() {
+    fn proof_with_too_many_tags_is_rejected() {
         let proof = secret().prove("p", &[]);
         let other = rotated(OLD, None).prove("p", &[]);
         assert!(secret().verify("p", &[], &format!("{other}.{proof}")));
@@ -248,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_secret_is_refused_and_none_is_printed() {
+    fn short_secret_is_rejected_and_debug_is_redacted() {
         assert_eq!(Secret::new(b"short\n").unwrap_err(), WeakSecret(5));
         assert_eq!(format!("{:?}", secret()), "Secret(..)");
     }

@@ -1,67 +1,69 @@
-//! Under which terms a write becomes the value of its key: the options of `SET`.
+//! Write options: the options of `SET`, which control how a write is committed.
 //!
 //! ```text
 //! [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]
 //! ```
 //!
-//! They are read by the rules of Redis: in any order and case, the same option may come twice and
-//! the last one counts, and a number is looked at only if the syntax is right.
+//! Parsing follows Redis: order and case do not matter, the last occurrence of a repeated option
+//! wins, and numbers are only validated if the syntax is correct.
 
 use bytes::Bytes;
 
 use crate::id::Version;
 
-/// Under which terms a write may become the value of its key.
+/// The options that control how a write is committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME Terms WriteOptions
 pub struct Terms {
-    /// What must hold of the key.
+    /// The condition on the key's existence.
     pub condition: Option<Condition>,
-    /// The version whose place alone it may take. No option of `SET` says this.
+    /// If set, the write only replaces this version. `SET` has no such option.
     pub replaces: Option<Version>,
-    /// When the value expires.
+    /// The value's expiry.
     pub expiry: Expiry,
-    /// Whether the value before is given back, and can still be read.
+    /// True to return the previous value, which stays readable (GET).
     pub previous: bool,
 }
 
-/// What must hold of a key for a write to be committed.
+/// A condition that a key must meet for a write to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It has no value (NX).
+    /// The key does not exist (NX).
     Absent,
-    /// It has a value (XX).
+    /// The key exists (XX).
     Present,
 }
 
-/// When a value expires.
+/// The expiry of a written value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// Never.
+    /// The value does not expire.
     #[default]
     Never,
-    /// When the value that it replaces would have (KEEPTTL).
+    /// Keeps the expiry of the previous value (KEEPTTL).
     Keep,
-    /// At a time, in milliseconds since 1970 by the clock of the pool.
+    /// Expires at this Unix time in milliseconds, by the pool's clock.
     At(u64),
-    /// So many milliseconds after the commit.
+    /// Expires this many milliseconds after the commit.
     After(u64),
 }
 
-/// Words are not the options of a `SET`.
+/// An error from parsing the options of `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME TermsError WriteOptionsError
 pub enum TermsError {
-    /// An option is unknown, lacks its number, or contradicts another.
+    /// An option is unknown, is missing its argument, or conflicts with another.
     #[error("syntax error")]
     Syntax,
-    /// A number is none.
+    /// An argument is not a valid integer.
     #[error("value is not an integer or out of range")]
     NotAnInteger,
-    /// A time is not positive, or has no milliseconds that fit a signed number.
+    /// A time is not positive, or overflows an `i64` in milliseconds.
     #[error("invalid expire time")]
     ExpireTime,
 }
 
-/// What a time is given in, and from when it counts.
+/// An expiry option, which determines the time's unit and whether it is absolute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Time {
     Ex,
@@ -71,13 +73,15 @@ enum Time {
 }
 
 impl Terms {
-    /// Whether they ask nothing of the value that the key has.
+    /// Returns whether the options are independent of the key's current value.
+    // RENAME are_blind is_blind
     pub fn are_blind(&self) -> bool {
         let asks = self.condition.is_some() || self.replaces.is_some();
         !asks && self.expiry != Expiry::Keep && !self.previous
     }
 
-    /// Whether their condition holds of a key that has a value, or has none.
+    /// Returns whether the NX or XX condition holds, given whether the key exists.
+    // RENAME hold condition_holds
     pub fn hold(&self, has_value: bool) -> bool {
         match self.condition {
             None => true,
@@ -86,11 +90,11 @@ impl Terms {
         }
     }
 
-    /// What `options` say.
+    /// Parses the options of `SET`.
     ///
     /// # Errors
     ///
-    /// [`TermsError`] if Redis would not take them.
+    /// Returns [`WriteOptionsError`] if Redis would reject them.
     pub fn parse(options: &[Bytes]) -> Result<Self, TermsError> {
         let mut terms = Self::default();
         let mut time: Option<(Time, &Bytes)> = None;
@@ -129,10 +133,10 @@ impl Terms {
         Ok(terms)
     }
 
-    /// The options that say this.
+    /// Encodes the options as arguments of `SET`.
     pub fn options(&self) -> Vec<Bytes> {
         let word = |word: &'static str| Bytes::from_static(word.as_bytes());
-        // Redis takes a signed number.
+        // Redis only accepts signed 64-bit integers.
         let number = |number: u64| number.min(i64::MAX as u64).to_string().into();
         let mut options = Vec::new();
         options.extend(self.condition.map(|condition| match condition {
@@ -179,7 +183,7 @@ impl Time {
     }
 }
 
-/// A number that is written as Redis writes it.
+/// Parses an integer in canonical form, as Redis requires.
 fn integer(arg: &[u8]) -> Option<i64> {
     let number: i64 = str::from_utf8(arg).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == arg).then_some(number)
@@ -220,13 +224,13 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn what_terms_say_reads_as_the_same_terms(terms in terms()) {
+        fn options_round_trip(terms in terms()) {
             prop_assert_eq!(Terms::parse(&terms.options()), Ok(terms));
         }
     }
 
     #[test]
-    fn times_count_from_the_commit_or_from_1970() {
+    fn relative_and_absolute_times_parse() {
         for (line, expiry) in [
             ("EX 10", Expiry::After(10_000)),
             ("px 10", Expiry::After(10)),
@@ -239,7 +243,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn options_come_in_any_order() {
+    fn options_parse_in_any_order() {
         let terms = Terms {
             condition: Some(Condition::Present),
             expiry: Expiry::Keep,
@@ -251,7 +255,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused_before_its_numbers_are_read() {
+    fn syntax_is_checked_before_numbers() {
         for line in [
             "NX XX",
             "EX",

@@ -1,19 +1,19 @@
-//! What lets a client exchange the units of one write with one node directly.
+//! Tokens that let a client read or write units directly on a node.
 //!
-//! Clients do not know the pool's secret, so the proxy signs a token for them. It
-//! is good for one process, one write, and reading or writing its units, for a
-//! while. A client shows it as a frame of its own before its first request:
+//! Clients do not know the pool's secret, so the proxy signs tokens for them. A token is valid for
+//! one instance, one write and either reading or writing, for a limited time. The client sends it
+//! in a separate frame before its first request:
 //!
 //! ```text
 //!  client                                  node
-//!    |----- Token (get, write 1.7) --------->|   nothing is answered
+//!    |----- Token (get, write 1.7) --------->|   no reply
 //!    |------ Get 1.7 ----------------------->|
 //!    |<----- Reply --------------------------|
 //!    |----- Token (put, write 1.8) --------->|   any number over one link
 //! ```
 //!
-//! A token that is no good ends the link; a request that no token covers, or none
-//! any longer, is answered `Unreachable`. Either way the proxy's relay remains.
+//! An invalid token closes the link. A request without a matching, unexpired token gets the reply
+//! `Unreachable`. In both cases the client can fall back to the proxy's relay.
 
 use crate::{
     frame::{Frame, FrameError, Header, Kind},
@@ -22,34 +22,35 @@ use crate::{
     secret::Secret,
 };
 
-/// Most bytes of a proof as it travels: of two tags, while the secret is rotated.
+/// Maximum length of a proof in bytes: two tags, during a secret rotation.
+// RENAME MOST_PROOF MAX_PROOF_LEN
 const MOST_PROOF: usize = 129;
 
-/// What a token allows.
+/// The operation that a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Permission {
-    /// To get the units of a write.
+    /// Reading the units of a write.
     Get = 1,
-    /// To put them.
+    /// Writing the units of a write.
     Put = 2,
 }
 
-/// A token, as a client shows it to a node.
+/// An access token that a client presents to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// Whose units.
+    /// The write whose units the token covers.
     pub write: WriteId,
-    /// What may be done with them.
+    /// The allowed operation.
     pub right: Permission,
-    /// Until when, in milliseconds since 1970.
+    /// The expiration time in Unix milliseconds.
     pub until_ms: u64,
-    /// Proof of the secret, of this and of the node's instance: [`Secret::prove`].
+    /// A [proof](Secret::prove) over the other fields and the node's instance.
     pub proof: String,
 }
 
 impl Permission {
-    /// What a request takes, and to whose units; `None` if no token allows it.
+    /// Returns the write and permission that `request` requires, or `None` if no token allows it.
     pub fn needed(request: &Request) -> Option<(WriteId, Self)> {
         match request {
             Request::Get { chunk, .. } => Some((chunk.write, Self::Get)),
@@ -60,7 +61,7 @@ impl Permission {
 }
 
 impl Token {
-    /// A token for the process `instance`.
+    /// Creates a token for `instance`.
     pub fn new(
         secret: &Secret,
         instance: InstanceId,
@@ -68,23 +69,24 @@ impl Token {
         right: Permission,
         until_ms: u64,
     ) -> Self {
-        let said = said(instance, write, right, until_ms);
+        let signed = said(instance, write, right, until_ms);
         Self {
             write,
             right,
             until_ms,
-            proof: secret.prove("direct pass", &[&said]),
+            proof: secret.prove("direct pass", &[&signed]),
         }
     }
 
-    /// Whether it was made for the process `instance` by a process that knows the secret, and is
-    /// good at `now_ms`.
+    /// Returns whether the token was signed with `secret` for `instance` and is unexpired at
+    /// `now_ms`.
+    // RENAME is_good is_valid
     pub fn is_good(&self, secret: &Secret, instance: InstanceId, now_ms: u64) -> bool {
-        let said = said(instance, self.write, self.right, self.until_ms);
-        now_ms < self.until_ms && secret.verify("direct pass", &[&said], &self.proof)
+        let signed = said(instance, self.write, self.right, self.until_ms);
+        now_ms < self.until_ms && secret.verify("direct pass", &[&signed], &self.proof)
     }
 
-    /// The token as a frame.
+    /// Encodes the token as a frame.
     pub fn to_frame(&self) -> Frame {
         let header = Header {
             write: self.write,
@@ -95,11 +97,11 @@ impl Token {
         Frame::new(header, self.proof.clone().into())
     }
 
-    /// Reads it off a frame.
+    /// Parses a token from a frame.
     ///
     /// # Errors
     ///
-    /// If the frame is none.
+    /// Fails if the frame has another kind or is malformed.
     pub fn from_frame(frame: &Frame) -> Result<Self, FrameError> {
         let Header {
             kind,
@@ -130,15 +132,16 @@ impl Token {
     }
 }
 
-/// All that is proved.
+/// Returns the bytes that a token's proof covers.
+// RENAME said signed_bytes
 fn said(instance: InstanceId, write: WriteId, right: Permission, until_ms: u64) -> [u8; 33] {
-    let mut said = [0; 33];
-    said[..8].copy_from_slice(&instance.0.to_le_bytes());
-    said[8..16].copy_from_slice(&write.epoch.to_le_bytes());
-    said[16..24].copy_from_slice(&write.sequence.to_le_bytes());
-    said[24..32].copy_from_slice(&until_ms.to_le_bytes());
-    said[32] = right as u8;
-    said
+    let mut bytes = [0; 33];
+    bytes[..8].copy_from_slice(&instance.0.to_le_bytes());
+    bytes[8..16].copy_from_slice(&write.epoch.to_le_bytes());
+    bytes[16..24].copy_from_slice(&write.sequence.to_le_bytes());
+    bytes[24..32].copy_from_slice(&until_ms.to_le_bytes());
+    bytes[32] = right as u8;
+    bytes
 }
 
 #[cfg(test)]
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_back_and_is_good_until_its_time() {
+    fn token_round_trips_and_expires() {
         let read = Token::from_frame(&token().to_frame()).unwrap();
         assert_eq!(read, token());
         assert!(read.is_good(&secret(), NODE, 999));
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_made_while_the_secret_is_rotated_is_good_for_those_who_know_either() {
+    fn token_from_rotation_is_valid_with_either_secret() {
         let (old, new) = (secret(), secret());
         new.rotate(b"a secret that is new", Some(b"0123456789abcdef"))
             .unwrap();
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_nothing_else() {
+    fn token_is_bound_to_secret_instance_and_fields() {
         let other = Secret::new(b"fedcba9876543210").unwrap();
         assert!(!token().is_good(&other, NODE, 0));
         assert!(!token().is_good(&secret(), InstanceId(8), 0));
@@ -208,7 +211,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_frames_are_no_token_and_never_panic(
+        fn arbitrary_frames_are_never_valid_tokens(
             chunk: u8,
             payload in prop::collection::vec(any::<u8>(), 0..100),
         ) {

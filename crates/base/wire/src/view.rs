@@ -1,9 +1,8 @@
-//! The membership view: the numbered list of the instances whose chunks count.
+//! The membership view: the numbered list of instances whose chunks are valid.
 //!
-//! The leading proxy sends it to the members whenever it changes, and each keeps
-//! the latest. A later proxy believes the latest one that is reported: what other
-//! instances hold may be out of date, however honestly it was stored. A node
-//! reports it in a [`PromiseInfo`].
+//! The leader sends it to the members whenever it changes, and each member keeps the latest. A new
+//! leader trusts the latest view that members report in a [`PromiseInfo`]. Chunks on other
+//! instances may be stale, even if they were stored correctly.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,75 +12,76 @@ use crate::{
     id::InstanceId,
 };
 
-/// Most bytes of a view: it has to fit into a frame beside the rest of a promise.
+/// Maximum size of an encoded view. It must fit in a frame with the rest of a [`PromiseInfo`].
 pub const MAX_VIEW: usize = MAX_PAYLOAD - 4096;
 
-/// Which view: later ones are greater.
+/// The ID of a view. Newer views have greater IDs.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 pub struct ViewId {
-    /// The run of the proxy that drew it up.
+    /// The epoch of the leader that created the view.
     pub epoch: u64,
-    /// Counts the views of that run.
+    /// The view's sequence number within that epoch.
     pub number: u64,
 }
 
-/// One line of a view.
+/// One member of a view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewMember {
     /// Name of the node.
     pub node: String,
-    /// The process behind the name whose chunks count.
+    /// The node's instance whose chunks are valid.
     pub instance: InstanceId,
-    /// Whether it is in no quorum: it stores the view, and grants no lease.
+    /// True if the member is a learner, which stores the view but joins no quorum and grants no
+    /// lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub learner: bool,
 }
 
-/// Those of `members` that quorums are made of.
+/// Returns the members that count toward quorums.
 pub fn voters(members: &[ViewMember]) -> Vec<ViewMember> {
     members.iter().filter(|it| !it.learner).cloned().collect()
 }
 
-/// The members of a pool, as of one moment.
+/// The members of a pool at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipView {
-    /// Which view.
+    /// The view's ID.
     #[serde(flatten)]
     pub id: ViewId,
-    /// How many members may be lost at once without loss.
+    /// Number of members that can fail simultaneously without data loss.
     pub parity: usize,
-    /// Whose chunks count.
+    /// The current members.
     pub members: Vec<ViewMember>,
-    /// Whose chunks counted before, until this view is committed.
+    /// The previous members. Empty once this view is committed.
     #[serde(rename = "before", default)]
     pub old_members: Vec<ViewMember>,
 }
 
 impl MembershipView {
-    /// Whether it tells more than `other`: a later view, or the same one now committed.
+    /// Returns whether this view is newer than `other`, or is the committed form of the same view.
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.id, self.old_members.is_empty()) > (other.id, other.old_members.is_empty())
     }
 
-    /// Whether the chunks of an instance count.
+    /// Returns whether `instance` is a current member.
     pub fn contains(&self, instance: InstanceId) -> bool {
         self.members.iter().any(|entry| entry.instance == instance)
     }
 
-    /// The document as it travels.
+    /// Encodes the view as JSON.
     pub fn to_bytes(&self) -> Bytes {
         serde_json::to_vec(self)
-            .expect("plain data has a JSON form")
+            .expect("JSON serialization cannot fail")
             .into()
     }
 
-    /// Reads a view.
+    /// Parses a view from JSON.
     ///
     /// # Errors
     ///
-    /// If the bytes are no view, or longer than [`MAX_VIEW`].
+    /// Fails if the input is malformed or longer than [`MAX_VIEW`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, FrameError> {
         let malformed = FrameError::Malformed(Kind::StoreView);
         if bytes.len() > MAX_VIEW {
@@ -91,42 +91,42 @@ impl MembershipView {
     }
 }
 
-/// What is left of a lease that a node has granted.
+/// An unexpired lease that a node has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantedLease {
-    /// The run of the proxy that may rely on the node.
+    /// The epoch of the leader that holds the lease.
     pub epoch: u64,
-    /// For how much longer, in milliseconds.
+    /// The remaining time in milliseconds.
     pub left_ms: u64,
 }
 
-/// What a node remembers of the runs of the proxy before the one that it follows.
+/// The state that a node has kept from the leaders before its current one.
 ///
-/// It is asked for over a link that has been welcomed, when it cannot change any more.
+/// A leader requests it after the `Welcome`, when previous leaders can no longer change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromiseInfo {
-    /// The latest view that it was sent.
+    /// The latest view that the node received.
     #[serde(rename = "roster")]
     pub view: Option<MembershipView>,
-    /// The highest time that a proxy has reported, in milliseconds since 1970.
+    /// The highest time that a proxy has reported, in Unix milliseconds.
     pub told_ms: u64,
-    /// The leases of earlier runs that have not ended. Only the node knows how long they are.
+    /// Unexpired leases of previous leaders. Only the node knows their durations.
     pub leases: Vec<GrantedLease>,
 }
 
 impl PromiseInfo {
-    /// The document as it travels.
+    /// Encodes the state as JSON.
     pub fn to_bytes(&self) -> Bytes {
         serde_json::to_vec(self)
-            .expect("plain data has a JSON form")
+            .expect("JSON serialization cannot fail")
             .into()
     }
 
-    /// Reads a promise.
+    /// Parses the state from JSON.
     ///
     /// # Errors
     ///
-    /// If the bytes are none.
+    /// Fails if the input is malformed.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, FrameError> {
         serde_json::from_slice(bytes).map_err(|_| FrameError::Malformed(Kind::ReadState))
     }
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn a_view_reads_back_from_its_bytes() {
+    fn view_round_trips() {
         let written = view(3, 4);
         assert_eq!(MembershipView::from_bytes(&written.to_bytes()), Ok(written));
     }
 
     #[test]
-    fn a_promise_reads_back_from_its_bytes() {
+    fn promise_round_trips() {
         let written = PromiseInfo {
             view: Some(view(3, 4)),
             told_ms: 5,
@@ -170,20 +170,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_view_is_refused() {
+    fn malformed_views_are_rejected() {
         for bytes in [&b""[..], b"{}", b"[1]", &vec![b' '; MAX_VIEW + 1]] {
             assert!(MembershipView::from_bytes(bytes).is_err());
         }
     }
 
     #[test]
-    fn views_of_later_runs_are_later_whatever_their_number() {
+    fn view_ids_order_by_epoch_then_number() {
         assert!(view(2, 1).id > view(1, 9).id);
         assert!(view(2, 2).id > view(2, 1).id);
     }
 
     #[test]
-    fn a_view_in_force_supersedes_its_proposal_and_a_later_proposal_both() {
+    fn committed_view_supersedes_only_up_to_its_id() {
         let in_force = view(1, 1);
         let proposal = |number| MembershipView {
             old_members: in_force.members.clone(),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_members_count() {
+    fn contains_matches_only_members() {
         assert!(view(1, 1).contains(InstanceId(7)));
         assert!(!view(1, 1).contains(InstanceId(8)));
     }

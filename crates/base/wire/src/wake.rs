@@ -1,4 +1,4 @@
-//! The document that wakes a node: the body of `POST /wake`.
+//! The request that wakes a node: the body of `POST /wake`.
 //!
 //! ```json
 //! {"protocols":[1,1],"node":"node-3","proxy":"10.0.0.7:6379","session":"5f0c...","epoch":7,"run":"81...",
@@ -6,10 +6,9 @@
 //!  "proof":"9a..."}
 //! ```
 //!
-//! It tells a process where to dial, as whom, and how long the session lasts that
-//! begins with it. The proof covers every other field, so that no one without the
-//! pool's secret can send a node to another proxy.
-//! What a node says to it is in [`wake_answer`](crate::wake_answer).
+//! It gives the node the address to connect to, its name and the length of the new session. The
+//! proof covers all other fields, so redirecting a node to another proxy requires the pool's
+//! secret. See [`wake_answer`](crate::wake_answer) for the response.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,31 +18,31 @@ use crate::{
     secret::Secret,
 };
 
-/// Most bytes of a wake document.
+/// Maximum size of a wake request in bytes.
 pub const MAX_WAKE: usize = 8 * 1024;
 
-/// Where to dial, as whom, for which session.
+/// A wake request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wake {
-    /// The versions of the protocol that the proxy speaks.
+    /// The protocol versions that the proxy supports.
     pub protocols: Protocols,
     /// Name of the node in the pool.
     pub node: String,
-    /// `host:port` that the node shall dial.
+    /// The `host:port` that the node must connect to.
     pub proxy: String,
-    /// Random, new for each wake.
+    /// A random session ID, unique to this wake.
     pub session: String,
-    /// The epoch of the proxy that wakes.
+    /// The sender's epoch.
     pub epoch: u64,
-    /// Its process.
+    /// The sender's ID.
     pub run: RunId,
-    /// How long the session lasts.
+    /// The timing of the session.
     #[serde(default)]
     pub lifetimes: Lifetimes,
-    /// Whether the node shall only say if it would follow this wake, as in a pre-vote of Raft.
+    /// If true, the node only reports whether it would accept the wake, like a Raft pre-vote.
     #[serde(default)]
     pub dry_run: bool,
-    /// Fields of later versions.
+    /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: LaterFields,
     /// Proof of the secret.
@@ -51,23 +50,21 @@ pub struct Wake {
     pub proof: String,
 }
 
-/// How long a session lasts, in milliseconds, and whether the wake that begins
-/// it is answered at once or held open until it is over.
+/// The timing of a session, in milliseconds, and whether the wake's response stays open for it.
 ///
-/// The default is a wake that is answered at once, of a session that ends only
-/// at its maximum.
+/// By default the node responds immediately, and the session ends only at its maximum duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lifetimes {
-    /// The response stays open for the session: for platforms that bill by request.
+    /// True to keep the response open during the session, for platforms that bill per request.
     pub held: bool,
-    /// What is billed as a whole, or 0. A session ends shortly before the end of one.
+    /// The billing cycle, or 0. A session ends shortly before the end of a cycle.
     pub cycle_ms: u32,
-    /// For how long each request served is a reason to go on.
+    /// The time by which each served request extends the session.
     pub extension_ms: u32,
-    /// How long before the end of a cycle the session ends, if it does in that one.
+    /// The margin between the end of the session and the end of its last cycle.
     pub guard_ms: u32,
-    /// When it ends at the latest. Platforms cut requests that take longer than they allow.
+    /// The maximum session duration. Platforms terminate requests that exceed their timeout.
     pub maximum_ms: u32,
 }
 
@@ -78,21 +75,22 @@ impl Default for Lifetimes {
             cycle_ms: 0,
             extension_ms: 0,
             guard_ms: 0,
-            // Half a minute less than Knative allows by default.
+            // 30 seconds less than Knative's default request timeout.
             maximum_ms: 270_000,
         }
     }
 }
 
-/// The longest maximum of a session: an hour.
+/// The upper limit for [`Lifetimes::maximum_ms`]: one hour.
+// RENAME MOST_MAXIMUM_MS MAX_SESSION_MS
 pub const MOST_MAXIMUM_MS: u32 = 3_600_000;
 
 impl Lifetimes {
-    /// Checks that a session of these lifetimes can begin, and ends.
+    /// Validates the durations, so that a session can start and will end.
     ///
     /// # Errors
     ///
-    /// [`WakeError::Field`] names the one that does not fit the others.
+    /// Returns [`WakeError::Field`] with the name of the invalid duration.
     pub fn check(&self) -> Result<(), WakeError> {
         let Self {
             cycle_ms,
@@ -115,46 +113,46 @@ impl Lifetimes {
     }
 }
 
-/// Why a wake document is refused.
+/// The reason that a wake request is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum WakeError {
-    /// It is not JSON of the expected shape.
-    #[error("malformed wake document")]
+    /// The request is not JSON of the expected shape.
+    #[error("malformed wake request")]
     Malformed(#[from] serde_json::Error),
-    /// The proxy speaks other versions of the protocol.
-    #[error("wake of a proxy that speaks {}, but this node speaks {}", .0.protocols, Protocols::OURS)]
+    /// The proxy supports no common protocol version.
+    #[error("the proxy supports {}, but this node supports {}", .0.protocols, Protocols::OURS)]
     Version(Box<Wake>),
-    /// A field is empty or too long.
-    #[error("wake document with an unusable {0}")]
+    /// A field is empty, too long or out of range.
+    #[error("invalid {0} in wake request")]
     Field(&'static str),
-    /// It was not made with the pool's secret.
-    #[error("wake document without proof of the secret")]
+    /// The request was not signed with the pool's secret.
+    #[error("wake request has no valid proof of the pool secret")]
     Forged,
 }
 
 impl Wake {
-    /// Signs the document.
+    /// Signs the request.
     #[must_use]
     pub fn signed(mut self, secret: &Secret) -> Self {
         self.proof = self.prove(secret);
         self
     }
 
-    /// Reads and checks a document.
+    /// Parses and verifies a request.
     ///
     /// # Errors
     ///
-    /// One for each way in which it can be wrong. That the versions do not fit is said only of a
-    /// genuine one: a proxy acts on it.
+    /// Returns a [`WakeError`] if the request is invalid. A version mismatch is only reported for
+    /// an authenticated request, because the proxy acts on it.
     pub fn parse(body: &[u8], secret: &Secret) -> Result<Self, WakeError> {
         let wake: Self = serde_json::from_slice(body)?;
-        let usable = |field: &str| (1..=253).contains(&field.len());
+        let is_valid = |field: &str| (1..=253).contains(&field.len());
         for (name, field) in [
             ("node", &wake.node),
             ("proxy", &wake.proxy),
             ("session", &wake.session),
         ] {
-            if !usable(field) {
+            if !is_valid(field) {
                 return Err(WakeError::Field(name));
             }
         }
@@ -172,6 +170,7 @@ impl Wake {
         secret.prove("wake", &[&self.said()])
     }
 
+    // RENAME said signed_bytes
     fn said(&self) -> Vec<u8> {
         claims(self)
     }
@@ -213,13 +212,13 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_document_is_accepted() {
+    fn signed_wake_is_accepted() {
         let signed = wake().signed(&secret());
         assert_eq!(parse(&signed).unwrap(), signed);
     }
 
     #[test]
-    fn a_changed_field_is_a_forgery() {
+    fn modified_wake_is_rejected() {
         let signed = wake().signed(&secret());
         for forged in [
             Wake {
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn parsing_recognises_what_is_no_wake_document() {
+    fn invalid_wakes_give_specific_errors() {
         assert!(matches!(
             Wake::parse(b"[]", &secret()),
             Err(WakeError::Malformed(_))
@@ -291,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_of_a_later_version_is_accepted_if_its_proxy_speaks_this_one_too() {
+    fn newer_compatible_wake_is_accepted() {
         let mut newer = wake();
         newer.protocols.newest = 99;
         newer.later.insert("colour".into(), "red".into());
@@ -300,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_left_out_mean_an_answer_at_once_and_a_maximum() {
+    fn missing_lifetimes_use_defaults() {
         let mut document = serde_json::to_value(wake().signed(&secret())).unwrap();
         document.as_object_mut().unwrap().remove("lifetimes");
         let body = serde_json::to_vec(&document).unwrap();
@@ -310,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_that_do_not_fit_each_other_are_refused_by_name() {
+    fn invalid_lifetimes_name_the_field() {
         assert!(HELD.check().is_ok());
         let whole_cycle = Lifetimes {
             cycle_ms: HELD.maximum_ms,
@@ -333,11 +332,11 @@ mod tests {
                 guard_ms,
                 maximum_ms,
             };
-            let unusable = Wake {
+            let invalid = Wake {
                 lifetimes,
                 ..wake()
             };
-            let refused = parse(&unusable.signed(&secret()));
+            let refused = parse(&invalid.signed(&secret()));
             assert!(
                 matches!(refused, Err(WakeError::Field(field)) if field == name),
                 "{lifetimes:?}"

@@ -1,17 +1,17 @@
-//! What a node answers to a wake.
+//! A node's response to a wake request.
 //!
-//! A wake that is accepted is answered with status 200 and a line that says who
-//! answers; if its [`Lifetimes`](crate::wake::Lifetimes) ask for it, the response
-//! stays open until the session is over, and a second line says why it ended.
-//! A wake that is refused is answered with another status and a [`WakeRefusal`].
+//! An accepted wake gets status 200 and a line that identifies the node. If its
+//! [`Lifetimes`](crate::wake::Lifetimes) request it, the response stays open until the session
+//! ends, and a second line gives the reason. A rejected wake gets another status and a
+//! [`WakeRefusal`].
 //!
 //! ```json
 //! {"protocol":1,"node":"node-3","instance":"9f...","session":"5f0c...","linked":false,"held":true,"proof":"04..."}
 //! {"ended":"session_over"}
 //! ```
 //!
-//! Platforms append what they like to a response that they cut, so whatever
-//! follows the first line is looked at, but never relied on.
+//! A platform may append arbitrary text to a response that it terminates, so everything after the
+//! first line is only informational.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -23,27 +23,27 @@ use crate::{
     wake::{Wake, WakeError},
 };
 
-/// Most bytes of an answer, to its last line.
+/// Maximum size of a complete response in bytes.
 pub const MAX_ANSWER: usize = 8 * 1024;
 
-/// Who accepted a wake.
+/// The response to an accepted wake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WakeAnswer {
-    /// The version of the protocol that both speak.
+    /// The negotiated protocol version.
     pub protocol: u16,
     /// The node's name.
     pub node: String,
-    /// The process behind it.
+    /// The node's instance.
     pub instance: InstanceId,
     /// The session of the wake.
     pub session: String,
-    /// Whether the node is linked for that session already.
+    /// True if the node already has a link for this session.
     #[serde(default)]
     pub linked: bool,
-    /// Whether the response stays open until the session is over.
+    /// True if the response stays open until the session ends.
     #[serde(default)]
     pub held: bool,
-    /// Fields of later versions.
+    /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: LaterFields,
     /// Proof of the secret.
@@ -51,37 +51,37 @@ pub struct WakeAnswer {
     pub proof: String,
 }
 
-/// Why an answer is none to the wake that was sent.
+/// The reason that a wake response is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    /// It is not JSON of the expected shape.
-    #[error("not the answer of a node")]
+    /// The response is not JSON of the expected shape.
+    #[error("malformed wake response")]
     Malformed(#[from] serde_json::Error),
-    /// It is of a version that this process does not speak.
-    #[error("answer of protocol {0}, this is {ours}", ours = Protocols::OURS)]
+    /// The response uses an unsupported protocol version.
+    #[error("wake response uses protocol {0}, but this proxy supports {ours}", ours = Protocols::OURS)]
     Version(u16),
-    /// Another node answered.
-    #[error("answer of node {0:?}")]
+    /// A different node responded.
+    #[error("wake response is from another node, {0:?}")]
     OtherNode(String),
-    /// It answers another wake, or was made without the pool's secret.
-    #[error("answer without proof of the secret")]
+    /// The response is for another wake, or was not signed with the pool's secret.
+    #[error("wake response has no valid proof of the pool secret")]
     Forged,
 }
 
 impl WakeAnswer {
-    /// Signs the document.
+    /// Signs the response.
     #[must_use]
     pub fn signed(mut self, secret: &Secret) -> Self {
         self.proof = secret.prove("woken", &[&self.said()]);
         self
     }
 
-    /// Reads the answer to `wake`.
+    /// Parses and verifies the response to `wake`.
     ///
     /// # Errors
     ///
-    /// One for each way in which it can be wrong; forgery is reported last, so that
-    /// an honest answer from elsewhere is seen as such.
+    /// Returns an [`AnswerError`] if the response is invalid. The proof is checked last, so that a
+    /// misrouted response is not reported as forged.
     pub fn parse(line: &[u8], wake: &Wake, secret: &Secret) -> Result<Self, AnswerError> {
         let answer: Self = serde_json::from_slice(line)?;
         if !Protocols::OURS.contains(answer.protocol) {
@@ -98,17 +98,18 @@ impl WakeAnswer {
         Ok(answer)
     }
 
-    /// The document as a line of a response.
+    /// Encodes the response as a line of JSON.
     pub fn to_line(&self) -> Vec<u8> {
         line(self)
     }
 
+    // RENAME said signed_bytes
     fn said(&self) -> Vec<u8> {
         claims(self)
     }
 }
 
-/// Why a session is over: the last line of a response that was held open.
+/// The last line of a response that was held open, with the reason that the session ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionEnd {
     /// `renewed` by a later wake, or a [`ByeReason`].
@@ -116,74 +117,74 @@ pub struct SessionEnd {
 }
 
 impl SessionEnd {
-    /// The session goes on with the response to a later wake.
+    /// Returns the line for a session that continues in the response to a later wake.
     pub fn renewed() -> Self {
         let ended = "renewed".to_owned();
         Self { ended }
     }
 
-    /// The session is over for `reason`.
+    /// Returns the line for a session that ended for `reason`.
     pub fn because(reason: &ByeReason) -> Self {
         let ended = reason.as_str().to_owned();
         Self { ended }
     }
 
-    /// The document as a line of a response.
+    /// Encodes the value as a line of JSON.
     pub fn to_line(&self) -> Vec<u8> {
         line(self)
     }
 
-    /// The first such line of what followed the answer, whatever else there is.
+    /// Returns the first valid `SessionEnd` line in `rest`, ignoring any other text.
     pub fn find(rest: &[u8]) -> Option<Self> {
         rest.split(|byte| *byte == b'\n').find_map(read)
     }
 }
 
-/// Why a node refuses a wake, in one word.
+/// The machine-readable reason that a node rejected a wake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WakeRefusalKind {
-    /// The document cannot be read or used.
+    /// The request is malformed or invalid.
     Malformed,
-    /// The proxy speaks no version of the protocol that the node does.
+    /// The proxy and the node have no protocol version in common.
     Version,
-    /// The document was not made with the pool's secret.
+    /// The request was not signed with the pool's secret.
     Forged,
-    /// It is for a node of another name.
+    /// The request is for a node with a different name.
     OtherNode,
-    /// A proxy of a later epoch has welcomed the node, or another one of the same.
+    /// The node was welcomed by a leader with a newer epoch, or by another with the same epoch.
     #[serde(rename = "superseded")]
     Fenced,
-    /// Another run of the proxy leads the node, and the node hears from it.
+    /// The node follows another leader that is still active.
     #[serde(rename = "led")]
     OtherLeader,
-    /// The instance is about to go.
+    /// The instance is shutting down.
     Leaving,
-    /// Something that this version does not know.
+    /// A reason that this version does not know.
     #[serde(other)]
     Other,
 }
 
-/// Why a node refuses a wake.
+/// The response to a rejected wake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WakeRefusal {
-    /// In one word.
+    /// The machine-readable reason.
     pub refused: WakeRefusalKind,
-    /// In a sentence.
+    /// The human-readable reason.
     pub reason: String,
-    /// The highest epoch that the node has been welcomed with, if an epoch is why.
+    /// The highest epoch that the node was welcomed with, if the refusal is about epochs.
     #[serde(default)]
     pub epoch: u64,
-    /// The versions of the protocol that the node speaks, if they are why.
+    /// The protocol versions that the node supports, if the refusal is about versions.
     #[serde(default)]
     pub protocols: Option<Protocols>,
-    /// Proof of the secret, if the wake had one: a proxy may step down for what it reads here.
+    /// Proof of the secret, if the wake had one. A leader may step down because of a refusal.
     #[serde(default)]
     pub proof: String,
 }
 
 impl WakeRefusal {
-    /// A refusal that proves nothing.
+    /// Creates an unsigned refusal.
     pub fn new(refused: WakeRefusalKind, reason: impl Into<String>) -> Self {
         Self {
             refused,
@@ -194,19 +195,19 @@ impl WakeRefusal {
         }
     }
 
-    /// The refusal of a wake of a proxy whose time is over.
+    /// Creates a signed refusal for a wake from a superseded leader.
     pub fn fenced(wake: &Wake, highest: u64, secret: &Secret) -> Self {
         let reason = format!(
-            "wake of epoch {}, but one of {highest} is followed",
+            "wake has epoch {}, but the node follows a leader with epoch {highest}",
             wake.epoch
         );
         Self::new(WakeRefusalKind::Fenced, reason).proven("superseded", wake, highest, secret)
     }
 
-    /// The refusal of a wake of a proxy that speaks no version of the protocol that this node does.
+    /// Creates a signed refusal for a wake from a proxy with no common protocol version.
     pub fn incompatible(wake: &Wake, secret: &Secret) -> Self {
         let reason = format!(
-            "wake of a proxy that speaks {}, but this node speaks {}",
+            "the proxy supports {}, but this node supports {}",
             wake.protocols,
             Protocols::OURS
         );
@@ -218,9 +219,12 @@ impl WakeRefusal {
         Self { proof, ..refusal }
     }
 
-    /// The refusal of a wake because the node hears from a run of `epoch`, which leads.
+    /// Creates a signed refusal for a node whose leader, with `epoch`, is still active.
     pub fn led_by_other(wake: &Wake, epoch: u64, secret: &Secret) -> Self {
-        let reason = format!("wake of epoch {}, but epoch {epoch} leads", wake.epoch);
+        let reason = format!(
+            "wake has epoch {}, but the leader with epoch {epoch} is still active",
+            wake.epoch
+        );
         Self::new(WakeRefusalKind::OtherLeader, reason).proven("led", wake, epoch, secret)
     }
 
@@ -230,42 +234,43 @@ impl WakeRefusal {
         Self { proof, ..refusal }
     }
 
-    /// The epoch that fences that of `wake`, if it is proven that one does: a later one, or the
-    /// same if the node follows another run of it.
+    /// Returns the epoch that fences `wake`, if this is an authentic `Fenced` refusal. The epoch is
+    /// newer, or equal if the node follows another leader with the same epoch.
     pub fn fencing_epoch(&self, wake: &Wake, secret: &Secret) -> Option<u64> {
         let epoch = self.epoch.to_le_bytes();
-        let is_so = self.refused == WakeRefusalKind::Fenced
+        let is_authentic = self.refused == WakeRefusalKind::Fenced
             && self.epoch >= wake.epoch
             && secret.verify("superseded", &self.said(wake, &epoch), &self.proof);
-        is_so.then_some(self.epoch)
+        is_authentic.then_some(self.epoch)
     }
 
-    /// The epoch of the run that leads the node, if it is proven that another does.
+    /// Returns the epoch of the node's leader, if this is an authentic `OtherLeader` refusal.
     pub fn led_by(&self, wake: &Wake, secret: &Secret) -> Option<u64> {
         let epoch = self.epoch.to_le_bytes();
-        let is_so = self.refused == WakeRefusalKind::OtherLeader
+        let is_authentic = self.refused == WakeRefusalKind::OtherLeader
             && secret.verify("led", &self.said(wake, &epoch), &self.proof);
-        is_so.then_some(self.epoch)
+        is_authentic.then_some(self.epoch)
     }
 
-    /// The versions of the protocol that the node speaks, if it is proven that they are why it
-    /// cannot be woken.
+    /// Returns the node's protocol versions, if this is an authentic `Version` refusal.
+    // RENAME speaks supported_protocols
     pub fn speaks(&self, wake: &Wake, secret: &Secret) -> Option<Protocols> {
-        let is_so = self.refused == WakeRefusalKind::Version
+        let is_authentic = self.refused == WakeRefusalKind::Version
             && secret.verify("incompatible", &self.said(wake, &[0; 8]), &self.proof);
-        self.protocols.filter(|_| is_so)
+        self.protocols.filter(|_| is_authentic)
     }
 
-    /// Reads a refusal, if it is one.
+    /// Parses a refusal. Returns `None` if `body` is malformed.
     pub fn parse(body: &[u8]) -> Option<Self> {
         read(body)
     }
 
-    /// The document as a line of a response.
+    /// Encodes the refusal as a line of JSON.
     pub fn to_line(&self) -> Vec<u8> {
         line(self)
     }
 
+    // RENAME said signed_parts
     fn said<'a>(&self, wake: &'a Wake, epoch: &'a [u8; 8]) -> [&'a [u8]; 3] {
         [wake.node.as_bytes(), wake.session.as_bytes(), epoch]
     }
@@ -282,7 +287,7 @@ impl From<&WakeError> for WakeRefusalKind {
 }
 
 fn line(document: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(document).expect("plain data has a JSON form");
+    let mut line = serde_json::to_vec(document).expect("JSON serialization cannot fail");
     line.push(b'\n');
     line
 }
@@ -333,13 +338,13 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_answer_to_the_wake_is_believed() {
+    fn signed_answer_is_accepted() {
         let signed = answer().signed(&secret());
         assert_eq!(parse(&signed).unwrap(), signed);
     }
 
     #[test]
-    fn parsing_recognises_what_is_no_answer_to_the_wake() {
+    fn invalid_answers_give_specific_errors() {
         let parse_text = |text: &[u8]| WakeAnswer::parse(text, &wake(), &secret());
         for text in [&b""[..], b"hello", b"{}", b"[1]", b"<html>"] {
             assert!(matches!(parse_text(text), Err(AnswerError::Malformed(_))));
@@ -354,7 +359,7 @@ mod tests {
             ..answer()
         };
         let Err(AnswerError::OtherNode(name)) = parse(&other.signed(&secret())) else {
-            panic!("another node answered");
+            panic!("expected an OtherNode error");
         };
         assert_eq!(name.len(), 64);
         let replayed = WakeAnswer {
@@ -371,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_session_is_found_whatever_a_platform_appends() {
+    fn session_end_is_found_despite_trailing_text() {
         let over = SessionEnd::because(&ByeReason::SessionOver);
         let mut rest = over.to_line();
         assert_eq!(SessionEnd::find(&rest), Some(over.clone()));
@@ -382,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_fenced_only_by_proof() {
+    fn fencing_requires_a_valid_proof() {
         let refusal = WakeRefusal::fenced(&wake(), 9, &secret());
         let read = WakeRefusal::parse(&refusal.to_line()).unwrap();
         assert_eq!(read.fencing_epoch(&wake(), &secret()), Some(9));
@@ -402,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_by_proof_that_it_speaks_other_protocols() {
+    fn version_refusal_requires_a_valid_proof() {
         let refusal = WakeRefusal::incompatible(&wake(), &secret());
         let read = WakeRefusal::parse(&refusal.to_line()).unwrap();
         assert_eq!(read.speaks(&wake(), &secret()), Some(Protocols::OURS));
@@ -413,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_an_unknown_kind_is_still_one() {
+    fn unknown_refusal_kind_parses_as_other() {
         let refusal = WakeRefusal::parse(br#"{"refused":"tired","reason":"late"}"#).unwrap();
         assert_eq!(refusal.refused, WakeRefusalKind::Other);
         assert!(WakeRefusal::parse(b"busy").is_none());

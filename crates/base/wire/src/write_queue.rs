@@ -1,7 +1,7 @@
-//! Bytes on their way out: a queue that is drained by vectored writes.
+//! A queue of outgoing bytes that is drained by vectored writes.
 //!
-//! What is sent alternates between heads, which are few bytes made for it, and payload, which is
-//! somewhere already:
+//! The output alternates between heads, which are small protocol headers, and payloads, which are
+//! existing buffers:
 //!
 //! ```text
 //! push(head, payload)  push(head, payload)
@@ -10,19 +10,19 @@
 //! [ head ][ payload ...... ][ head ][ payload ... ]      one vectored write takes as much as it can
 //! ```
 //!
-//! Payload is referred to, never copied: a write takes it from where it is, and it is let go as
-//! soon as its last byte has been written. Heads are as their protocol has them: an array of fixed
-//! size lies in the queue itself, and costs no allocation.
+//! Payloads are never copied: they are written in place and dropped as soon as their last byte has
+//! been written. Each protocol chooses its head type. A fixed-size array is stored inline and needs
+//! no allocation.
 
 use std::{collections::VecDeque, io::IoSlice};
 
 use bytes::{Buf, Bytes};
 
-/// Heads and payloads on their way out, as one [`Buf`].
+/// A queue of outgoing heads and payloads, exposed as one [`Buf`].
 #[derive(Debug)]
 pub struct Outbox<H> {
     entries: VecDeque<(H, Bytes)>,
-    /// How much of the first head has been written.
+    /// Bytes of the first head that have been written.
     head_written: usize,
     remaining: usize,
 }
@@ -38,20 +38,20 @@ impl<H> Default for Outbox<H> {
 }
 
 impl<H: AsRef<[u8]>> Outbox<H> {
-    /// Appends a head and the payload that follows it; one of them may be empty, but not both.
+    /// Appends a head and its payload. At most one of them may be empty.
     pub fn push(&mut self, head: H, payload: Bytes) {
         let length = head.as_ref().len() + payload.len();
-        debug_assert!(length > 0, "nothing would be written of it");
+        debug_assert!(length > 0, "head and payload are both empty");
         self.remaining += length;
         self.entries.push_back((head, payload));
     }
 
-    /// How many of those that were pushed have not been written to their end.
+    /// Returns the number of entries that have not been fully written.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether all has been written.
+    /// Returns whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -93,7 +93,7 @@ impl<H: AsRef<[u8]>> Buf for Outbox<H> {
     fn advance(&mut self, mut count: usize) {
         assert!(
             count <= self.remaining,
-            "advanced by {count} of {}",
+            "cannot advance by {count} bytes, only {} remain",
             self.remaining
         );
         self.remaining -= count;
@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn however_it_is_drained_the_bytes_are_those_pushed_in_order(
+        fn bytes_are_drained_in_order(
             entries in vec((vec(any::<u8>(), 0..20), vec(any::<u8>(), 0..100)), 0..8),
             steps in vec((1usize..200, 1usize..6), 1..200),
         ) {
@@ -160,13 +160,16 @@ mod tests {
     }
 
     #[test]
-    fn payload_is_let_go_once_written() {
+    fn payload_is_dropped_once_written() {
         let payload = Bytes::from(vec![7; 10]);
         let mut outbox = Outbox::default();
         outbox.push([1, 2], payload.clone());
         outbox.push([3, 4], Bytes::new());
         outbox.advance(11);
-        assert!(!payload.is_unique(), "it is referred to, not copied");
+        assert!(
+            !payload.is_unique(),
+            "the payload should be shared, not copied"
+        );
         outbox.advance(1);
         assert!(payload.is_unique());
         assert_eq!(outbox.len(), 1);

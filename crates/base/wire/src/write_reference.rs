@@ -1,33 +1,34 @@
-//! What stands in a command for a value that a front has sent to the nodes.
+//! The reference that replaces a value in a command after a front has sent it to the nodes.
 //!
 //! ```text
-//! 7-2a                      the write
-//! 7-2a 2 5f0c 81d3 07aa     with the number of its data chunks, and the instance of each chunk
+//! 7-2a                      the write ID
+//! 7-2a 2 5f0c 81d3 07aa     plus the number of data chunks and the instance of each chunk
 //! ```
 //!
-//! The proxy that opens a write words it, and the front passes it on as it is. By the long form a
-//! later proxy finds the chunks.
+//! The leader that opens a write creates the reference, and the front forwards it unchanged. The
+//! long form lets a newer leader find the chunks.
 
 use std::fmt;
 
 use crate::id::{InstanceId, WriteId};
 
-/// Most chunks of a write.
+/// Maximum number of chunks in a write.
+// RENAME WIDEST MAX_CHUNKS
 const WIDEST: usize = 255;
 
-/// A write, and where it was placed when it was opened.
+/// A write ID with the write's initial placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteReference {
     /// The write.
     pub write: WriteId,
-    /// How many of its chunks are data; 0 in the short form.
+    /// Number of data chunks, or 0 in the short form.
     pub data: u8,
-    /// The instance of each chunk; none in the short form.
+    /// The instance of each chunk. Empty in the short form.
     pub holders: Vec<InstanceId>,
 }
 
 impl WriteReference {
-    /// Reads either form.
+    /// Parses the short or the long form.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut words = str::from_utf8(text).ok()?.splitn(WIDEST + 2, ' ');
         Some(Self {
@@ -53,7 +54,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reference_reads_as_it_was_written(epoch: u64, sequence: u64, data: u8, ids: Vec<u64>) {
+        fn references_round_trip(epoch: u64, sequence: u64, data: u8, ids: Vec<u64>) {
             let write = WriteId { epoch, sequence };
             let holders = ids.into_iter().map(InstanceId).collect();
             let long = WriteReference { write, data, holders };
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_references() {
+    fn malformed_references_are_rejected() {
         let too_wide = format!("1-1 1{}", " a".repeat(WIDEST + 1));
         for text in ["", "1", "1-1 ", "1-1 256", "1-1 1 g", &too_wide] {
             assert_eq!(WriteReference::parse(text.as_bytes()), None, "{text}");

@@ -1,4 +1,4 @@
-//! The `IC.*` commands as types, and as the words of a Redis command.
+//! Encodes and parses the `IC.*` commands.
 
 use bytes::Bytes;
 
@@ -7,80 +7,80 @@ use crate::{
     terms::{Terms, TermsError},
 };
 
-/// A command of a smart client. The [parent module](super) says what each means.
+/// A smart client command. See the [parent module](super) for the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlCommand {
     /// `IC.NODES`: describes the pool.
     Nodes,
     /// `IC.OPEN`: begins a write.
     Open {
-        /// Of which value.
+        /// The key to write.
         key: Bytes,
-        /// How long the value will be, if that is known.
+        /// The size of the value, if known.
         size: Option<u64>,
-        /// Who might hold which chunk, by index; nothing is proposed if it is empty.
+        /// The proposed member for each chunk, by chunk index. Empty for no proposal.
         proposal: Vec<MemberId>,
-        /// Whether the routes to the members are asked for.
+        /// True to request direct routes to the members.
         direct: bool,
-        /// Whether the value before may go before the new one is there.
+        /// True if the previous value may be removed before the new one is committed.
         blind: bool,
     },
-    /// `IC.RESERVE`: makes room for a write.
+    /// `IC.RESERVE`: reserves space for a write.
     Reserve {
-        /// For which.
+        /// The open write.
         write: WriteId,
-        /// For how many bytes of value in all.
+        /// Total bytes of the value to reserve space for.
         bytes: u64,
     },
     /// `IC.REPLACE`: moves a chunk of a write to another member.
     Replace {
-        /// Of which.
+        /// The open write.
         write: WriteId,
-        /// Which chunk.
+        /// The chunk index.
         index: u8,
-        /// Whether the way to the new member is asked for.
+        /// True to request a direct route to the new member.
         direct: bool,
     },
     /// `IC.COMMIT`: makes a write the value of its key.
     Commit {
-        /// Which.
+        /// The open write.
         write: WriteId,
-        /// How long the value is.
+        /// The size of the value.
         size: u64,
-        /// Under which terms; the value before is not given back.
+        /// The write options. Returning the previous value is not supported.
         terms: Terms,
     },
-    /// `IC.ABORT`: gives a write up.
+    /// `IC.ABORT`: aborts a write.
     Abort {
-        /// Which.
+        /// The open write.
         write: WriteId,
     },
-    /// `IC.LOCATE`: tells where a value is.
+    /// `IC.LOCATE`: returns the location of a value.
     Locate {
-        /// Which.
+        /// The key to look up.
         key: Bytes,
-        /// Whether the routes to its members are asked for.
+        /// True to request direct routes to the members.
         direct: bool,
-        /// Whether it is only looked at, and not read.
+        /// True if only the metadata is needed, and the value will not be read.
         peek: bool,
     },
-    /// `IC.RELEASE`: ends the read that began when its value was located.
+    /// `IC.RELEASE`: ends the read that `IC.LOCATE` began.
     Release {
-        /// The lease that was granted then.
+        /// The lease that `IC.LOCATE` granted.
         lease: u64,
     },
     /// `IC.RELEASE` in its deprecated form, which names the write that was located.
     ReleaseWrite {
-        /// The write, one of whose leases ends.
+        /// The located write. One of its leases is released.
         write: WriteId,
     },
-    /// `IC.LINK`: the connection carries frames from here on.
+    /// `IC.LINK`: switches the connection to the frame protocol.
     Link,
 }
 
-/// Which of the commands.
+/// The name of a [`ControlCommand`], without its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are those of `ControlCommand`")]
+#[expect(missing_docs, reason = "the variants mirror `ControlCommand`")]
 pub enum Verb {
     Nodes,
     Open,
@@ -93,20 +93,22 @@ pub enum Verb {
     Link,
 }
 
-/// Words are not an `IC.*` command.
+/// An error from parsing an `IC.*` command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// No command has that name.
+    /// The command name is unknown.
     #[error("unknown command")]
     Unknown,
-    /// It has too few words or too many.
+    /// The number of arguments is wrong.
     #[error("wrong number of arguments")]
     Arity,
-    /// The id of a write is none.
-    #[error("not the id of a write")]
+    /// The write ID is invalid.
+    #[error("invalid write ID")]
+    // RENAME NotAWrite InvalidWriteId
     NotAWrite,
-    /// What follows is no option, or none that may stand there; or the terms of a commit are none.
+    /// An option is unknown or misplaced, or the write options of a commit are invalid.
     #[error(transparent)]
+    // RENAME Terms Options
     Terms(#[from] TermsError),
 }
 
@@ -116,7 +118,7 @@ impl CommandError {
 }
 
 impl Verb {
-    /// All there are.
+    /// All commands.
     pub const ALL: [Self; 9] = [
         Self::Nodes,
         Self::Open,
@@ -129,7 +131,7 @@ impl Verb {
         Self::Link,
     ];
 
-    /// The first word of the command.
+    /// Returns the command name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Nodes => "IC.NODES",
@@ -144,7 +146,7 @@ impl Verb {
         }
     }
 
-    /// How many words the command has, its name included; if negative, at least how many.
+    /// Returns the number of arguments, including the name. A negative arity is a minimum.
     pub const fn arity(self) -> i64 {
         match self {
             Self::Nodes | Self::Link => 1,
@@ -155,7 +157,7 @@ impl Verb {
         }
     }
 
-    /// The command of a name in any case.
+    /// Looks up a command by name, ignoring case.
     fn named(name: &[u8]) -> Option<Self> {
         let is = |verb: &Self| name.eq_ignore_ascii_case(verb.name().as_bytes());
         Self::ALL.into_iter().find(is)
@@ -163,7 +165,7 @@ impl Verb {
 }
 
 impl ControlCommand {
-    /// Which command it is.
+    /// Returns the command's verb.
     pub fn verb(&self) -> Verb {
         match self {
             Self::Nodes => Verb::Nodes,
@@ -178,7 +180,7 @@ impl ControlCommand {
         }
     }
 
-    /// Its words, the name first.
+    /// Returns the command's arguments, starting with its name.
     pub fn encode(&self) -> Vec<Bytes> {
         let mut words = vec![word(self.verb().name())];
         match self {
@@ -227,11 +229,11 @@ impl ControlCommand {
         words
     }
 
-    /// The command that has these words, the name first.
+    /// Parses a command from its arguments, starting with its name.
     ///
     /// # Errors
     ///
-    /// [`CommandError`] if there is none.
+    /// Returns [`CommandError`] if the command is invalid.
     pub fn parse(words: &[Bytes]) -> Result<Self, CommandError> {
         let (name, args) = words.split_first().ok_or(CommandError::Unknown)?;
         let (command, options) = match (Verb::named(name).ok_or(CommandError::Unknown)?, args) {
@@ -305,7 +307,7 @@ impl ControlCommand {
         };
         match options {
             [] => Ok(command),
-            // One without options has a word too many.
+            // A command with a fixed arity takes no options, so this is an extra argument.
             _ if command.verb().arity() > 0 => Err(CommandError::Arity),
             _ => Err(CommandError::SYNTAX),
         }
@@ -325,7 +327,7 @@ fn text(value: impl ToString) -> Bytes {
     value.to_string().into()
 }
 
-/// Takes an option off the front, if it is there.
+/// Consumes `option` if it is next, and returns whether it was.
 fn take(options: &mut &[Bytes], option: &str) -> bool {
     match *options {
         [first, rest @ ..] if first.eq_ignore_ascii_case(option.as_bytes()) => {
@@ -346,7 +348,7 @@ fn proposed(members: &[u8]) -> Result<Vec<MemberId>, CommandError> {
     }
 }
 
-/// Takes a version off the front.
+/// Consumes and parses a version.
 fn version(options: &mut &[Bytes]) -> Result<Version, CommandError> {
     let (version, rest) = options.split_first().ok_or(CommandError::SYNTAX)?;
     *options = rest;
@@ -430,12 +432,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_parses_to_itself(command in commands()) {
+        fn commands_round_trip(command in commands()) {
             prop_assert_eq!(ControlCommand::parse(&command.encode()), Ok(command));
         }
 
         #[test]
-        fn it_has_as_many_words_as_its_arity_says(command in commands()) {
+        fn encoded_length_matches_arity(command in commands()) {
             let (count, arity) = (command.encode().len() as u64, command.verb().arity());
             match u64::try_from(arity) {
                 Ok(exactly) => prop_assert_eq!(count, exactly),
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_reads_as_it_is_documented() {
+    fn documented_examples_parse() {
         for (line, command) in [
             ("ic.nodes", ControlCommand::Nodes),
             (
@@ -498,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_says_what_is_wrong_with_a_command() {
+    fn invalid_commands_give_specific_errors() {
         for (line, error) in [
             ("", CommandError::Unknown),
             ("IC.NOTHING", CommandError::Unknown),

@@ -1,4 +1,4 @@
-//! A front's own commands as types, and as the words of a Redis command.
+//! Encodes and parses a front's own commands.
 
 use std::str::FromStr;
 
@@ -6,68 +6,68 @@ use bytes::Bytes;
 
 use crate::id::Version;
 
-/// What a front says for itself, between the commands of its client. No client can call these.
+/// A command that a front sends on its own behalf. Clients cannot call these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FrontCommand {
-    /// `IC.PEER`: asks for a challenge, or answers it with a [proof](super::prove).
+    /// `IC.PEER`: requests a challenge, or responds to it with a [proof](super::prove).
     Peer(Option<Bytes>),
-    /// `IC.USER`: the client is this user. The proxy believes a front that knows the pool's secret.
+    /// `IC.USER`: sets the client's user. The leader trusts a front that knows the pool's secret.
     User(Bytes),
-    /// `IC.CERTIFICATE`: the same by the name in the client's certificate, which may be no user's.
+    /// `IC.CERTIFICATE`: sets the user from the name in the client's certificate, if it is a user.
     Certificate(Bytes),
-    /// `IC.SETTING`: a parameter that `CONFIG SET` changed at an earlier leader.
+    /// `IC.SETTING`: a parameter that `CONFIG SET` changed at a previous leader.
     Setting {
-        /// When it was set, in milliseconds since 1970. The latest change wins.
+        /// The time of the change in Unix milliseconds. The latest change wins.
         at: u64,
-        /// The parameter.
+        /// The parameter name.
         name: Bytes,
-        /// Its value.
+        /// The new value.
         value: Bytes,
     },
-    /// `IC.ACCOUNT`: a user that `ACL SETUSER` or `ACL DELUSER` changed at an earlier leader.
+    /// `IC.ACCOUNT`: a user that `ACL SETUSER` or `ACL DELUSER` changed at a previous leader.
     Account {
-        /// When it was changed, in milliseconds since 1970. The latest change wins.
+        /// The time of the change in Unix milliseconds. The latest change wins.
         at: u64,
         /// A digest of the configured users to which the change was applied.
         base: Bytes,
-        /// The user.
+        /// The user name.
         name: Bytes,
-        /// All its rules, separated by spaces; empty if it was deleted.
+        /// The user's rules, separated by spaces. Empty if the user was deleted.
         rules: Bytes,
     },
-    /// `IC.MISSED`: watched keys may have changed, so the next `EXEC` runs nothing.
+    /// `IC.MISSED`: watched keys may have changed, so the next `EXEC` aborts.
     Missed,
-    /// `IC.SINCE`: the same, unless a watched key is as it was.
+    /// `IC.SINCE`: makes the next `EXEC` abort if a watched key has changed.
     Since {
-        /// Which.
+        /// The watched key.
         key: Bytes,
-        /// What it was, in the words of the proxy that watched it.
+        /// The key's state when it was watched, as encoded by the previous leader.
         stamp: Bytes,
     },
-    /// `IC.AHEAD`: announces a command that another proxy may have run. This one does not run it.
+    /// `IC.AHEAD`: announces a command that another leader may have run, without running it.
     Ahead {
-        /// How many commands come [again](Self::Again) before it.
+        /// Number of commands that are [retried](Self::Again) before this one.
         position: u64,
-        /// Its words; none if the front does not have them.
+        /// The command's arguments. Empty if the front does not have them.
         words: Vec<Bytes>,
     },
     /// `IC.BEGIN`: the client's commands follow.
     Begin,
-    /// `IC.AGAIN`: the front sent the next command to another proxy after this commit, and got no answer.
+    /// `IC.AGAIN`: the next command was sent to another leader after this commit, and got no reply.
     Again(Version),
 }
 
 impl FrontCommand {
-    /// The first word of [`Self::Peer`].
+    /// The command name of [`Self::Peer`].
     pub const PEER: &str = "IC.PEER";
 
-    /// The first word of [`Self::Begin`].
+    /// The command name of [`Self::Begin`].
     pub const BEGIN: &str = "IC.BEGIN";
 
-    /// The first word of [`Self::Again`].
+    /// The command name of [`Self::Again`].
     pub const AGAIN: &str = "IC.AGAIN";
 
-    /// The first word of [`Self::Setting`].
+    /// The command name of [`Self::Setting`].
     pub const SETTING: &str = "IC.SETTING";
 
     const USER: &str = "IC.USER";
@@ -77,7 +77,7 @@ impl FrontCommand {
     const SINCE: &str = "IC.SINCE";
     const AHEAD: &str = "IC.AHEAD";
 
-    /// The first words of the commands that restore a session, and of the one that ends that.
+    /// The names of the commands that restore a session, and of `IC.BEGIN`, which ends the restore.
     pub const RESTORING: [&str; 8] = [
         Self::SETTING,
         Self::ACCOUNT,
@@ -89,12 +89,12 @@ impl FrontCommand {
         Self::BEGIN,
     ];
 
-    /// Returns whether `name` is the first word of [`Self::User`] or [`Self::Account`].
+    /// Returns whether `name` is the command name of [`Self::User`] or [`Self::Account`].
     pub fn names_user(name: &[u8]) -> bool {
         name == Self::USER.as_bytes() || name == Self::ACCOUNT.as_bytes()
     }
 
-    /// Its words.
+    /// Returns the command's arguments, starting with its name.
     pub fn encode(&self) -> Vec<Bytes> {
         let (name, rest) = match self.clone() {
             Self::Peer(proof) => (Self::PEER, proof.into_iter().collect()),
@@ -127,7 +127,7 @@ impl FrontCommand {
         [name.into()].into_iter().chain(rest).collect()
     }
 
-    /// Reads such words; `None` if they are no command of a front.
+    /// Parses a command. Returns `None` if it is not a valid front command.
     pub fn parse(words: &[Bytes]) -> Option<Self> {
         let (name, rest) = words.split_first()?;
         Some(match (str::from_utf8(name).ok()?, rest) {
@@ -205,13 +205,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_command_is_read_as_it_was_written(command in command()) {
+        fn commands_round_trip(command in command()) {
             prop_assert_eq!(FrontCommand::parse(&command.encode()), Some(command));
         }
     }
 
     #[test]
-    fn other_words_are_no_command() {
+    fn invalid_commands_are_rejected() {
         for line in ["GET k", "IC.USER", "IC.BEGIN 1", "IC.AGAIN x", "IC.AHEAD x"] {
             let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
             assert_eq!(FrontCommand::parse(&words), None, "{line}");

@@ -1,14 +1,14 @@
-//! How requests travel in frames: the one table of them, and what it is made with.
+//! The table that maps request fields to frame fields, and the macro that expands it.
 //!
-//! The table has a line a request, which is carried by the kind of frame of its name:
+//! Each line describes one request, which uses the frame kind of the same name:
 //!
 //! ```text
 //! Finish { chunk, units, label }: chunk = chunk, units = unit, label = payload;
-//!          fields of the request  field = where in the frame it travels
+//!          fields of the request  request field = frame field
 //! ```
 //!
-//! A field travels in a field of the header or in the payload, or in two of them, as its type says
-//! by [`Travels`].
+//! A request field is encoded in one or two frame fields (header fields or the payload), as defined
+//! by its type's [`FrameField`] implementation.
 
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ use crate::{
     view::MembershipView,
 };
 
-/// What of a frame depends on the request.
+/// The frame fields that depend on the request.
 struct MessageParts {
     chunk: ChunkId,
     unit: u32,
@@ -58,7 +58,8 @@ impl MessageParts {
     }
 }
 
-/// Travels in a part of a frame, or in a tuple of them.
+/// A value that is encoded in the frame field, or tuple of frame fields, `P`.
+// RENAME Travels FrameField
 trait Travels<P>: Sized {
     fn put(self) -> P;
 
@@ -68,29 +69,29 @@ trait Travels<P>: Sized {
 macro_rules! requests {
     ($($kind:ident $fields:tt: $($field:ident = $($part:ident)+),*;)*) => {
         impl Request {
-            /// The kind of frame that carries it.
+            /// Returns the kind of frame that carries the request.
             pub fn kind(&self) -> Kind {
                 match self {
                     $(Self::$kind { .. } => Kind::$kind,)*
                 }
             }
 
-            /// The request as a frame, numbered `id`, for `member`.
+            /// Encodes the request as a frame with ID `id`, addressed to `member`.
             pub fn into_frame(self, id: u32, member: MemberId) -> Frame {
                 let header = Header { id, member, ..Header::of(self.kind()) };
                 let mut parts = MessageParts::of(Frame { header, payload: Bytes::new() });
                 match self {
-                    // A request is taken apart as it is put together.
+                    // `$fields` is a pattern here, and a constructor in `from_frame`.
                     $(Self::$kind $fields => { $(($(parts.$part),+) = $field.put();)* })*
                 }
                 parts.into_frame(header)
             }
 
-            /// Reads a request off a frame.
+            /// Parses a request from a frame.
             ///
             /// # Errors
             ///
-            /// If the frame is no request, or asks for what no unit can be.
+            /// Fails if the frame is not a request or its fields are invalid.
             pub fn from_frame(frame: Frame) -> Result<Self, FrameError> {
                 let kind = frame.header.kind;
                 let parts = MessageParts::of(frame);
@@ -176,7 +177,7 @@ impl Travels<(u32, u32)> for Range<u32> {
     }
 }
 
-/// As its text: the payload is the only place that is left for a second one.
+/// Encoded as text in the payload, because the header has space for only one write ID.
 impl Travels<Bytes> for WriteId {
     fn put(self) -> Bytes {
         self.to_string().into()
