@@ -1,12 +1,11 @@
-//! What clients take in memory, all together: the arguments of their commands, and large replies
-//! that are not sent yet.
+//! The memory budget shared by all clients, for command arguments and large unsent replies.
 //!
-//! An argument costs more than its bytes: an empty one takes six in the stream, and ten times as
-//! many once it is read. So each is counted with its place, as it comes; what is announced is no
-//! claim.
+//! An argument costs more than its length: an empty one is six bytes on the wire, but ten times
+//! that once parsed. Each is therefore counted with its overhead as it arrives. A declared length
+//! alone claims nothing.
 //!
-//! What is kept for [small](SMALL) claims stays theirs, however much large ones take: so a few
-//! clients that send much cannot keep the others from going on.
+//! Part of the budget is reserved for [small](MAX_SMALL_CLAIM) claims, so that a few clients with
+//! large requests cannot starve the others.
 
 use std::sync::{
     Arc,
@@ -15,64 +14,68 @@ use std::sync::{
 
 use bytes::Bytes;
 
-/// Bytes that all clients may take.
+/// The total budget in bytes.
 const CAPACITY: usize = 160 << 20;
 
-/// Those of them that large claims may take.
+/// The part of the budget that large claims may use.
 const LARGE_CAPACITY: usize = 128 << 20;
 
-/// Bytes that one claim may take: more than a million short arguments do, and a million is what a
-/// command may have.
+/// Maximum size of one claim in bytes. It is enough for a million short arguments, the limit for
+/// one command.
 pub const CLAIM_MAX: usize = 96 << 20;
 
-/// What an argument counts for besides its bytes: a [`Bytes`] in a list that grows to
-/// twice its length. An element of a reply counts for as much.
+/// The overhead of an argument or reply element in bytes: a [`Bytes`] in a vector whose capacity
+/// may be twice its length.
 pub const ITEM_COST: usize = 64;
 
-/// What a small claim takes at most: a value that is not streamed, or a thousand keys.
+/// Maximum size of a small claim: enough for a value that is not streamed, or a thousand keys.
+// RENAME SMALL MAX_SMALL_CLAIM
 const SMALL: usize = 80 << 10;
 
-/// What is claimed at once, so that few commands have to. What is less is not counted at all: it is
-/// what one read brings.
+/// The granularity of claims. Amounts up to this, the size of one read, are not counted, so most
+/// commands claim nothing.
 const STEP: usize = 16 << 10;
 
-/// Bytes that arguments count for.
+/// Returns the bytes that `args` count against the budget.
 pub fn cost(args: &[Bytes]) -> usize {
     args.iter().map(|arg| ITEM_COST + arg.len()).sum()
 }
 
-/// The memory for all clients. Clones are handles to the same.
+/// The memory budget of all clients. Clones share the budget.
 #[derive(Clone, Debug, Default)]
 pub struct ClientMemory(Arc<AtomicUsize>);
 
 impl ClientMemory {
-    /// Bytes that are taken now.
+    /// Returns the bytes currently claimed.
     pub fn used(&self) -> usize {
         self.0.load(Relaxed)
     }
 }
 
-/// What the peer of a connection may send.
+/// The limits on a peer's requests.
 #[derive(Debug, Default)]
 pub struct PeerLimits {
-    /// Where its arguments take their memory from.
+    /// The budget that the peer's arguments count against.
     pub memory: ClientMemory,
-    /// Whether it has yet to say who it is: until then it may send little.
+    /// True until the peer authenticates. Until then it may only send small commands.
+    // RENAME is_unknown is_unauthenticated
     pub is_unknown: bool,
-    /// Whether it may send values by reference.
+    /// True if the peer may send values by reference.
+    // RENAME may_refer allows_references
     pub may_refer: bool,
 }
 
-/// What something of a client takes, until this is dropped.
+/// A share of the [`ClientMemory`] budget, released on drop.
 #[derive(Debug, Default)]
 pub struct MemoryClaim {
-    /// None while it is nothing, as it is for most commands.
+    /// `None` while nothing is claimed, as for most commands.
     memory: Option<ClientMemory>,
     bytes: usize,
 }
 
 impl MemoryClaim {
-    /// Takes what is lacking to so many bytes; whether there was as much.
+    /// Grows the claim to cover `bytes`. Returns `false` if the budget does not allow it.
+    // RENAME cover grow_to
     pub fn cover(&mut self, memory: &ClientMemory, bytes: usize) -> bool {
         if bytes <= self.bytes + STEP {
             return true;
@@ -109,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_send_much_leave_room_for_small_commands() {
+    fn large_claims_leave_space_for_small_ones() {
         let memory = ClientMemory::default();
         let mut claims = vec![MemoryClaim::default()];
         assert!(!claims[0].cover(&memory, CLAIM_MAX + 1));
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_read_brings_is_not_counted() {
+    fn claims_up_to_one_read_are_not_counted() {
         let memory = ClientMemory::default();
         let mut claim = MemoryClaim::default();
         assert!(claim.cover(&memory, STEP));

@@ -1,18 +1,20 @@
-//! Why bytes are no request.
+//! Errors for invalid requests.
 
-/// Bytes that are not a request. The stream cannot be resynchronised.
+/// An error for an invalid request. The stream cannot be resynchronized after it.
 ///
-/// The texts are those of Redis, which clients and people search for.
+/// The messages match those of Redis, because clients and users search for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the texts say it")]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ProtocolError {
     #[error("invalid multibulk length")]
     InvalidCount,
     #[error("too big mbulk count string")]
     CountTooLong,
     #[error("unauthenticated multibulk length")]
+    // RENAME UnknownPeerCount UnauthenticatedCount
     UnknownPeerCount,
     #[error("unauthenticated bulk length")]
+    // RENAME UnknownPeerLength UnauthenticatedLength
     UnknownPeerLength,
     #[error("invalid bulk length")]
     InvalidLength,
@@ -24,7 +26,7 @@ pub enum ProtocolError {
     InlineTooLong,
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// Redis does not look at these two bytes, and takes whatever follows for a request.
+    /// Redis does not check these two bytes, and parses whatever follows as a request.
     #[error("expected CRLF")]
     NoLineEnd,
 }

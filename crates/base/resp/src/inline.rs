@@ -1,4 +1,4 @@
-//! Inline requests: one line, split at spaces, with quotes as in a shell.
+//! Parses inline requests: one line, split at whitespace, with shell-like quoting.
 //!
 //! ```text
 //! SET key "two\nlines \x41"      escapes \n \r \t \b \a \xHH, and \ before any other byte
@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::error::ProtocolError;
 
-/// Splits a line, without its end, into arguments.
+/// Splits a line, without its line ending, into arguments.
 pub(super) fn split(line: &[u8]) -> Result<Vec<Bytes>, ProtocolError> {
-    // For Redis a line is a C string.
+    // Redis treats the line as a C string, so it ends at the first NUL.
     let mut rest = line.split(|&byte| byte == 0).next().unwrap_or_default();
     let mut args = Vec::new();
     loop {
@@ -30,12 +30,12 @@ fn trim_start(text: &[u8]) -> &[u8] {
     &text[start.unwrap_or(text.len())..]
 }
 
-/// As C's `isspace`, which unlike Rust's includes the vertical tab.
+/// Matches C's `isspace`, which unlike Rust's includes the vertical tab.
 fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-/// The argument at the start of `text`, and what follows it.
+/// Returns the argument at the start of `text`, and the remaining input.
 fn argument(text: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
     let mut arg = Vec::new();
     let mut rest = text;
@@ -57,7 +57,7 @@ fn argument(text: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
     }
 }
 
-/// Appends what stands before the closing quote to `arg`; returns what stands after it.
+/// Appends the text up to the closing quote to `arg`, and returns the remaining input.
 fn quoted<'a>(quote: u8, text: &'a [u8], arg: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     let mut rest = text;
     loop {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_split_as_redis_does() {
+    fn lines_split_like_redis() {
         let cases: [(&str, &[&[u8]]); 9] = [
             ("", &[]),
             (" \t ", &[]),
@@ -144,7 +144,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_written_in_quotes(args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..5)) {
+        fn quoted_bytes_round_trip(args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..5)) {
             let line: String = args
                 .iter()
                 .map(|arg| format!("\"{}\" ", arg.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>()))

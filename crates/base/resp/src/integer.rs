@@ -1,10 +1,10 @@
-//! Integers as Redis reads them.
+//! Parses integers by the rules of Redis.
 
-/// The value of `text`, if Redis would take it for an integer: no spaces, no
-/// plus sign, no leading zeros, no minus zero, within 64 bits.
+/// Parses `text` as a 64-bit integer. Like Redis, rejects spaces, a plus sign, leading zeros and
+/// negative zero.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    // No more than 19 digits fit, and so many do not overflow the sum.
+    // An i64 has at most 19 digits, and 19 digits cannot overflow the u64 sum.
     if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
         return (text == b"0").then_some(0);
     }
@@ -25,12 +25,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_integer_reads_as_itself(number: i64) {
+        fn integers_round_trip(number: i64) {
             prop_assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         }
 
         #[test]
-        fn what_reads_as_an_integer_is_written_like_it(text in "[-+ 0-9]{0,21}") {
+        fn only_canonical_forms_parse(text in "[-+ 0-9]{0,21}") {
             if let Some(number) = integer(text.as_bytes()) {
                 prop_assert_eq!(number.to_string(), text);
             }
@@ -38,14 +38,14 @@ mod tests {
     }
 
     #[test]
-    fn the_least_and_the_greatest_are_read() {
+    fn min_and_max_parse() {
         for number in [i64::MIN, 0, i64::MAX] {
             assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         }
     }
 
     #[test]
-    fn other_spellings_are_refused() {
+    fn non_canonical_forms_are_rejected() {
         for text in [
             "",
             "-",

@@ -1,33 +1,30 @@
-//! RESP, the Redis serialization protocol, as a server and as its clients speak it.
+//! RESP, the Redis serialization protocol, for servers and clients.
 //!
 //! ```text
 //! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n    a request: an array of bulk strings
-//! SET key "value"\r\n                              the same, inline, as typed by people
+//! SET key "value"\r\n                              the same request in inline form
 //! ```
 //!
-//! Requests are the same in versions 2 and 3. Of what is new in the replies of
-//! version 3, only its null and its maps are used: some clients ask for version
-//! 3 when they connect and give up if they do not get it.
+//! Requests are identical in RESP2 and RESP3. Of RESP3's reply types, only null, map and push are
+//! used. RESP3 is supported because some clients request it on connecting and fail without it.
 //!
-//! A client encodes a [`request`], and reads a [`reply`] whole, or its head and then its bytes from
-//! where they are.
+//! A client encodes a [`request`], and reads a [`reply`] either completely or as a head followed by
+//! streamed bytes.
 //!
-//! Requests are parsed here rather than by the crate `redis-protocol`, because
-//! that one decodes whole frames only, and a value here may be larger than what
-//! the proxy is willing to hold: an argument that is too large is not read but
-//! announced ([`Command::large`]), and the command takes it from
-//! the socket as a stream, or throws it away. Replies are the crate's frames, but
-//! encoded and read here too: some bulk strings are streamed, the crate's encoder
-//! ends integers near the powers of ten from 10^15 with a zero byte, and its decoder
-//! follows arrays in arrays until the stack ends. The tests hold all of it to the crate.
+//! The crate `redis-protocol` only decodes complete frames, but a value can be larger than the
+//! proxy is willing to buffer. This crate therefore has its own parser, which reports the length of
+//! a large argument ([`Command::large`]) and leaves the command to stream or discard it. Replies
+//! use the frame type of `redis-protocol`, but not its encoder or decoder: some bulk strings are
+//! streamed, its encoder appends a zero byte to integers near powers of ten from 10^15 up, and its
+//! decoder overflows the stack on deeply nested arrays. The tests compare both implementations.
 //!
-//! Nothing here does I/O. In reading order:
+//! This crate does no I/O. In reading order:
 //!
-//! - `parser`: bytes to commands, and its limits;
-//! - `client_memory`: what arguments and large replies take, for all connections together;
-//! - `inline` and `integer`: how people type commands, how Redis writes numbers;
-//! - `outbox`: replies to bytes;
-//! - [`request`] and [`reply`], for a client: requests to bytes, and bytes to replies.
+//! - `parser`: the command parser and its limits;
+//! - `client_memory`: the memory budget shared by all connections;
+//! - `inline` and `integer`: inline commands and Redis's integer syntax;
+//! - `outbox`: the reply encoder;
+//! - [`request`] and [`reply`]: the client-side request encoder and reply parser.
 #![forbid(unsafe_code)]
 
 mod client_memory;

@@ -1,8 +1,8 @@
-//! The lines of a mark and a number that begin what is sent, either way.
+//! Encodes the lines that consist of a type marker and a number, for requests and replies.
 
 use bytes::BufMut;
 
-/// Appends the head of what has so many bytes or elements.
+/// Appends the header of a bulk string or aggregate with `number` bytes or elements.
 pub(super) fn head(out: &mut impl BufMut, mark: u8, number: u64) {
     line(out, [mark], number);
 }
@@ -16,9 +16,9 @@ pub(super) fn integer(out: &mut impl BufMut, number: i64) {
     }
 }
 
-/// A load generator writes more of these than of anything else.
+/// Appends a line. Formats by hand, because this is a load generator's most frequent write.
 fn line<const MARKS: usize>(out: &mut impl BufMut, marks: [u8; MARKS], mut number: u64) {
-    // Room for the longest, which is filled from its end.
+    // Sized for the longest possible line, and filled from the end.
     let mut line = *b":-18446744073709551615\r\n";
     let mut at = line.len() - 2;
     loop {

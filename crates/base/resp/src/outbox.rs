@@ -1,4 +1,4 @@
-//! Replies on their way out, as one [`Buf`].
+//! Encodes replies into a queue that is exposed as one [`Buf`].
 
 use std::io::IoSlice;
 
@@ -7,24 +7,24 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use super::{line, protocol::Protocol};
 
-/// Payload up to this length is copied behind the replies before it: that costs
-/// less than an entry of its own in the vectored write.
+/// Payloads up to this length are copied, which is cheaper than a separate entry in the vectored
+/// write.
 const COPY_UP_TO: usize = 4 * 1024;
 
-/// A queue of replies, as the bytes that they are sent as.
+/// A queue of encoded replies.
 ///
-/// Larger payload is referred to, not copied, behind all that was copied before it.
+/// Small payloads are copied into the queue. Large ones are queued by reference.
 #[derive(Debug, Default)]
 pub struct Outbox {
     parts: infinicache_wire::write_queue::Outbox<Bytes>,
-    /// Follows the last of `parts`.
+    /// The bytes that follow the last entry of `parts`.
     tail: BytesMut,
-    /// Replies are of this version from now on.
+    /// The protocol version for replies appended from now on.
     pub protocol: Protocol,
 }
 
 impl Outbox {
-    /// All that is queued; what is queued from now on is of the same protocol.
+    /// Takes all queued replies, leaving an empty queue with the same protocol version.
     pub fn take_all(&mut self) -> Self {
         let protocol = self.protocol;
         let empty = Self {
@@ -34,7 +34,7 @@ impl Outbox {
         std::mem::replace(self, empty)
     }
 
-    /// Appends a whole reply.
+    /// Appends a complete reply.
     pub fn frame(&mut self, frame: &BytesFrame) {
         match frame {
             BytesFrame::SimpleString(text) => self.line('+', text),
@@ -60,12 +60,12 @@ impl Outbox {
         }
     }
 
-    /// Appends an error, whose text may be any bytes but those that end a line.
+    /// Appends an error. `text` must not contain CR or LF.
     pub fn error(&mut self, text: &[u8]) {
         self.line('-', text);
     }
 
-    /// Appends an array of names and values as a map, where the protocol has maps.
+    /// Appends an array of alternating names and values, as a map in RESP3.
     pub fn map(&mut self, frame: &BytesFrame) {
         match (self.protocol, frame) {
             (Protocol::Resp3, BytesFrame::Array(items)) => {
@@ -76,7 +76,7 @@ impl Outbox {
         }
     }
 
-    /// Appends an array as a push, where the protocol has pushes.
+    /// Appends an array, as a push in RESP3.
     pub fn push(&mut self, frame: &BytesFrame) {
         match (self.protocol, frame) {
             (Protocol::Resp3, BytesFrame::Array(items)) => {
@@ -87,8 +87,8 @@ impl Outbox {
         }
     }
 
-    /// The same with an array that was encoded before: all but its first byte, which says what it
-    /// is.
+    /// Appends a pre-encoded array, as a push in RESP3. `rest` is the encoding without its leading
+    /// type byte.
     pub fn encoded_push(&mut self, rest: Bytes) {
         self.copy(match self.protocol {
             Protocol::Resp2 => b"*",
@@ -97,17 +97,18 @@ impl Outbox {
         self.part(rest);
     }
 
-    /// The version in which replies are appended.
+    /// Returns the protocol version in use.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Appends the head of an array, of which `length` elements will follow.
+    /// Appends the header of an array of `length` elements.
     pub fn begin_array(&mut self, length: usize) {
         line::head(&mut self.tail, b'*', length as u64);
     }
 
-    /// Appends what stands for no array.
+    /// Appends a null array.
+    // RENAME no_array null_array
     pub fn no_array(&mut self) {
         self.copy(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",
@@ -115,7 +116,7 @@ impl Outbox {
         });
     }
 
-    /// Appends the head of a bulk string, of which `length` bytes will follow.
+    /// Appends the header of a bulk string of `length` bytes.
     pub fn begin_bulk(&mut self, length: u64) {
         line::head(&mut self.tail, b'$', length);
     }
@@ -128,18 +129,18 @@ impl Outbox {
         self.parts.push(self.tail.split().freeze(), part);
     }
 
-    /// Appends what stands for a bulk string that the peer gets from elsewhere: a text without line
-    /// ends.
+    /// Appends a reference to a bulk string that the peer fetches elsewhere. `text` must not
+    /// contain CR or LF.
     pub fn reference(&mut self, text: &[u8]) {
         self.line('@', text);
     }
 
-    /// Appends the end of a bulk string.
+    /// Appends the line ending of a bulk string.
     pub fn end_bulk(&mut self) {
         self.copy(b"\r\n");
     }
 
-    /// Appends a line of a type and a text without line ends.
+    /// Appends a line with the type marker `kind`. `text` must not contain CR or LF.
     fn line(&mut self, kind: char, text: &[u8]) {
         self.copy(&[kind as u8]);
         self.copy(text);
@@ -172,7 +173,7 @@ impl Buf for Outbox {
         let of_parts = count.min(self.parts.remaining());
         self.parts.advance(of_parts);
         if count - of_parts == self.tail.len() {
-            // The next replies begin where these did. Behind them they would be moved once more.
+            // Reuse the buffer from its start. Advancing would make a later append move the data.
             self.tail.clear();
         } else {
             self.tail.advance(count - of_parts);
@@ -204,7 +205,7 @@ mod tests {
         prop::collection::vec(prop_oneof![4 => reply(), 1 => array], 0..12)
     }
 
-    /// What is queued for a reply.
+    /// Returns the bytes that `append` queues.
     fn queued(protocol: Protocol, append: impl FnOnce(&mut Outbox)) -> Bytes {
         let mut outbox = Outbox {
             protocol,
@@ -215,7 +216,8 @@ mod tests {
         outbox.copy_to_bytes(length)
     }
 
-    /// Integers near which a length could be miscounted: the powers of ten and of two, and the ends.
+    /// Returns integers whose digits are easy to miscount: near powers of ten and two, and the
+    /// extremes.
     fn tricky() -> impl Iterator<Item = i64> {
         let powers = (0..=18).map(|exponent| 10i64.pow(exponent));
         let powers = powers.chain((0..=62).map(|exponent| 1i64 << exponent));
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_integer_is_written_with_its_digits_and_nothing_else() {
+    fn integers_are_encoded_exactly() {
         for number in tricky() {
             let reply = BytesFrame::Integer(number);
             let written = queued(Protocol::Resp2, |outbox| outbox.frame(&reply));
@@ -241,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_written_with_its_digits_and_nothing_else() {
+    fn lengths_are_encoded_exactly() {
         for length in tricky().map(i64::unsigned_abs).chain([u64::MAX]) {
             let written = queued(Protocol::Resp2, |outbox| outbox.begin_bulk(length));
             assert_eq!(written, format!("${length}\r\n"));
@@ -260,7 +262,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reply_in_either_version_is_read_as_another_implementation_reads_it(
+        fn replies_decode_with_redis_protocol(
             reply in replies().prop_map(BytesFrame::Array),
         ) {
             let written = queued(Protocol::Resp2, |outbox| outbox.frame(&reply));
@@ -272,7 +274,7 @@ mod tests {
         }
 
         #[test]
-        fn however_it_is_drained_the_bytes_are_the_replies_in_order(
+        fn replies_are_drained_in_order(
             replies in replies(),
             steps in prop::collection::vec((1usize..5_000, 1usize..6), 1..50),
         ) {
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_is_an_array_where_there_are_none() {
+    fn push_is_an_array_in_resp2() {
         let frame = BytesFrame::Array(vec![BytesFrame::Integer(1), BytesFrame::Null]);
         let rest = Bytes::from("2\r\n:1\r\n:2\r\n");
         for (protocol, expected) in [
@@ -320,11 +322,14 @@ mod tests {
     }
 
     #[test]
-    fn payload_is_let_go_once_written() {
+    fn payload_is_dropped_once_written() {
         let payload = Bytes::from(vec![7; COPY_UP_TO + 1]);
         let mut outbox = Outbox::default();
         outbox.frame(&BytesFrame::BulkString(payload.clone()));
-        assert!(!payload.is_unique(), "it is referred to, not copied");
+        assert!(
+            !payload.is_unique(),
+            "the payload should be shared, not copied"
+        );
         outbox.advance(outbox.remaining() - 2);
         assert!(payload.is_unique());
     }

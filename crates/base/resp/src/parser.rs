@@ -1,23 +1,22 @@
-//! Bytes to commands.
+//! Parses a byte stream into commands.
 //!
-//! The parser takes arguments off the read buffer one by one, so that it never
-//! looks at a byte twice and a request may arrive in any pieces. It stops
-//! before the first argument that is longer than [`STREAM_THRESHOLD`], or that
-//! would bring the command over [`MAX_BUFFERED`]:
+//! The parser consumes arguments from the read buffer one at a time, so it never scans a byte twice
+//! and a request may arrive in arbitrary pieces. It stops before the first argument that is longer
+//! than [`STREAM_THRESHOLD`] or would make the command exceed [`MAX_BUFFERED`]:
 //!
 //! ```text
 //! *5\r\n $3\r\nSET\r\n $3\r\nkey\r\n $104857600\r\n | 104857600 bytes | \r\n $2\r\nEX\r\n $2\r\n60\r\n
-//! `------------- parse ---------------------------' `--- took -----' `------------ parse ----------'
+//! `------------- parse ---------------------------' `-- consume ---' `------------ parse ----------'
 //! ```
 //!
-//! A front sends a value to the nodes itself. In its place stands a reference, if the peer may send any:
+//! A front sends values to the nodes itself, and replaces them with references if that is allowed:
 //!
 //! ```text
 //! *3\r\n $3\r\nSET\r\n $3\r\nkey\r\n @104857600 7-42\r\n | \r\n
 //! ```
 //!
-//! A peer's lengths are compared with the limits before anything is allocated, and what arguments
-//! take is [claimed](super::client_memory): one for which there is no memory is too large.
+//! Lengths are checked against the limits before anything is allocated, and memory for arguments is
+//! [claimed](super::client_memory). An argument whose claim fails is treated as large.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -28,90 +27,93 @@ use super::{
     integer::integer,
 };
 
-/// Arguments that are longer than this are not read but announced.
+/// Arguments longer than this many bytes are streamed instead of buffered.
 pub const STREAM_THRESHOLD: usize = 64 * 1024;
 
-/// Bytes that the arguments of one command may take together: a value of
-/// [`STREAM_THRESHOLD`] and a mebibyte of keys and options.
+/// Maximum total size of a command's buffered arguments: a value of [`STREAM_THRESHOLD`] bytes plus
+/// 1 MiB of keys and options.
 pub(super) const MAX_BUFFERED: usize = 1024 * 1024 + STREAM_THRESHOLD;
 
-/// Most arguments of one command, as in Redis.
+/// Maximum number of arguments in a command, as in Redis.
 const MAX_ARGUMENTS: i64 = 1024 * 1024;
 
-/// The parser makes room for so many arguments before they have come.
+/// Number of argument slots to preallocate.
 const USUAL_ARGUMENTS: usize = 8;
 
-/// What a client may send that has not said who it is, as in Redis: so many arguments, each so long.
+/// Maximum argument count and length for an unauthenticated client, as in Redis.
+// RENAME UNKNOWN_PEER UNAUTHENTICATED_LIMITS
 const UNKNOWN_PEER: (i64, u64) = (10, 16 * 1024);
 
-/// Longest line, as in Redis.
+/// Maximum line length, as in Redis.
 pub(super) const MAX_LINE: usize = 64 * 1024;
 
-/// One request, or the first part of it.
+/// A command, or the part of it up to a large argument.
 #[derive(Debug, Default)]
 pub struct Command {
     /// The arguments that have been read.
     pub args: Vec<Bytes>,
-    /// How many arguments the whole command has.
+    /// Total number of arguments in the command.
     pub count: usize,
-    /// The length of the argument that follows `args`, if it was too large to be read with them.
+    /// The length of the argument after `args`, if it is too large to buffer.
     pub large: Option<u64>,
-    /// What stands for that argument, if its bytes do not follow.
+    /// The reference that replaces the large argument, if its bytes are not in the stream.
     pub reference: Option<Bytes>,
-    /// What `args` take.
+    /// The memory claim for `args`.
     pub memory: MemoryClaim,
 }
 
-/// Cuts a byte stream into commands.
+/// An incremental command parser.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// What the peer may send.
+    /// The limits on the peer's requests.
     pub limits: PeerLimits,
-    /// What is claimed for `args`.
+    /// The memory claim for `args`.
     claim: MemoryClaim,
     /// Arguments read since the command's start, or since its last large argument.
     args: Vec<Bytes>,
-    /// What `args` count for.
+    /// The cost of `args` in bytes.
     buffered: usize,
-    /// How many arguments the command has; none between two commands.
+    /// Total number of arguments in the current command, or 0 between commands.
     count: usize,
-    /// How many of them are not read yet.
+    /// Number of arguments not read yet.
     missing: usize,
     /// The length of the next argument, if its line has been read.
     length: Option<u64>,
-    /// What stands for the next argument, if its bytes do not follow.
+    /// The reference that replaces the next argument, if its bytes are not in the stream.
     reference: Option<Bytes>,
-    /// The reference that was given last, until what follows it is read.
+    /// The reference most recently returned, kept until parsing continues past it.
+    // RENAME given last_reference
     given: Option<Bytes>,
-    /// References of commands that were thrown away.
+    /// The references of discarded commands.
+    // RENAME refused discarded_references
     pub refused: Vec<Bytes>,
     /// Bytes of a large argument that are still in the stream.
     large: Option<u64>,
-    /// How much of the input has been searched for the end of a line.
+    /// Number of input bytes already searched for a line ending.
     searched: usize,
 }
 
 impl Parser {
-    /// Whether the input so far ends where a command does.
+    /// Returns whether the parser is at a command boundary.
     pub fn is_between_commands(&self) -> bool {
         self.count == 0
     }
 
-    /// How many bytes more than those in `input` are certainly needed.
+    /// Returns a lower bound on the bytes needed in addition to `input`.
+    // RENAME wanted bytes_needed
     pub fn wanted(&self, input: &BytesMut) -> usize {
         let line_end = 2;
         let wanted = self.length.map_or(1, |length| length as usize + line_end);
         wanted.saturating_sub(input.len()).max(1)
     }
 
-    /// The next command, or `None` if more bytes are needed.
+    /// Returns the next command, or `None` if more bytes are needed.
     ///
-    /// After a command with a large argument, and once that has been
-    /// [taken](Self::took), this gives the rest of the same command.
+    /// After a large argument has been [consumed](Self::consume), returns the rest of its command.
     ///
     /// # Errors
     ///
-    /// If `input` is no request, or a longer one than the peer may send.
+    /// Fails if `input` is not a valid request or exceeds the peer's limits.
     pub fn parse(&mut self, input: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {
         if !self.end_large(input)? {
             return Ok(None);
@@ -156,23 +158,24 @@ impl Parser {
         Ok(Some(command))
     }
 
-    /// Bytes of the large argument that have not been taken from the stream.
+    /// Returns the number of bytes of the large argument that remain in the stream.
     pub fn large(&self) -> u64 {
         self.large.unwrap_or(0)
     }
 
-    /// Says that `count` bytes of the large argument were taken from the stream.
+    /// Records that the caller has read `count` bytes of the large argument from the stream.
+    // RENAME took consume
     pub fn took(&mut self, count: usize) {
         if let Some(large) = &mut self.large {
             *large -= count as u64;
         }
     }
 
-    /// Throws away what `input` has of the command; `false` if more of it is to come.
+    /// Discards the current command's bytes from `input`. Returns `false` if more are to arrive.
     ///
     /// # Errors
     ///
-    /// As of [`parse`](Self::parse).
+    /// See [`parse`](Self::parse).
     pub fn discard(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         self.args.clear();
         self.claim = MemoryClaim::default();
@@ -200,7 +203,7 @@ impl Parser {
         }
     }
 
-    /// Reads the line `*count`; `false` if it is not whole.
+    /// Parses the line `*count`. Returns `false` if it is incomplete.
     fn begin(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some(end) = self.line_end(input, ProtocolError::CountTooLong)? else {
             return Ok(false);
@@ -211,14 +214,14 @@ impl Parser {
         if self.limits.is_unknown && count > UNKNOWN_PEER.0 {
             return Err(ProtocolError::UnknownPeerCount);
         }
-        // Like Redis: an empty or a null array is no command, and not an error.
+        // As in Redis, an empty or null array is ignored.
         self.count = count.max(0) as usize;
         self.missing = self.count;
         self.args = Vec::with_capacity(self.count.min(USUAL_ARGUMENTS));
         Ok(true)
     }
 
-    /// Reads an inline command; `false` if it is not whole.
+    /// Parses an inline command. Returns `false` if it is incomplete.
     fn inline(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some(end) = self.find(b'\n', input, ProtocolError::InlineTooLong)? else {
             return Ok(false);
@@ -233,7 +236,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// The length of the next argument, reading its line if need be.
+    /// Returns the length of the next argument, parsing its header line if necessary.
     fn length(&mut self, input: &mut BytesMut) -> Result<Option<u64>, ProtocolError> {
         if self.length.is_none()
             && let Some(end) = self.line_end(input, ProtocolError::LengthTooLong)?
@@ -262,6 +265,7 @@ impl Parser {
         Ok(self.length)
     }
 
+    // RENAME has_room_for try_reserve
     fn has_room_for(&mut self, length: u64) -> bool {
         let before = self.buffered + ITEM_COST;
         let room = MAX_BUFFERED.saturating_sub(before);
@@ -271,7 +275,7 @@ impl Parser {
                 .cover(&self.limits.memory, before + length as usize)
     }
 
-    /// Splits an argument and the end of its line off `input`.
+    /// Splits an argument and its line ending off `input`.
     fn argument(
         &mut self,
         length: usize,
@@ -295,7 +299,8 @@ impl Parser {
         self.missing -= 1;
     }
 
-    /// Reads the end of the large argument's line, if that is what comes next; `false` if it is not whole.
+    /// Consumes the line ending after a large argument, if any. Returns `false` if that argument is
+    /// incomplete.
     fn end_large(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some(left) = self.large else {
             return Ok(true);
@@ -319,7 +324,7 @@ impl Parser {
         }
     }
 
-    /// Where the CRLF of the line stands with which `input` begins.
+    /// Returns the position of the CRLF that ends the first line of `input`.
     fn line_end(
         &mut self,
         input: &[u8],
@@ -331,7 +336,7 @@ impl Parser {
         }
     }
 
-    /// Where `end` stands in `input`. For a carriage return it waits until the next byte is there.
+    /// Returns the position of `end` in `input`. A CR is only reported once a byte follows it.
     fn find(
         &mut self,
         end: u8,

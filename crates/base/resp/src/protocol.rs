@@ -1,11 +1,11 @@
-//! The versions of the protocol.
+//! RESP versions.
 
-/// The version of the protocol in which a connection gets its replies.
+/// The RESP version of a connection's replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// Version 2, which every connection begins with.
+    /// RESP2, the default for new connections.
     #[default]
     Resp2 = 2,
-    /// Version 3, asked for by `HELLO 3`.
+    /// RESP3, requested with `HELLO 3`.
     Resp3 = 3,
 }

@@ -1,20 +1,19 @@
-//! Bytes to replies, as a client receives them.
+//! Parses replies on the client side.
 //!
 //! ```text
-//! +OK\r\n              -ERR reason\r\n      :42\r\n        $-1\r\n or _\r\n      whole
-//! $5\r\n | hello\r\n         *2\r\n | :1\r\n:2\r\n                                     a head, and what follows
+//! +OK\r\n              -ERR reason\r\n      :42\r\n        $-1\r\n or _\r\n      complete replies
+//! $5\r\n | hello\r\n         *2\r\n | :1\r\n:2\r\n                               a head and its body
 //! ```
 //!
-//! [`Head::read`] stops where the bytes of a value begin, which may be many: the reader of the
-//! reply takes them from where they are. [`take`] gives a reply whole. An array may have arrays in
-//! it, as that of `SCAN` does, but those have none.
+//! [`Head::read`] stops before the bytes of a value, so that the caller can stream them. [`take`]
+//! returns a complete reply. Arrays may be nested one level deep, as in the reply to `SCAN`.
 
 use bytes::{Buf, Bytes, BytesMut};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{integer::integer, parser::MAX_LINE};
 
-/// A reply that is one line, or the line before the bytes of a value.
+/// The first line of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Head<'a> {
     /// A simple string.
@@ -23,40 +22,40 @@ pub enum Head<'a> {
     Error(&'a [u8]),
     /// An integer.
     Integer(i64),
-    /// A bulk string: so many bytes follow, and a line end.
+    /// A bulk string. This many bytes and a line ending follow.
     Bulk(u64),
-    /// An array: so many replies follow.
+    /// An array. This many replies follow.
     Array(u64),
-    /// None, in either version.
+    /// A null reply, in RESP2 or RESP3.
     Null,
 }
 
-/// Bytes are no reply, or one that is larger than wanted. The stream cannot be resynchronised.
+/// An error for an invalid or oversized reply. The stream cannot be resynchronized after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// They are no line of a reply, and no bytes after them will make them one.
-    #[error("not a reply")]
+    /// The input is not a valid reply or a prefix of one.
+    #[error("malformed reply")]
     Malformed,
-    /// A line does not end.
-    #[error("a line of more than {MAX_LINE} bytes")]
+    /// A line exceeds the length limit.
+    #[error("reply line exceeds the limit of {MAX_LINE} bytes")]
     LineTooLong,
-    /// A value is longer than may be.
-    #[error("a value of {length} bytes, {most} at most")]
+    /// A value exceeds the size limit.
+    #[error("value of {length} bytes exceeds the limit of {most} bytes")]
     ValueTooLong {
-        /// What was announced.
+        /// The declared length in bytes.
         length: u64,
-        /// What may be.
+        /// The limit in bytes.
         most: usize,
     },
 }
 
 impl<'a> Head<'a> {
-    /// The head at the beginning of `input`, and how long its line is; `None` if not all of it is
-    /// there.
+    /// Parses the head at the start of `input`. Returns it with the length of its line, or `None`
+    /// if the line is incomplete.
     ///
     /// # Errors
     ///
-    /// If more bytes will not make it a reply.
+    /// Fails if the line is malformed or too long.
     pub fn read(input: &'a [u8]) -> Result<Option<(Self, usize)>, ReplyError> {
         let within = &input[..input.len().min(MAX_LINE)];
         let Some(end) = within.iter().position(|&byte| byte == b'\n') else {
@@ -69,11 +68,12 @@ impl<'a> Head<'a> {
         Ok(Some((Self::of_line(&within[..=end])?, end + 1)))
     }
 
-    /// What a whole line says.
+    /// Parses a complete line, including its CRLF.
     ///
     /// # Errors
     ///
-    /// If it is no line of a reply.
+    /// Fails if the line is malformed.
+    // RENAME of_line from_line
     pub fn of_line(line: &'a [u8]) -> Result<Self, ReplyError> {
         let line = line.strip_suffix(b"\r\n").ok_or(ReplyError::Malformed)?;
         let (mark, rest) = line.split_first().ok_or(ReplyError::Malformed)?;
@@ -93,19 +93,20 @@ impl<'a> Head<'a> {
     }
 }
 
-/// How deep arrays may be in one another.
+/// Maximum nesting depth of arrays.
 const DEPTH: u8 = 2;
 
-/// Takes a reply off `input`, or `None` if more bytes are needed. A value has `most` bytes at most,
-/// and so has an array in all.
+/// Removes one reply from `input`, or returns `None` if more bytes are needed. `most` limits the
+/// size in bytes of a value, and of an array as a whole.
 ///
 /// # Errors
 ///
-/// If there is no reply, or too large a one: it is refused by what it announces.
+/// Fails if the reply is malformed or too large. An oversized value is rejected by its declared
+/// length, before it arrives.
 pub fn take(input: &mut BytesMut, most: usize) -> Result<Option<BytesFrame>, ReplyError> {
     let end = end(input, most, DEPTH)?;
     let length = end.unwrap_or(input.len());
-    // The lines of a value are not part of it.
+    // The limit does not include the value's header line and line ending.
     if length > most.saturating_add(MAX_LINE) {
         let length = length as u64;
         return Err(ReplyError::ValueTooLong { length, most });
@@ -113,11 +114,12 @@ pub fn take(input: &mut BytesMut, most: usize) -> Result<Option<BytesFrame>, Rep
     Ok(end.map(|end| reply(&mut input.split_to(end).freeze())))
 }
 
-/// How many bytes the first reply in `input` takes, which may be a map too; `None` if it is not whole.
+/// Returns the encoded length of the first reply in `input`, which may also be a map, or `None` if
+/// it is incomplete.
 ///
 /// # Errors
 ///
-/// If there is no reply, or a value of more than `most` bytes in it.
+/// Fails if the reply is malformed or contains a value of more than `most` bytes.
 pub fn length(input: &[u8], most: usize) -> Result<Option<usize>, ReplyError> {
     let Some(map) = input.strip_prefix(b"%") else {
         return end(input, most, DEPTH);
@@ -130,7 +132,7 @@ pub fn length(input: &[u8], most: usize) -> Result<Option<usize>, ReplyError> {
     end_of_elements(input, digits + "%\r\n".len(), count, most, DEPTH - 1)
 }
 
-/// Where the reply ends that `input` begins with; `None` if that is not there yet.
+/// Returns the end offset of the first reply in `input`, or `None` if it is incomplete.
 fn end(input: &[u8], most: usize, depth: u8) -> Result<Option<usize>, ReplyError> {
     let Some((head, line)) = Head::read(input)? else {
         return Ok(None);
@@ -151,7 +153,7 @@ fn end(input: &[u8], most: usize, depth: u8) -> Result<Option<usize>, ReplyError
     }
 }
 
-/// The same of `count` replies, of which the first begins `at` that byte.
+/// Returns the end offset of the `count` replies that start at `at`, or `None` if incomplete.
 fn end_of_elements(
     input: &[u8],
     mut at: usize,
@@ -168,11 +170,11 @@ fn end_of_elements(
     Ok(Some(at))
 }
 
-/// The reply that `input` begins with, which is known to be there.
+/// Consumes the first reply of `input`, which must be complete and valid.
 fn reply(input: &mut Bytes) -> BytesFrame {
     let read = Head::read(input).ok().flatten();
-    let (head, line) = read.expect("its end was found");
-    let whole = match head {
+    let (head, line) = read.expect("the reply was already validated");
+    let frame = match head {
         Head::Simple(text) => BytesFrame::SimpleString(Bytes::copy_from_slice(text)),
         Head::Error(text) => BytesFrame::Error(String::from_utf8_lossy(text).into_owned().into()),
         Head::Integer(number) => BytesFrame::Integer(number),
@@ -189,7 +191,7 @@ fn reply(input: &mut Bytes) -> BytesFrame {
         }
     };
     input.advance(line);
-    whole
+    frame
 }
 
 #[cfg(test)]
@@ -208,7 +210,7 @@ mod tests {
 
     fn plain() -> impl Strategy<Value = BytesFrame> {
         prop_oneof![
-            // The other implementation miscounts the digits of larger ones.
+            // `redis-protocol` miscounts the digits of larger integers.
             (-1_000_000_000..1_000_000_000i64).prop_map(BytesFrame::Integer),
             "[ -~]{0,200}".prop_map(|text| BytesFrame::SimpleString(text.into())),
             "[ -~]{0,200}".prop_map(|text| BytesFrame::Error(text.into())),
@@ -226,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_are_read_as_another_implementation_writes_them(reply in replies()) {
+        fn replies_from_redis_protocol_parse(reply in replies()) {
             let mut bytes = written(&reply);
             bytes.extend_from_slice(b"rest");
             prop_assert_eq!(take(&mut bytes, 300), Ok(Some(reply)));
@@ -234,7 +236,7 @@ mod tests {
         }
 
         #[test]
-        fn every_proper_prefix_is_incomplete_and_left_in_place(reply in replies()) {
+        fn truncated_reply_is_left_unconsumed(reply in replies()) {
             let whole = written(&reply);
             for end in 0..whole.len() {
                 let mut prefix = BytesMut::from(&whole[..end]);
@@ -244,7 +246,7 @@ mod tests {
         }
 
         #[test]
-        fn every_integer_reads_as_itself(number: i64) {
+        fn integers_round_trip(number: i64) {
             let line = format!(":{number}\r\n");
             prop_assert_eq!(Head::read(line.as_bytes()), Ok(Some((Head::Integer(number), line.len()))));
         }
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         for bytes in [
             &b"\r\n"[..],
             b"OK\r\n",
@@ -277,13 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_line_is_refused() {
+    fn overlong_line_is_rejected() {
         assert_eq!(Head::read(&[b'+'; MAX_LINE - 1]), Ok(None));
         assert_eq!(Head::read(&[b'+'; MAX_LINE]), Err(ReplyError::LineTooLong));
     }
 
     #[test]
-    fn a_value_that_is_too_long_is_refused_before_it_comes() {
+    fn oversized_value_is_rejected_by_its_header() {
         let mut input = BytesMut::from("$11\r\n");
         let (length, most) = (11, 10);
         let refused = Err(ReplyError::ValueTooLong { length, most });
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_ends_where_the_last_of_its_parts_does() {
+    fn length_covers_nested_elements() {
         for reply in [
             "+OK\r\n",
             "-ERR no\r\n",

@@ -1,4 +1,4 @@
-//! Requests to bytes, as a client sends them: arrays of bulk strings. [`peek`] reads one back.
+//! Encodes requests on the client side, as arrays of bulk strings. [`peek`] parses one.
 //!
 //! ```text
 //! *3\r\n | $3\r\nSET\r\n | $3\r\nkey\r\n | $5\r\n          value\r\n
@@ -9,12 +9,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{error::ProtocolError, line::head, parser::Parser};
 
-/// The arguments of the first request in `input`, and how many bytes it takes; `None` if it is not whole.
-/// Empty lines by themselves are a request without arguments.
+/// Returns the arguments and encoded length of the first request in `input`, or `None` if it is
+/// incomplete. Input with only empty lines counts as a request without arguments.
 ///
 /// # Errors
 ///
-/// If it is no request, or longer than a client may send before it has said who it is.
+/// Fails if the request is invalid or exceeds the limits for unauthenticated clients.
 pub fn peek(input: &[u8]) -> Result<Option<(Vec<Bytes>, usize)>, ProtocolError> {
     let (mut parser, mut rest) = (Parser::default(), BytesMut::from(input));
     parser.limits.is_unknown = true;
@@ -32,7 +32,7 @@ pub fn encode(out: &mut impl BufMut, args: &[impl AsRef<[u8]>]) {
     args.iter().for_each(|arg| argument(out, arg.as_ref()));
 }
 
-/// Appends the head of a request, of which so many arguments follow.
+/// Appends the header of a request with `args` arguments.
 pub fn begin(out: &mut impl BufMut, args: usize) {
     head(out, b'*', args as u64);
 }
@@ -44,7 +44,7 @@ pub fn argument(out: &mut impl BufMut, arg: &[u8]) {
     out.put_slice(b"\r\n");
 }
 
-/// Appends the head of an argument, of which `length` bytes follow, and then a line end.
+/// Appends the header of an argument. The caller must send `length` bytes and a CRLF after it.
 pub fn begin_argument(out: &mut impl BufMut, length: u64) {
     head(out, b'$', length);
 }
@@ -60,7 +60,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_request_is_read_as_another_implementation_reads_it(
+        fn requests_decode_with_redis_protocol(
             args in vec(vec(any::<u8>(), 0..120), 1..120),
         ) {
             let mut encoded = BytesMut::new();
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_follow_its_head_from_elsewhere() {
+    fn argument_header_can_be_written_alone() {
         let mut out = Vec::new();
         begin(&mut out, 3);
         argument(&mut out, b"SET");

@@ -5,10 +5,10 @@ use super::*;
 use crate::ClientMemory;
 
 /// A command with all of its arguments, large ones included.
-type Whole = Vec<Bytes>;
+type Args = Vec<Bytes>;
 
-/// Feeds `bytes` in pieces of `step`, and takes large arguments as a reader would.
-fn parse_all(bytes: &[u8], step: usize) -> Result<(Vec<Whole>, Parser), ProtocolError> {
+/// Parses `bytes` in pieces of `step` bytes, consuming large arguments as a reader would.
+fn parse_all(bytes: &[u8], step: usize) -> Result<(Vec<Args>, Parser), ProtocolError> {
     let mut parser = Parser::default();
     let mut input = BytesMut::new();
     let mut pieces = bytes.chunks(step.max(1));
@@ -45,16 +45,16 @@ fn arg() -> impl Strategy<Value = Bytes> {
     (length, any::<u8>()).prop_map(|(length, fill)| vec![fill; length].into())
 }
 
-fn command() -> impl Strategy<Value = Whole> {
+fn command() -> impl Strategy<Value = Args> {
     prop::collection::vec(arg(), 1..8)
 }
 
-/// A request in the words of the crate that replies are encoded with.
+/// Returns the request as a `redis-protocol` frame.
 fn frame(args: &[Bytes]) -> BytesFrame {
     BytesFrame::Array(args.iter().cloned().map(BytesFrame::BulkString).collect())
 }
 
-fn encode(commands: &[Whole]) -> Vec<u8> {
+fn encode(commands: &[Args]) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     for args in commands {
         extend_encode(&mut bytes, &frame(args), false).unwrap();
@@ -66,7 +66,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn what_the_crate_encodes_is_parsed_as_it_decodes(
+    fn parser_agrees_with_redis_protocol(
         commands in prop::collection::vec(command(), 0..6),
         step in prop_oneof![1..64usize, 60_000..200_000usize],
     ) {
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn a_proper_prefix_never_gives_the_last_command(
+    fn truncated_stream_omits_last_command(
         commands in prop::collection::vec(command(), 1..4),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn a_command_can_be_thrown_away_from_where_it_was_stopped(
+    fn command_can_be_discarded_at_any_offset(
         mut args in command(),
         large in 0..8usize,
         taken in any::<prop::sample::Index>(),
@@ -129,7 +129,7 @@ proptest! {
 }
 
 #[test]
-fn every_proper_prefix_of_a_small_command_is_incomplete() {
+fn truncated_small_command_is_incomplete() {
     for bytes in [
         &b"*2\r\n$3\r\nGET\r\n$10\r\n0123456789\r\n"[..],
         b"GET \"a b\"\r\n",
@@ -144,7 +144,7 @@ fn every_proper_prefix_of_a_small_command_is_incomplete() {
 }
 
 #[test]
-fn a_large_argument_is_announced_and_what_follows_it_left_alone() {
+fn parser_stops_before_large_argument() {
     let mut parser = Parser::default();
     let mut input = BytesMut::from("*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$9223372036854775807\r\nvalue");
     let command = parser.parse(&mut input).unwrap().unwrap();
@@ -158,7 +158,7 @@ fn a_large_argument_is_announced_and_what_follows_it_left_alone() {
 }
 
 #[test]
-fn hostile_lengths_are_refused_before_allocation() {
+fn invalid_lengths_are_rejected_before_allocation() {
     for (hostile, expected) in [
         ("*1048577\r\n", ProtocolError::InvalidCount),
         ("*99999999999999999999\r\n", ProtocolError::InvalidCount),
@@ -179,13 +179,13 @@ fn hostile_lengths_are_refused_before_allocation() {
 }
 
 #[test]
-fn a_promise_of_many_arguments_costs_nothing() {
+fn large_argument_count_is_not_preallocated() {
     let (_, parser) = parse_all(b"*1048576\r\n$1\r\na\r\n", 100).unwrap();
     assert!(parser.args.capacity() < 100);
 }
 
 #[test]
-fn an_endless_line_is_refused() {
+fn overlong_line_is_rejected() {
     for (start, expected) in [
         ("", ProtocolError::InlineTooLong),
         ("*", ProtocolError::CountTooLong),
@@ -198,8 +198,8 @@ fn an_endless_line_is_refused() {
 }
 
 #[test]
-fn arguments_that_are_too_large_together_are_not_buffered() {
-    let many: Whole = vec![vec![b'k'; 1_000].into(); 5_000];
+fn buffering_stops_at_total_size_limit() {
+    let many: Args = vec![vec![b'k'; 1_000].into(); 5_000];
     let mut input = BytesMut::from(&encode(&[many])[..]);
     let mut parser = Parser::default();
     let command = parser.parse(&mut input).unwrap().unwrap();
@@ -210,13 +210,13 @@ fn arguments_that_are_too_large_together_are_not_buffered() {
 }
 
 #[test]
-fn empty_requests_are_no_commands() {
+fn empty_requests_are_ignored() {
     let (commands, _) = parse_all(b"\r\n\n  \r\n*0\r\n*-1\r\nPING\r\n", 3).unwrap();
     assert_eq!(commands, [["PING"]]);
 }
 
 #[test]
-fn who_has_not_said_who_it_is_may_send_little() {
+fn unauthenticated_peer_has_lower_limits() {
     for (request, refused) in [
         ("*10\r\n$16384\r\n", None),
         ("*11\r\n", Some(ProtocolError::UnknownPeerCount)),
@@ -230,7 +230,7 @@ fn who_has_not_said_who_it_is_may_send_little() {
 }
 
 #[test]
-fn an_argument_for_which_there_is_no_memory_is_announced() {
+fn argument_is_streamed_when_memory_is_exhausted() {
     let memory = ClientMemory::default();
     let all: Vec<MemoryClaim> = std::iter::repeat_with(|| {
         let mut claim = MemoryClaim::default();
@@ -241,7 +241,7 @@ fn an_argument_for_which_there_is_no_memory_is_announced() {
     let parse = |length: usize| {
         let mut parser = Parser::default();
         parser.limits.memory = memory.clone();
-        let set: Whole = vec!["SET".into(), "k".into(), vec![7; length].into()];
+        let set: Args = vec!["SET".into(), "k".into(), vec![7; length].into()];
         let command = parser.parse(&mut BytesMut::from(&encode(&[set])[..]));
         command.unwrap().unwrap().large
     };
@@ -251,7 +251,7 @@ fn an_argument_for_which_there_is_no_memory_is_announced() {
 }
 
 #[test]
-fn a_reference_stands_for_an_argument_if_the_peer_may_send_any() {
+fn references_are_accepted_only_if_allowed() {
     let request = "*4\r\n$3\r\nSET\r\n$1\r\nk\r\n@70000 7-42\r\n\r\n$2\r\nNX\r\nPING\r\n";
     let mut input = BytesMut::from(request);
     let refused = Parser::default().parse(&mut input).map(|_| ());
@@ -267,7 +267,7 @@ fn a_reference_stands_for_an_argument_if_the_peer_may_send_any() {
             (&["SET".into(), "k".into()][..], Some(70_000))
         );
         assert_eq!(command.reference.unwrap(), "7-42");
-        assert_eq!(parser.large(), 0, "none of its bytes follow");
+        assert_eq!(parser.large(), 0, "a reference has no bytes in the stream");
         if is_taken {
             let rest = parser.parse(&mut input).unwrap().unwrap();
             assert_eq!((rest.args, rest.large), (vec!["NX".into()], None));
