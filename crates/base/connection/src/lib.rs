@@ -1,16 +1,15 @@
-//! A connection that speaks RESP. It knows no command, and leaves the format to [`infinicache_resp`].
+//! RESP connections. This crate knows no commands, and leaves the encoding to [`infinicache_resp`].
 //!
-//! A server takes commands from a [`Connection`] and queues replies on it. An argument that is too large
-//! to be held stays in the socket: the command reads it as a [`Value`], or has it thrown away.
+//! A server reads commands from a [`Connection`] and queues replies on it. An argument that is too
+//! large to buffer stays in the socket, and the command streams it as a [`Value`] or discards it.
 //!
 //! In reading order:
 //!
-//! - `server`: both halves of a server's connection; `error`: why it ends;
-//! - `reader`: the receiving half, and a value as a stream; `turns`: which peer it reads on when many
-//!   send much;
-//! - `writer`: the sending half; `received` and `timeouts`: when a peer has stalled;
-//! - `shedder`: which connections close so that their clients move to another server;
-//! - `replies`: the receiving half of a client that holds no values.
+//! - `server`: a server-side connection; `error`: its errors;
+//! - `reader`: the read half and streamed values; `turns`: fairness between busy connections;
+//! - `writer`: the write half; `received` and `timeouts`: stall detection;
+//! - `shedder`: closes idle connections so that their clients move to another server;
+//! - `replies`: a client-side reply reader that does not buffer values.
 #![forbid(unsafe_code)]
 
 mod error;

@@ -1,11 +1,11 @@
-//! The receiving half of a connection.
+//! The read half of a connection.
 //!
-//! Small arguments are split off one read buffer. A large value is read by
-//! [`Value`], each piece to its last byte and no further, into a buffer of its
-//! own: payload is copied only where it was read together with its header.
+//! Small arguments are split off a shared read buffer. [`Value`] reads each piece of a large value
+//! into a dedicated buffer of exactly that size, so only the bytes that arrived together with the
+//! header are copied.
 //!
-//! A peer may be silent between commands for as long as it likes, unless that is
-//! limited, but not within one, where it holds buffers.
+//! Between commands, a peer may stay idle indefinitely unless an idle timeout is set. Within a
+//! command it holds buffers, so the stall timeout applies.
 
 use std::{io, mem, time::Duration};
 
@@ -19,35 +19,37 @@ use tokio::{
 
 use super::{error::Error, received::Received, timeouts::Timeouts, turns::Turns};
 
-/// How many bytes are read at once while arguments are small.
+/// The read size in bytes while arguments are small.
 pub(super) const READ_AHEAD: usize = 16 * 1024;
 
-/// A buffer is read into until so little of it is left: one to which arguments refer is a new one
-/// afterwards, and a peer that sends a few bytes at a time must not get one for each.
+/// The read buffer is reused until it has less spare capacity than this. Growing a buffer that
+/// arguments still refer to allocates a new one, which must not happen on every tiny read.
+// RENAME LEAST_READ MIN_SPARE_CAPACITY
 const LEAST_READ: usize = READ_AHEAD / 4;
 
-/// What a connection receives from.
+/// A stream that a connection reads from.
 pub trait Input: AsyncRead + Unpin + Send {}
 impl<R: AsyncRead + Unpin + Send> Input for R {}
 
-/// The receiving half of a connection.
+/// The read half of a connection.
 #[derive(Debug)]
 pub(super) struct Reader<R> {
     socket: R,
-    /// Read, but not yet part of a command.
+    /// Bytes that have been read but not yet parsed.
     ahead: BytesMut,
     parser: Parser,
     timeouts: Timeouts,
     pub(super) turns: Turns,
     received: Received,
-    /// Whether the last read was full: there may be more to be read at once.
+    /// True if the last read filled the buffer, so more data may be available immediately.
     may_have_more: bool,
-    /// Why a value could not be read; nothing can be read after it.
+    /// The error from reading a value. No further reads are possible after it.
     failure: Option<Error>,
 }
 
 impl<R> Reader<R> {
-    /// The same with another socket, and the one before.
+    /// Replaces the socket. Returns the new reader and the old socket.
+    // RENAME exchange replace_socket
     pub(super) fn exchange<T>(self, socket: T) -> (Reader<T>, R) {
         let reader = Reader {
             socket,
@@ -77,39 +79,39 @@ impl<R: Input> Reader<R> {
         }
     }
 
-    /// How much the peer has sent.
+    /// Returns a handle to the count of bytes received.
     pub(super) fn received(&self) -> Received {
         self.received.clone()
     }
 
-    /// The socket, and what was read from it but is not part of a command yet.
+    /// Returns the socket and the bytes that were read but not yet parsed.
     pub(super) fn into_parts(self) -> (R, BytesMut) {
         (self.socket, self.ahead)
     }
 
-    /// What the peer may send.
+    /// Returns the limits on the peer's requests.
     pub(super) fn limits(&mut self) -> &mut PeerLimits {
         &mut self.parser.limits
     }
 
-    /// The next command, if it has been received.
+    /// Returns the next command if it has already been received.
     pub(super) fn parse(&mut self) -> Result<Option<Command>, Error> {
-        // As it is most times: a session asks more than once whether a command is ready.
+        // Fast path: a session checks repeatedly whether a command is ready, and usually none is.
         if self.ahead.is_empty() {
             return Ok(None);
         }
         Ok(self.parser.parse(&mut self.ahead)?)
     }
 
-    /// Waits for more bytes; `false` if the peer left between two commands.
+    /// Waits for more bytes. Returns `false` if the peer disconnected between commands.
     ///
     /// # Errors
     ///
-    /// [`Error::Idle`] between two commands: it can be waited on.
+    /// Returns [`Error::Idle`] on an idle timeout between commands. That error is not fatal.
     ///
     /// # Cancellation
     ///
-    /// Safe: what was received is kept.
+    /// Cancel safe: received bytes are kept.
     pub(super) async fn fill(&mut self) -> Result<bool, Error> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -143,17 +145,18 @@ impl<R: Input> Reader<R> {
         }
     }
 
-    /// References of commands that were thrown away.
+    /// Takes the write references of discarded commands.
+    // RENAME take_refused take_discarded_references
     pub(super) fn take_refused(&mut self) -> Vec<Bytes> {
         mem::take(&mut self.parser.refused)
     }
 
-    /// The large argument, as a stream.
+    /// Returns the large argument as a stream.
     pub(super) fn value(&mut self) -> Value<'_, R> {
         Value(self)
     }
 
-    /// The arguments after the large one, which has been read.
+    /// Reads the arguments after the large one, which must have been fully read.
     pub(super) async fn rest(&mut self) -> Result<Command, Error> {
         loop {
             if let Some(command) = self.parse()? {
@@ -163,7 +166,7 @@ impl<R: Input> Reader<R> {
         }
     }
 
-    /// Throws away what is here of the command; `false` if more of it is to come.
+    /// Discards the buffered part of the command. Returns `false` if more of it is still to arrive.
     pub(super) fn discard(&mut self) -> Result<bool, Error> {
         match self.failure.take() {
             Some(failure) => Err(failure),
@@ -171,7 +174,7 @@ impl<R: Input> Reader<R> {
         }
     }
 
-    /// Receives and throws away whatever comes until the peer closes, to a limit.
+    /// Reads and discards input until the peer disconnects or `limit` bytes have been read.
     pub(super) async fn linger(&mut self, limit: usize) {
         let mut left = limit;
         while left > 0 {
@@ -184,11 +187,11 @@ impl<R: Input> Reader<R> {
         }
     }
 
-    /// The next `length` bytes of the large argument.
+    /// Reads the next `length` bytes of the large argument.
     ///
     /// # Cancellation
     ///
-    /// What was received is lost, but what follows can be read.
+    /// Not cancel safe: the bytes read so far are lost, but the following ones can still be read.
     pub(super) async fn piece(&mut self, length: usize) -> Result<Bytes, Error> {
         let mut piece = BytesMut::with_capacity(length);
         let head = self.ahead.len().min(length);
@@ -209,6 +212,7 @@ impl<R: Input> Reader<R> {
     }
 }
 
+// RENAME in_time with_stall_timeout
 async fn in_time(
     limit: Duration,
     receive: impl Future<Output = io::Result<usize>>,
@@ -217,23 +221,22 @@ async fn in_time(
     Ok(received.ok_or(Error::Stalled(limit))??)
 }
 
-/// A value on its way in. What is not read of it has to be discarded.
+/// An incoming value, as a stream. Any unread part must be discarded.
 #[derive(Debug)]
 pub struct Value<'a, R>(&'a mut Reader<R>);
 
 impl<R: Input> Value<'_, R> {
-    /// The next `length` bytes; fewer only at the end of the value.
+    /// Reads the next `length` bytes, or fewer at the end of the value.
     ///
     /// # Errors
     ///
-    /// If the connection fails, or the client makes no progress. There is nothing more to be read
-    /// then.
+    /// Fails if the connection fails or the client stalls. All later reads then fail too.
     pub async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         let Self(reader) = self;
         if reader.failure.is_some() {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        // Its end is not more of a flood, and the units wait for the commit that follows it.
+        // Do not wait for a turn at the end of the value: its units are held until the commit.
         reader.may_have_more = false;
         let left = usize::try_from(reader.parser.large()).unwrap_or(usize::MAX);
         match reader.piece(length.min(left)).await {

@@ -1,14 +1,14 @@
-//! How much a peer has sent.
+//! Counts the bytes received from a peer.
 //!
-//! One that has not read its replies yet has not stalled while it sends commands: it may send them
-//! all before it reads.
+//! A client may pipeline all its commands before it reads any reply, so a peer that is still
+//! sending has not stalled.
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// Bytes that a peer has sent so far. Clones are handles to the same.
+/// The number of bytes received from a peer. Clones share the count.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Received(Arc<AtomicU64>);
 

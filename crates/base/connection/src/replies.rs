@@ -1,15 +1,14 @@
-//! The receiving half of a client's connection, of a size that does not grow.
+//! A client-side reply reader with a fixed-size buffer.
 //!
-//! A value is not held: its bytes are shown piece by piece, where they were read, and forgotten.
-//! So a client that only looks at them, or not even that, reads values of any size in the same
-//! memory, and copies none of them.
+//! Values are not buffered: their bytes are passed to a callback piece by piece, in place. A client
+//! that only inspects or skips values can read any size in constant memory, without copying.
 
 use std::io;
 
 use infinicache_resp::reply::{Head, ReplyError};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// What was received and not yet understood.
+/// A reply reader, holding the bytes that have been received but not yet parsed.
 #[derive(Debug)]
 pub struct Replies {
     buffer: Box<[u8]>,
@@ -17,20 +16,20 @@ pub struct Replies {
     end: usize,
 }
 
-/// Why no more replies can be received.
+/// An error from receiving a reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The peer does not speak RESP.
+    /// The peer sent invalid RESP.
     #[error("protocol error: {0}")]
     Protocol(#[from] ReplyError),
-    /// The socket failed, or ended.
+    /// The socket failed or was closed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl Replies {
-    /// What reads up to `size` bytes at once. It has to be more than the longest line, or that is
-    /// [too long](ReplyError::LineTooLong).
+    /// Creates a reader with a buffer of `size` bytes. A line that does not fit in the buffer fails
+    /// with [`ReplyError::LineTooLong`].
     pub fn new(size: usize) -> Self {
         Self {
             buffer: vec![0; size].into(),
@@ -39,15 +38,15 @@ impl Replies {
         }
     }
 
-    /// The next reply, or its head: then [`Self::value`] is to be read before the one after it.
+    /// Reads the head of the next reply. After a bulk string's head, call [`Self::value`] next.
     ///
     /// # Errors
     ///
-    /// The connection is of no use then.
+    /// Fails on an I/O or protocol error. The connection is unusable afterwards.
     ///
     /// # Cancellation
     ///
-    /// Safe: what was received is kept.
+    /// Cancel safe: received bytes are kept.
     pub async fn head(
         &mut self,
         socket: &mut (impl AsyncRead + Unpin),
@@ -63,20 +62,20 @@ impl Replies {
         Ok(Head::of_line(&self.buffer[line])?)
     }
 
-    /// Reads a value to its end, and shows its bytes as they come.
+    /// Reads a value of `length` bytes, passing each piece to `on_piece` as it arrives.
     ///
     /// # Errors
     ///
-    /// As of [`Self::head`].
+    /// See [`Self::head`].
     ///
     /// # Cancellation
     ///
-    /// Not safe: a part of the value has been shown.
+    /// Not cancel safe: part of the value may have been consumed.
     pub async fn value(
         &mut self,
         socket: &mut (impl AsyncRead + Unpin),
         length: u64,
-        mut show: impl FnMut(&[u8]),
+        mut on_piece: impl FnMut(&[u8]),
     ) -> Result<(), ReceiveError> {
         let mut rest = length;
         while rest > 0 {
@@ -84,7 +83,7 @@ impl Replies {
                 self.fill(socket).await?;
             }
             let piece = rest.min(self.received().len() as u64) as usize;
-            show(&self.received()[..piece]);
+            on_piece(&self.received()[..piece]);
             self.start += piece;
             rest -= piece as u64;
         }
@@ -102,7 +101,7 @@ impl Replies {
         &self.buffer[self.start..self.end]
     }
 
-    /// Reads whatever there is, behind what was not understood yet.
+    /// Reads more bytes, after moving the unparsed ones to the start of the buffer.
     async fn fill(&mut self, socket: &mut (impl AsyncRead + Unpin)) -> Result<(), ReceiveError> {
         self.buffer.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
@@ -124,17 +123,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_value_larger_than_the_buffer_is_shown_in_pieces() {
+    async fn value_larger_than_buffer_arrives_in_pieces() {
         let mut socket = b"$20\r\n0123456789"
             .chain(&b"0123456789\r"[..])
             .chain(&b"\n:1\r\n$-1"[..])
             .chain(&b"\r\n"[..]);
         let mut replies = Replies::new(12);
         assert_eq!(replies.head(&mut socket).await.unwrap(), Head::Bulk(20));
-        let mut shown = Vec::new();
-        let show = |piece: &[u8]| shown.extend_from_slice(piece);
-        replies.value(&mut socket, 20, show).await.unwrap();
-        assert_eq!(shown, b"0123456789".repeat(2));
+        let mut received = Vec::new();
+        let collect = |piece: &[u8]| received.extend_from_slice(piece);
+        replies.value(&mut socket, 20, collect).await.unwrap();
+        assert_eq!(received, b"0123456789".repeat(2));
         assert_eq!(replies.head(&mut socket).await.unwrap(), Head::Integer(1));
         assert_eq!(replies.head(&mut socket).await.unwrap(), Head::Null);
         let ended = replies.head(&mut socket).await;
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_end_where_it_should_is_refused() {
+    async fn missing_line_ending_is_rejected() {
         let mut socket: &[u8] = b"$2\r\n12345";
         let mut replies = Replies::new(100);
         assert_eq!(replies.head(&mut socket).await.unwrap(), Head::Bulk(2));

@@ -1,4 +1,4 @@
-//! A connection: commands in, replies out.
+//! The server side of a connection, which reads commands and sends replies.
 
 mod whole;
 
@@ -16,45 +16,44 @@ use super::{
     writer::{Output, Writer},
 };
 
-/// Queued replies are sent once they are this many bytes, even if more commands wait.
+/// Queued replies are flushed at this many bytes, even if more commands are waiting.
 const FLUSH_AT: usize = 64 * 1024;
 
-/// How long, and to how many bytes, a peer is listened to after its connection
-/// was refused. Closing while its bytes are unread would reset the connection,
-/// and it might never see why.
+/// The time and byte limits for draining input when closing. Closing a socket with unread input
+/// resets the connection, and the peer might then never see the final error.
 const LINGER: (Duration, usize) = (Duration::from_secs(1), 1024 * 1024);
 
-/// The two halves of a connection's socket, and what was read ahead from it.
+/// The halves of a connection's socket, and the bytes already read from it.
 #[derive(Debug)]
 pub struct ConnectionParts<R, W> {
-    /// What the connection receives from.
+    /// The read half.
     pub reader: R,
-    /// What it sends to.
+    /// The write half.
     pub writer: W,
-    /// What was read, and is part of no command yet.
+    /// Bytes that have been read but not yet parsed.
     pub ahead: BytesMut,
 }
 
-/// Reads commands and sends replies.
+/// A server-side RESP connection.
 #[derive(Debug)]
 pub struct Connection<R, W> {
     reader: Reader<R>,
-    /// None while it is [lent](Self::lend).
+    /// `None` while the writer is [taken](Self::take_writer).
     writer: Option<Writer<W>>,
-    /// Replies that are to be sent.
+    /// Replies waiting to be sent.
     replies: Outbox,
-    /// What was parsed already, and is to be run next.
+    /// The next command, if it has already been parsed.
     next: Option<Result<Command, Error>>,
-    /// Whether more is to come of a command of which the rest is thrown away.
+    /// True while the rest of a discarded command is still arriving.
     is_discarding: bool,
-    /// How many commands have been taken.
+    /// Number of commands returned to the caller.
     taken: u64,
-    /// What the arguments of the command take of which large ones were [taken](Self::take_large).
+    /// The memory claims of a command whose large arguments were [buffered](Self::take_large).
     held: (MemoryClaim, MemoryClaim),
 }
 
 impl<R: Input, W: Output> Connection<R, W> {
-    /// A connection whose peer may be silent for so long.
+    /// Creates a connection from the halves of a socket.
     pub fn new(reader: R, writer: W, timeouts: Timeouts) -> Self {
         let reader = Reader::new(reader, timeouts);
         let writer = Writer::new(writer, timeouts.stall, reader.received());
@@ -69,23 +68,24 @@ impl<R: Input, W: Output> Connection<R, W> {
         }
     }
 
-    /// What the peer may send.
+    /// Returns the limits on the peer's requests.
     pub fn limits(&mut self) -> &mut PeerLimits {
         self.reader.limits()
     }
 
-    /// The peer waits among these to be read on when it sends much.
+    /// Makes the connection share `turns` with other connections when its peer sends a lot of data.
     pub fn take_turns(&mut self, turns: Turns) {
         self.reader.turns = turns;
     }
 
-    /// The next command; `None` if the peer left, or `stop` completed, before there was one.
+    /// Waits for the next command. Returns `None` if the peer disconnects or `stop` completes
+    /// first.
     ///
-    /// Replies are to be [sent](Self::flush_if_due) before.
+    /// [Flush](Self::flush_if_due) pending replies before calling this.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on, but for [`Error::Idle`], after which it can.
+    /// All errors are fatal to the connection except [`Error::Idle`].
     pub async fn next_command(&mut self, stop: impl Future) -> Result<Option<Command>, Error> {
         let mut stop = pin!(stop);
         self.held = Default::default();
@@ -108,7 +108,7 @@ impl<R: Input, W: Output> Connection<R, W> {
         }
     }
 
-    /// Whether the next command has been received already, and nothing is wrong with it.
+    /// Returns whether a valid command has already been received.
     pub fn is_ready(&mut self) -> bool {
         if self.next.is_none() {
             self.next = self.parse().transpose();
@@ -116,7 +116,7 @@ impl<R: Input, W: Output> Connection<R, W> {
         matches!(self.next, Some(Ok(_)))
     }
 
-    /// The next command, if it has been received, and all of one before that is thrown away.
+    /// Finishes discarding the previous command, then parses the next one if it has been received.
     fn parse(&mut self) -> Result<Option<Command>, Error> {
         if self.is_discarding {
             self.is_discarding = !self.reader.discard()?;
@@ -127,7 +127,8 @@ impl<R: Input, W: Output> Connection<R, W> {
         self.reader.parse()
     }
 
-    /// The next command, if it has been received already. What is wrong with it is reported later.
+    /// Returns the next command if it has already been received. Errors are left for
+    /// [`Self::next_command`].
     pub fn ready(&mut self) -> Option<Command> {
         if !self.is_ready() {
             return None;
@@ -137,54 +138,56 @@ impl<R: Input, W: Output> Connection<R, W> {
         self.next.take()?.ok()
     }
 
-    /// Leaves the command that was [ready](Self::ready) for later.
+    /// Puts back a command from [`Self::ready`], so that it is returned again.
     pub fn put_back(&mut self, command: Command) {
         self.next = Some(Ok(command));
         self.taken -= 1;
     }
 
-    /// How many commands have been taken, but for those that were [put back](Self::put_back).
+    /// Returns the number of commands taken, excluding those [put back](Self::put_back).
     pub fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// The argument that was too large to come with the command, as a stream.
+    /// Returns the command's large argument as a stream.
     pub fn value(&mut self) -> Value<'_, R> {
         self.reader.value()
     }
 
-    /// The arguments after the large one, which has been read to its end.
+    /// Reads the arguments after the large one, which must have been fully read.
     pub async fn rest(&mut self) -> Result<Command, Error> {
         self.reader.rest().await
     }
 
-    /// Throws away what has not been read of a command, in bounded memory. What is yet to come of it
-    /// is thrown away as it comes, before the next command: the answer does not wait for that.
+    /// Discards the unread part of the current command in bounded memory. Bytes that have not
+    /// arrived yet are skipped before the next command, so the reply does not wait for them.
     ///
     /// # Errors
     ///
-    /// If it was the connection that failed while its value was read.
+    /// Fails if the connection failed while the command's value was being read.
     pub async fn discard_rest(&mut self) -> Result<(), Error> {
         self.is_discarding = !self.reader.discard()?;
         Ok(())
     }
 
-    /// What a front refers to in commands that were thrown away: nothing else will take it.
+    /// Takes the write references that a front sent in discarded commands, so that the caller can
+    /// release them.
+    // RENAME take_refused take_discarded_references
     pub fn take_refused(&mut self) -> Vec<Bytes> {
         self.reader.take_refused()
     }
 
-    /// Where replies are queued.
+    /// Returns the reply queue.
     pub fn replies(&mut self) -> &mut Outbox {
         &mut self.replies
     }
 
-    /// Sends what is queued if that is due: no whole command is left to answer with it, or it is much.
-    /// `false` if the peer takes nothing for so long; what is left stays queued.
+    /// Sends the queued replies if they are [due](Self::is_reply_due). Returns `false` if the peer
+    /// accepts no data for `timeout`, and leaves the rest queued.
     ///
     /// # Cancellation
     ///
-    /// Safe: what was not sent stays queued.
+    /// Cancel safe: unsent bytes stay queued.
     pub async fn flush_if_due(&mut self, timeout: Duration) -> Result<bool, Error> {
         self.held = Default::default();
         let is_due = self.is_reply_due();
@@ -194,8 +197,8 @@ impl<R: Input, W: Output> Connection<R, W> {
         }
     }
 
-    /// Whether what is queued is to be sent: it is much, or not all of the next command has been
-    /// received.
+    /// Returns whether the queued replies should be sent now, because they are large or because the
+    /// next command has not been fully received.
     pub fn is_reply_due(&mut self) -> bool {
         self.replies.has_remaining()
             && (self.replies.remaining() >= FLUSH_AT
@@ -203,24 +206,26 @@ impl<R: Input, W: Output> Connection<R, W> {
                 || !matches!(&self.next, Some(Ok(next)) if next.large.is_none()))
     }
 
-    /// The sending half, unless it is lent already. Until it is given back, replies are queued.
+    /// Takes the write half, if it has not been taken. Replies stay queued until it is restored.
+    // RENAME lend take_writer
     pub fn lend(&mut self) -> Option<Writer<W>> {
         self.writer.take()
     }
 
-    /// Takes the sending half back.
+    /// Restores the write half from [`Self::take_writer`].
+    // RENAME take_back restore_writer
     pub fn take_back(&mut self, writer: Writer<W>) {
         self.writer = Some(writer);
     }
 
-    /// Sends what is queued, then the reason why the connection is closed, and closes it.
+    /// Sends the queued replies and a protocol error, then closes the connection.
     pub async fn refuse(mut self, reason: ProtocolError) {
         let reason = format!("ERR Protocol error: {reason}");
         self.replies.error(reason.as_bytes());
         self.close().await;
     }
 
-    /// Sends what is queued, and closes the connection so that the peer can read it.
+    /// Sends the queued replies, then closes the connection gracefully so the peer can read them.
     pub async fn close(mut self) {
         if self.flush().await.is_err() {
             return;
@@ -234,11 +239,12 @@ impl<R: Input, W: Output> Connection<R, W> {
         let _ = time::timeout(limit, self.reader.linger(bytes)).await;
     }
 
-    /// The same, once `adopt` has made other halves of the socket's.
+    /// Replaces the socket's halves with the result of `adopt`, and keeps all other state.
     ///
     /// # Errors
     ///
-    /// Those of `adopt`, and [`io::ErrorKind::NotConnected`] while the sending half is lent.
+    /// Returns the error of `adopt`, or [`io::ErrorKind::NotConnected`] if the writer is taken.
+    // RENAME adopted map_socket
     pub fn adopted(self, adopt: impl FnOnce(R, W) -> io::Result<(R, W)>) -> io::Result<Self> {
         let writer = self.writer.ok_or(io::ErrorKind::NotConnected)?;
         let (reader, read_half) = self.reader.exchange(());
@@ -251,11 +257,11 @@ impl<R: Input, W: Output> Connection<R, W> {
         })
     }
 
-    /// Sends what is queued, and gives the socket away.
+    /// Sends the queued replies and returns the socket.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on, or the sending half is lent.
+    /// Fails if sending fails or the writer is taken.
     pub async fn into_parts(mut self) -> Result<ConnectionParts<R, W>, Error> {
         self.flush().await?;
         let (reader, ahead) = self.reader.into_parts();

@@ -11,25 +11,25 @@ use std::{
 
 use infinicache_host::{clock, watch};
 
-/// Which connections may be closed.
+/// A request to close idle connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShedRequest {
-    /// How many at most, until the next request.
+    /// Maximum number of connections to close before the next request.
     pub count: usize,
-    /// When they must have been accepted.
+    /// Only connections accepted in this period are closed.
     pub accepted: RangeInclusive<Instant>,
-    /// For how long they must have been idle.
+    /// The minimum idle time.
     pub idle: Duration,
 }
 
-/// The client connections of a process. Clones share them.
+/// The set of a process's client connections. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub struct Shedder(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     clients: AtomicUsize,
-    /// What is left of the request's count.
+    /// Number of connections that may still be closed for the current request.
     permits: AtomicUsize,
     request: watch::Sender<Option<ShedRequest>>,
 }
@@ -40,7 +40,7 @@ pub struct ClientSlot {
     shared: Arc<Shared>,
     accepted: Instant,
     progress: u64,
-    /// When the same progress was first seen again.
+    /// The first check at which `progress` was unchanged.
     idle_since: Option<Instant>,
 }
 
@@ -61,8 +61,8 @@ impl Shedder {
         self.0.clients.load(Relaxed)
     }
 
-    /// Replaces the previous request. Connections notice their idle time only when they are asked, so
-    /// a request has to be repeated.
+    /// Replaces the previous request. Connections only measure their idle time when a request
+    /// arrives, so the caller must repeat it.
     pub fn request(&self, request: Option<ShedRequest>) {
         let count = request.as_ref().map_or(0, |it| it.count);
         self.0.permits.store(count, Relaxed);
@@ -81,8 +81,8 @@ impl Shedder {
 impl ClientSlot {
     /// Returns whether the connection must close now, and counts it against the request if so.
     ///
-    /// `progress` has to change with each command. `is_stateless` says whether the client would lose
-    /// nothing by reconnecting.
+    /// `progress` must change with each command. `is_stateless` returns whether the client would
+    /// lose nothing by reconnecting.
     pub fn should_close(&mut self, progress: u64, is_stateless: impl FnOnce() -> bool) -> bool {
         let permits = &self.shared.permits;
         if permits.load(Relaxed) == 0 {
@@ -118,7 +118,7 @@ mod tests {
     const IDLE: Duration = Duration::from_secs(5);
 
     #[tokio::test(start_paused = true)]
-    async fn only_as_many_idle_stateless_connections_close_as_were_requested() {
+    async fn closes_only_requested_idle_stateless_connections() {
         let shedder = Shedder::default();
         let early = shedder.enter();
         time::advance(IDLE).await;

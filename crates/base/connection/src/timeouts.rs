@@ -1,12 +1,12 @@
-//! How long peers are waited for.
+//! Connection timeouts.
 
 use std::time::Duration;
 
-/// How long the peer of a connection may be silent.
+/// The timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// In the middle of something, where it makes no progress.
+    /// Maximum time without progress during a request or reply.
     pub stall: Duration,
-    /// Between two commands, if that is limited.
+    /// Maximum time between commands, if limited.
     pub idle: Option<Duration>,
 }

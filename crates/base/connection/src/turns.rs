@@ -1,18 +1,18 @@
-//! Turns: peers that send much at once are read one after the other, but for a few.
+//! Limits how many connections with a backlog of input are runnable at a time.
 //!
-//! Each of their tasks is ready to run again as soon as it has run, for there is more to be read. A
-//! thousand of them would each be run once before anything else is: an answer of a node takes
-//! several such rounds until it is taken in, and the proxy would lose its lease. So only a few are
-//! ready at a time, and the others wait for these.
+//! A connection with more data to read is runnable again as soon as it yields. With a thousand of
+//! them, each scheduler round runs them all. A node's reply needs several rounds to be processed,
+//! so the proxy would lose its lease. Only a few are therefore runnable, and the others wait.
 
 use std::sync::Arc;
 
 use tokio::{sync::Semaphore, task};
 
-/// How many are ready to run at once: as many as keep the cores of a large machine busy.
+/// Maximum number of runnable busy connections: enough to occupy the cores of a large machine.
+// RENAME READY MAX_RUNNABLE
 const READY: usize = 16;
 
-/// Whose turn it is. Clones are handles to the same.
+/// A fair queue for connections with a backlog of input. Clones share the queue.
 #[derive(Clone, Debug)]
 pub struct Turns(Arc<Semaphore>);
 
@@ -23,7 +23,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// Waits for the turn of one who has had it just now, and lets all others go first.
+    /// Yields to all connections that are already waiting, and resumes after them.
     pub(crate) async fn next(&self) {
         let _ready = self.0.acquire().await;
         task::yield_now().await;
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_sends_little_waits_for_few_of_those_who_send_much() {
+    async fn light_task_waits_for_few_busy_tasks() {
         let (turns, taken) = (Turns::default(), Arc::new(AtomicUsize::new(0)));
         for _ in 0..100 * READY {
             let (turns, taken) = (turns.clone(), taken.clone());
@@ -54,7 +54,7 @@ mod tests {
                 task::yield_now().await;
             }
         };
-        // Each of them begins.
+        // Let all busy tasks start.
         task::spawn(sends_little()).await.unwrap();
         let before = taken.load(Relaxed);
         task::spawn(sends_little()).await.unwrap();

@@ -1,4 +1,4 @@
-//! The sending half of a connection.
+//! The write half of a connection.
 
 use std::{io, time::Duration};
 
@@ -9,11 +9,11 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::{error::Error, received::Received};
 
-/// What a connection sends to.
+/// A stream that a connection writes to.
 pub trait Output: AsyncWrite + Unpin + Send + 'static {}
 impl<W: AsyncWrite + Unpin + Send + 'static> Output for W {}
 
-/// The sending half of a connection.
+/// The write half of a connection.
 #[derive(Debug)]
 pub struct Writer<W> {
     pub(super) socket: W,
@@ -30,7 +30,8 @@ impl<W> Writer<W> {
         }
     }
 
-    /// The same with another socket, and the one before.
+    /// Replaces the socket. Returns the new writer and the old socket.
+    // RENAME exchange replace_socket
     pub(super) fn exchange<T>(self, socket: T) -> (Writer<T>, W) {
         let writer = Writer {
             socket,
@@ -46,11 +47,11 @@ impl<W: Output> Writer<W> {
     ///
     /// # Errors
     ///
-    /// [`Error::Stalled`] if the peer neither takes nor sends anything for too long.
+    /// Returns [`Error::Stalled`] if the peer neither reads nor sends within the stall timeout.
     ///
     /// # Cancellation
     ///
-    /// Safe: what was not sent stays queued.
+    /// Cancel safe: unsent bytes stay queued.
     pub async fn send(&mut self, replies: &mut Outbox) -> Result<(), Error> {
         loop {
             let received = self.received.total();
@@ -63,11 +64,11 @@ impl<W: Output> Writer<W> {
         }
     }
 
-    /// Sends `replies` until the peer takes nothing for so long; whether that was all of them.
+    /// Sends `replies` until the peer accepts no data for `timeout`. Returns whether all were sent.
     ///
     /// # Cancellation
     ///
-    /// As of [`Self::send`].
+    /// Cancel safe: unsent bytes stay queued.
     pub(super) async fn send_for(
         &mut self,
         replies: &mut Outbox,
@@ -84,7 +85,7 @@ impl<W: Output> Writer<W> {
         Ok(true)
     }
 
-    /// Writes once. One piece goes by `send`, which is spared the file system's part of `writev`.
+    /// Performs one write. A single buffer uses `send`, which skips the VFS overhead of `writev`.
     async fn write(&mut self, replies: &mut Outbox) -> io::Result<usize> {
         if replies.chunk().len() < replies.remaining() {
             return self.socket.write_buf(replies).await;

@@ -12,12 +12,12 @@ const STALL: Duration = Duration::from_secs(30);
 
 type Local = Connection<ReadHalf<DuplexStream>, WriteHalf<DuplexStream>>;
 
-/// A connection, and its peer's end, with room for `buffer` bytes under way.
+/// Returns a connection and its peer's end, with `buffer` bytes of capacity between them.
 fn pair(buffer: usize) -> (Local, DuplexStream) {
     pair_idle(buffer, None)
 }
 
-/// The same with an idle time-out.
+/// Like [`pair`], with an idle timeout.
 fn pair_idle(buffer: usize, idle: Option<Duration>) -> (Local, DuplexStream) {
     let (ours, theirs) = duplex(buffer);
     let (reader, writer) = split(ours);
@@ -41,7 +41,7 @@ async fn next(connection: &mut Local) -> Command {
 const EX: &str = "$2\r\nEX\r\n$1\r\n9\r\n";
 
 #[tokio::test]
-async fn a_large_value_is_read_piece_by_piece_and_then_its_options() {
+async fn large_value_is_streamed_before_its_options() {
     let (mut connection, mut peer) = pair(10_000);
     let value: Vec<u8> = (0..300_000u32).map(|index| index as u8).collect();
     let request = [set(&value, EX), b"PING\r\n".to_vec()].concat();
@@ -70,7 +70,7 @@ async fn a_large_value_is_read_piece_by_piece_and_then_its_options() {
 }
 
 #[tokio::test]
-async fn a_large_value_can_be_thrown_away_at_any_point() {
+async fn large_value_can_be_discarded_at_any_offset() {
     let (mut connection, mut peer) = pair(10_000);
     let value = vec![7; 300_000];
     let sending = tokio::spawn(async move {
@@ -89,7 +89,7 @@ async fn a_large_value_can_be_thrown_away_at_any_point() {
 }
 
 #[tokio::test]
-async fn a_command_is_made_whole_if_there_is_memory_for_it() {
+async fn command_is_buffered_within_memory_limit() {
     let memory = ClientMemory::default();
     let (mut connection, mut peer) = pair(1 << 20);
     connection.limits().memory = memory.clone();
@@ -102,17 +102,21 @@ async fn a_command_is_made_whole_if_there_is_memory_for_it() {
         sent.unwrap();
         let args = args.unwrap();
         assert_eq!((args.len(), args[2].len()), (5, length));
-        assert!(memory.used() >= length, "{} are claimed", memory.used());
+        assert!(
+            memory.used() >= length,
+            "only {} bytes are claimed",
+            memory.used()
+        );
     }
     let begun = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${CLAIM_MAX}\r\n");
     peer.write_all(begun.as_bytes()).await.unwrap();
     let command = next(&mut connection).await;
     assert_eq!(connection.whole(command).await.unwrap(), None);
-    assert_eq!(memory.used(), 0, "what is announced is no claim");
+    assert_eq!(memory.used(), 0, "a declared length must not claim memory");
 }
 
 #[tokio::test]
-async fn a_command_that_was_made_whole_claims_nothing_once_the_next_is_taken() {
+async fn claim_is_released_by_next_command() {
     let memory = ClientMemory::default();
     let (mut connection, mut peer) = pair(1 << 20);
     connection.limits().memory = memory.clone();
@@ -126,7 +130,7 @@ async fn a_command_that_was_made_whole_claims_nothing_once_the_next_is_taken() {
 }
 
 #[tokio::test]
-async fn an_answer_does_not_wait_for_what_is_thrown_away() {
+async fn reply_does_not_wait_for_discarded_input() {
     let (mut connection, mut peer) = pair(1_000);
     let begun = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n";
     peer.write_all(begun).await.unwrap();
@@ -147,7 +151,7 @@ async fn an_answer_does_not_wait_for_what_is_thrown_away() {
 }
 
 #[tokio::test]
-async fn arguments_that_come_byte_by_byte_share_their_buffers() {
+async fn trickled_arguments_share_buffers() {
     const COUNT: usize = 5_000;
     let (mut connection, mut peer) = pair(1);
     let request = format!("*{COUNT}\r\n") + &"$1\r\nk\r\n".repeat(COUNT);
@@ -164,7 +168,7 @@ async fn arguments_that_come_byte_by_byte_share_their_buffers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_may_be_silent_between_commands_but_not_within_one() {
+async fn stall_timeout_applies_only_within_a_command() {
     let (mut connection, mut peer) = pair(1_000);
     let day = Duration::from_secs(24 * 60 * 60);
     let idle = time::timeout(day, connection.next_command(pending::<()>())).await;
@@ -176,7 +180,7 @@ async fn a_peer_may_be_silent_between_commands_but_not_within_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_timeout_is_for_silence_between_commands_alone() {
+async fn idle_timeout_applies_only_between_commands() {
     const IDLE: Duration = Duration::from_secs(10);
     let (mut connection, mut peer) = pair_idle(1_000, Some(IDLE));
     let begun = time::Instant::now();
@@ -184,7 +188,7 @@ async fn an_idle_timeout_is_for_silence_between_commands_alone() {
         let idle = connection.next_command(pending::<()>()).await;
         assert!(matches!(idle, Err(Error::Idle(IDLE))), "{idle:?}");
     }
-    assert_eq!(begun.elapsed(), 2 * IDLE, "it can be waited for again");
+    assert_eq!(begun.elapsed(), 2 * IDLE, "the idle timeout should restart");
 
     peer.write_all(b"PING\r\n*1\r\n$4\r\nPI").await.unwrap();
     let command = connection.next_command(pending::<()>()).await;
@@ -194,7 +198,7 @@ async fn an_idle_timeout_is_for_silence_between_commands_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_stops_coming_breaks_the_connection_once() {
+async fn stalled_value_times_out_once() {
     let (mut connection, mut peer) = pair(1_000);
     peer.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\nabc")
         .await
@@ -209,11 +213,15 @@ async fn a_value_that_stops_coming_breaks_the_connection_once() {
         matches!(discarded, Err(Error::Stalled(STALL))),
         "{discarded:?}"
     );
-    assert_eq!(begun.elapsed(), STALL, "nobody waits for it twice");
+    assert_eq!(
+        begun.elapsed(),
+        STALL,
+        "the timeout should elapse only once"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_does_not_take_its_reply_is_given_up() {
+async fn peer_that_does_not_read_times_out() {
     let (mut connection, _peer) = pair(1_000);
     connection
         .replies()
@@ -225,7 +233,7 @@ async fn a_peer_that_does_not_take_its_reply_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_peer_that_leaves_within_a_command_is_an_error() {
+async fn disconnect_within_a_command_is_an_error() {
     let (mut connection, mut peer) = pair(1_000);
     peer.write_all(b"*1\r\n$4\r\nPI").await.unwrap();
     drop(peer);
@@ -234,7 +242,7 @@ async fn a_peer_that_leaves_within_a_command_is_an_error() {
 }
 
 #[tokio::test]
-async fn replies_are_gathered_until_no_command_is_left() {
+async fn pipelined_replies_are_batched() {
     let (mut connection, mut peer) = pair(1_000);
     peer.write_all(b"PING\r\nPING\r\n").await.unwrap();
     for is_due in [false, true] {
@@ -252,7 +260,7 @@ async fn replies_are_gathered_until_no_command_is_left() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_given_away_keeps_what_was_read_ahead() {
+async fn into_parts_keeps_unparsed_bytes() {
     let (mut connection, mut peer) = pair(1_000);
     peer.write_all(b"IC.LINK\r\nframes").await.unwrap();
     next(&mut connection).await;
@@ -267,7 +275,7 @@ async fn a_connection_that_is_given_away_keeps_what_was_read_ahead() {
 }
 
 #[tokio::test]
-async fn others_run_while_a_command_of_many_arguments_is_read() {
+async fn reading_many_arguments_yields_to_other_tasks() {
     let empty = "$0\r\n\r\n".repeat(100_000);
     let request = format!("*100001\r\n$3\r\nDEL\r\n{empty}");
     let timeouts = Timeouts {

@@ -1,6 +1,6 @@
-//! Commands of which all arguments are held, large ones too.
+//! Buffers all arguments of a command, including large ones.
 //!
-//! The memory for a large argument grows as its bytes come: one that is announced takes nothing.
+//! Memory is claimed as bytes arrive, so a declared length alone costs nothing.
 
 use bytes::{Bytes, BytesMut};
 use infinicache_resp::{CLAIM_MAX, Command, ITEM_COST, MemoryClaim, STREAM_THRESHOLD, cost};
@@ -13,8 +13,9 @@ use crate::{
 };
 
 impl<R: Input, W: Output> Connection<R, W> {
-    /// All arguments of a command, if there is memory for them; else what is left of them is thrown
-    /// away.
+    /// Reads all arguments of `command` into memory. If there is not enough memory, discards the
+    /// rest of the command and returns `None`.
+    // RENAME whole read_all_arguments
     pub async fn whole(&mut self, mut command: Command) -> Result<Option<Vec<Bytes>>, Error> {
         while command.large.is_some() {
             match self.take_large(command).await? {
@@ -31,8 +32,8 @@ impl<R: Input, W: Output> Connection<R, W> {
         self.held = Default::default();
     }
 
-    /// A command with its large argument, and what follows to the next one, if there is memory for
-    /// it; else what is left of it is thrown away.
+    /// Reads the large argument of `command` and the arguments up to the next large one. If there
+    /// is not enough memory, discards the rest of the command and returns `None`.
     pub async fn take_large(&mut self, command: Command) -> Result<Option<Command>, Error> {
         let Command {
             mut args,
@@ -53,7 +54,7 @@ impl<R: Input, W: Output> Connection<R, W> {
             self.discard_rest().await?;
             return Ok(None);
         };
-        // It is on all that has been read of the command.
+        // This claim covers everything read of the command so far.
         self.held.0 = claim;
         args.push(arg);
         let rest = self.rest().await?;
@@ -69,7 +70,9 @@ impl<R: Input, W: Output> Connection<R, W> {
 }
 
 impl<R: Input> Reader<R> {
-    /// The large argument, behind others that take `before` bytes, if there is memory for it.
+    /// Buffers the large argument, or returns `None` if there is not enough memory. The preceding
+    /// arguments cost `before` bytes.
+    // RENAME hold buffer_argument
     async fn hold(
         &mut self,
         length: u64,
