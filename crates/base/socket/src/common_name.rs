@@ -1,4 +1,4 @@
-//! The common name of a certificate's subject.
+//! Extracts the common name from a certificate's subject.
 //!
 //! ```text
 //! Name ::= SEQUENCE OF SET OF SEQUENCE { type OBJECT IDENTIFIER, value ANY }     RFC 5280, 4.1.2.4
@@ -8,14 +8,14 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 use yasna::{ASN1Result, BERReader, models::TaggedDerValue};
 
-/// The object identifier 2.5.4.3, `id-at-commonName`, in DER. Those of other attributes are not decoded:
-/// their numbers may have any length.
+/// The DER encoding of OID 2.5.4.3, `id-at-commonName`. OIDs are compared undecoded, because the
+/// components of other attributes' OIDs can be arbitrarily large.
 const COMMON_NAME: &[u8] = &[0x06, 3, 0x55, 4, 3];
 
-/// The common name of a certificate's subject, if it has one and no other.
+/// Returns the common name of the certificate's subject, if it has exactly one.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
-    // webpki gives what is inside the sequence.
+    // webpki returns only the contents of the sequence, so wrap them again.
     let name = yasna::construct_der(|name| {
         name.write_sequence(|parts| parts.next().write_der(certificate.subject()));
     });
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_common_name_is_found_among_other_attributes_in_either_kind_of_string() {
+    fn common_name_is_found_as_utf8_or_printable() {
         let printable = DnValue::PrintableString("ada".try_into().unwrap());
         for name in ["ada".into(), printable] {
             let subject = [
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_with_no_common_name_or_with_two_names_no_user() {
+    fn missing_or_duplicate_common_name_is_ignored() {
         let first = (DnType::CommonName, "ada".into());
         let second = (DnType::CustomDnType(vec![2, 5, 4, 3]), "admin".into());
         assert_eq!(name_of(&[first, second]), None);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn two_bytes_a_character_are_not_taken_for_a_name() {
+    fn bmp_string_is_not_accepted() {
         let wide = DnValue::BmpString("\u{6164}".try_into().unwrap());
         assert_eq!(name_of(&[(DnType::CommonName, wide)]), None);
     }

@@ -1,13 +1,12 @@
-//! Congestion control that does not pace.
+//! Selects a congestion control algorithm that does not pace.
 //!
-//! The choice of a cluster's operator stands (CUBIC nearly everywhere, DCTCP in
-//! some data centres), unless it is BBR, which many hosts have for the sake of
-//! their visitors from far away. Values travel within a cluster.
+//! The system default is kept (usually CUBIC, DCTCP in some data centers) unless it is BBR. Many
+//! hosts use BBR for wide-area traffic, but this traffic stays within a cluster.
 
-/// Has a socket that is under BBR, and not connected yet, send without pauses instead.
+/// Switches an unconnected socket from BBR to an algorithm that does not pace.
 ///
-/// What a listener accepts later is like the listener. Not for connected sockets: once BBR has
-/// begun to pace a connection, the kernel goes on doing so under any other control.
+/// Accepted sockets inherit the listener's setting. This does not work on connected sockets: once
+/// BBR has started pacing a connection, the kernel keeps pacing it under any algorithm.
 #[cfg(target_os = "linux")]
 pub(crate) fn avoid_pacing(socket: &impl std::os::fd::AsFd) {
     use rustix::net::sockopt;
@@ -16,11 +15,11 @@ pub(crate) fn avoid_pacing(socket: &impl std::os::fd::AsFd) {
     if !sockopt::tcp_congestion(socket).is_ok_and(paces) {
         return;
     }
-    // The first needs a privilege where the system does not offer it to all, the second never does.
+    // CUBIC may be restricted to privileged processes. Reno is always allowed.
     let chosen = ["cubic", "reno"]
         .into_iter()
         .find(|control| sockopt::set_tcp_congestion(socket, control).is_ok());
-    tracing::trace!(?chosen, "congestion control");
+    tracing::trace!(?chosen, "replaced BBR congestion control");
 }
 
 /// Does nothing: other systems do not pace.
@@ -37,10 +36,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_accepted_is_not_paced_either() {
+    async fn accepted_socket_inherits_congestion_control() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         if sockopt::set_tcp_congestion(&listener, "bbr").is_err() {
-            // Written directly, because the harness hides `eprintln!` of a test that passes.
+            // Write directly, because the harness captures `eprintln!` in passing tests.
             let message = b"SKIPPED: this kernel does not offer BBR to this user\n";
             return io::stderr().write_all(message).unwrap();
         }
@@ -54,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_pace_is_left_as_it_is() {
+    fn non_pacing_algorithm_is_kept() {
         let socket = TcpSocket::new_v4().unwrap();
         sockopt::set_tcp_congestion(&socket, "reno").expect("Linux always has Reno");
         avoid_pacing(&socket);

@@ -1,4 +1,4 @@
-//! Listeners for IPv4 and IPv6 at once.
+//! Dual-stack listeners, which accept both IPv4 and IPv6.
 //!
 //! `[::]` means every address of the host, in whichever families it has. One configuration therefore
 //! works on IPv4, IPv6 and dual-stack clusters.
@@ -59,7 +59,7 @@ mod tests {
     use crate::{Keepalive, accept, addresses, listen, resolve};
 
     #[tokio::test]
-    async fn clients_of_both_families_are_accepted_with_their_own_addresses() {
+    async fn both_families_report_canonical_addresses() {
         let all = (Ipv6Addr::UNSPECIFIED, 0).into();
         let listener = listen(all, Keepalive::PROMPT).await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_without_ipv6_listens_on_ipv4() {
+    async fn falls_back_to_ipv4_without_ipv6() {
         let listener = bind_all(0, Err(Errno::AFNOSUPPORT.into())).await.unwrap();
         assert_eq!(listener.local_addr().unwrap().ip(), Ipv4Addr::UNSPECIFIED);
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_an_error() {
+    async fn port_in_use_is_an_error() {
         let mut address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let first = bind(address).await.unwrap();
         address.set_port(first.local_addr().unwrap().port());
@@ -92,7 +92,7 @@ mod tests {
 
     /// Manifests write `$(POD_IP):PORT`, and cannot know whether the address needs brackets.
     #[tokio::test]
-    async fn an_ipv6_address_resolves_with_and_without_brackets() {
+    async fn ipv6_resolves_with_and_without_brackets() {
         for (name, expected) in [
             ("[fd00::1]:6381", "[fd00::1]:6381"),
             ("fd00::1:6381", "[fd00::1]:6381"),

@@ -1,4 +1,4 @@
-//! Sockets of the system, or of a simulation if one is running.
+//! Socket types that wrap either a real socket or a simulated one.
 
 use std::{
     io,
@@ -18,9 +18,9 @@ use crate::simulation;
 /// A listener for TCP connections.
 #[derive(Debug)]
 pub enum Listener {
-    /// Of the system.
+    /// A real listener.
     Tcp(TcpListener),
-    /// Of a simulation.
+    /// A simulated listener.
     Simulated(simulation::Listener),
 }
 
@@ -57,27 +57,27 @@ impl Listener {
 /// A TCP connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// Of the system.
+    /// A real connection.
     Tcp(TcpStream),
-    /// Of a simulation.
+    /// A simulated connection.
     Simulated(simulation::SimulatedStream),
 }
 
-/// What is received of a TCP connection.
+/// The read half of a TCP connection.
 #[derive(Debug)]
 pub enum ReadHalf {
-    /// Of the system.
+    /// The half of a real connection.
     Tcp(tcp::OwnedReadHalf),
-    /// Of a simulation.
+    /// The half of a simulated connection.
     Simulated(simulation::ReadHalf),
 }
 
-/// What is sent of a TCP connection. Dropped, nothing more is sent.
+/// The write half of a TCP connection. Dropping it shuts down the write direction.
 #[derive(Debug)]
 pub enum WriteHalf {
-    /// Of the system.
+    /// The half of a real connection.
     Tcp(tcp::OwnedWriteHalf),
-    /// Of a simulation.
+    /// The half of a simulated connection.
     Simulated(simulation::WriteHalf),
 }
 
@@ -119,9 +119,9 @@ impl Stream {
     }
 
     /// See [`TcpStream::set_nodelay`].
-    pub fn set_nodelay(&self, prompt: bool) -> io::Result<()> {
+    pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         match self {
-            Self::Tcp(stream) => stream.set_nodelay(prompt),
+            Self::Tcp(stream) => stream.set_nodelay(nodelay),
             Self::Simulated(_) => Ok(()),
         }
     }
@@ -175,7 +175,7 @@ impl Stream {
     }
 }
 
-macro_rules! receives {
+macro_rules! impl_async_read {
     ($($type:ty),*) => {$(
         impl AsyncRead for $type {
             fn poll_read(
@@ -192,7 +192,7 @@ macro_rules! receives {
     )*};
 }
 
-macro_rules! sends {
+macro_rules! impl_async_write {
     ($($type:ty),*) => {$(
         impl AsyncWrite for $type {
             fn poll_write(
@@ -243,8 +243,8 @@ macro_rules! sends {
     )*};
 }
 
-receives!(Stream, ReadHalf);
-sends!(Stream, WriteHalf);
+impl_async_read!(Stream, ReadHalf);
+impl_async_write!(Stream, WriteHalf);
 
 #[cfg(test)]
 mod tests {

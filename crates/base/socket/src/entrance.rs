@@ -1,4 +1,4 @@
-//! Where clients come in: a port for plain connections, one for TLS, or both.
+//! Listeners for client connections, with or without TLS.
 
 use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,19 +11,21 @@ use crate::{
     tls::TlsServer,
 };
 
-/// How long a client may take to shake hands.
+/// The timeout for a client's TLS handshake.
+// RENAME HANDSHAKE HANDSHAKE_TIMEOUT
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// A port, and what its clients see of TLS.
+/// A listener for clients, with its TLS configuration.
 #[derive(Clone, Debug)]
+// RENAME Entrance ClientListener
 pub struct Entrance {
-    /// The port, which closes when no one has it any more.
+    /// The listening socket. It closes when the last reference is dropped.
     pub listener: Arc<Listener>,
-    /// What its clients see of TLS, if they come under it.
+    /// The TLS server, if clients must use TLS.
     pub tls: Option<Arc<TlsServer>>,
-    /// Whether only other processes of the pool may come in here.
+    /// True if only other processes of the pool may connect.
     pub is_for_peers: bool,
-    /// Whether this process may accept connections now, if the port is [shared](crate::shared).
+    /// For a [shared](crate::shared) port, true while this process may accept connections.
     pub is_accepting: Option<watch::Receiver<bool>>,
 }
 
@@ -32,7 +34,7 @@ impl Entrance {
     ///
     /// # Cancellation
     ///
-    /// Safe.
+    /// Cancel safe.
     pub async fn accept(&self) -> (Stream, SocketAddr) {
         match &self.is_accepting {
             Some(is_accepting) => while_true(is_accepting, || crate::accept(&self.listener)).await,
@@ -41,8 +43,8 @@ impl Entrance {
     }
 }
 
-/// Runs `work` only while `condition` is true: it is cancelled when the condition becomes false, and
-/// started again when it becomes true. A condition whose sender is gone keeps its last value.
+/// Runs `work` only while `condition` is true. It is canceled when the condition becomes false, and
+/// restarted when it becomes true. If the sender is dropped, the condition keeps its last value.
 pub async fn while_true<F: Future>(
     condition: &watch::Receiver<bool>,
     work: impl Fn() -> F,
@@ -64,14 +66,15 @@ async fn until(condition: &mut watch::Receiver<bool>, value: bool) {
     }
 }
 
-/// A connection that commands can come over.
+/// A client connection that is ready for commands.
 #[derive(Debug)]
+// RENAME Entered ClientStream
 pub struct Entered {
-    /// What is received.
+    /// The read half.
     pub reader: MaybeTlsReader,
-    /// What is sent.
+    /// The write half.
     pub writer: MaybeTlsWriter,
-    /// The name of the user whose certificate the client has proved to own.
+    /// The user name from the client's verified certificate.
     pub user: Option<String>,
 }
 
@@ -86,11 +89,12 @@ impl From<Arc<Listener>> for Entrance {
     }
 }
 
-/// Lets a client in that has connected, by TLS if that is served.
+/// Prepares an accepted connection for commands, performing the TLS handshake if `tls` is set.
 ///
 /// # Errors
 ///
-/// If it does not shake hands as it should, within a time.
+/// Fails if the TLS handshake fails or times out.
+// RENAME enter establish
 pub async fn enter(stream: Stream, tls: Option<&TlsServer>) -> io::Result<Entered> {
     let Some(tls) = tls else {
         let (reader, writer) = plain(stream);
@@ -100,8 +104,8 @@ pub async fn enter(stream: Stream, tls: Option<&TlsServer>) -> io::Result<Entere
             user: None,
         });
     };
-    let shaking = time::timeout(HANDSHAKE, tls.accept(stream));
-    let (reader, writer, user) = shaking.await.map_err(io::Error::from)??;
+    let handshake = time::timeout(HANDSHAKE, tls.accept(stream));
+    let (reader, writer, user) = handshake.await.map_err(io::Error::from)??;
     Ok(Entered {
         reader,
         writer,

@@ -1,53 +1,54 @@
-//! Peers that vanish without a word: a host that was switched off, a network that forgot them.
+//! TCP keepalive, to detect peers that disappear without closing, as after a power or network loss.
 //!
-//! A connection on which nothing is sent would stay open for ever, and one with
-//! bytes under way for as long as the system repeats them, a quarter of an hour.
+//! Without it, an idle connection would stay open forever, and one with unacknowledged data until
+//! the kernel stops retransmitting, about 15 minutes later.
 
 use std::{os::fd::AsFd, time::Duration};
 
 use rustix::{io, net::sockopt};
 use tracing::debug;
 
-/// How many probes may be lost.
+/// Number of unanswered probes after which the connection is dropped.
 const PROBES: u32 = 3;
 
-/// The shortest and the longest silence that systems take, in seconds.
+/// The minimum and maximum idle time that the kernel accepts, in seconds.
 const SECONDS: (u64, u64) = (1, 32_767);
 
-/// After how long a silence the system probes whether a peer is still there.
+/// The idle time after which the kernel starts sending keepalive probes.
 ///
-/// It probes three times, at intervals of a third of that; so a peer that is
-/// gone is dropped after twice the silence. One that does not acknowledge what
-/// it was sent is dropped after as long, since no probes are sent then.
+/// It sends three probes, a third of the idle time apart, so a dead peer is dropped after twice the
+/// idle time. No probes are sent while data is unacknowledged, so the user timeout is set to the
+/// same total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive(Option<Duration>);
 
 impl Keepalive {
-    /// For links between the parts of the cache, which soon matter: 15 seconds.
+    /// 15 seconds, for links between the cache's own processes, which must detect failures early.
+    // RENAME PROMPT INTERNAL
     pub const PROMPT: Self = Self(Some(Duration::from_secs(15)));
 
-    /// After `silence`; never, if that is zero.
-    pub const fn after(silence: Duration) -> Self {
-        if silence.is_zero() {
+    /// Starts probing after `idle_time`. Zero disables keepalive.
+    pub const fn after(idle_time: Duration) -> Self {
+        if idle_time.is_zero() {
             Self(None)
         } else {
-            Self(Some(silence))
+            Self(Some(idle_time))
         }
     }
 
-    /// Has a socket, and what it accepts if it listens, kept alive like this.
+    /// Configures keepalive on `socket`. Accepted sockets inherit it from their listener.
     pub(crate) fn apply(self, socket: &impl AsFd) {
-        let Self(Some(silence)) = self else { return };
-        if let Err(error) = keep_alive(socket, silence) {
-            debug!(%error, "the system keeps no connection alive");
+        let Self(Some(idle_time)) = self else { return };
+        if let Err(error) = keep_alive(socket, idle_time) {
+            debug!(%error, "failed to enable TCP keepalive");
         }
     }
 }
 
-fn keep_alive(socket: &impl AsFd, silence: Duration) -> io::Result<()> {
+fn keep_alive(socket: &impl AsFd, idle_time: Duration) -> io::Result<()> {
     let (least, most) = SECONDS;
     let bounded = |seconds: u64| Duration::from_secs(seconds.clamp(least, most));
-    let idle = bounded(silence.as_secs());
+    let idle = bounded(idle_time.as_secs());
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, idle)?;
     sockopt::set_tcp_keepintvl(socket, bounded(idle.as_secs() / u64::from(PROBES)))?;
@@ -70,7 +71,7 @@ mod tests {
         (Ipv4Addr::LOCALHOST, 0).into()
     }
 
-    /// Idle time and interval in seconds, probes, and user time-out in milliseconds.
+    /// Returns the idle time and interval in seconds, the probe count, and the user timeout in ms.
     fn kept_alive(socket: &impl AsFd) -> Option<(u64, u64, u32, u32)> {
         sockopt::socket_keepalive(socket).unwrap().then(|| {
             (
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_vanishes_is_noticed_on_either_side() {
+    async fn keepalive_is_set_on_both_sides() {
         let keepalive = Keepalive::after(Duration::from_secs(300));
         let listener = listen(local(), keepalive).await.unwrap();
         let name = listener.local_addr().unwrap().to_string();
@@ -95,15 +96,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_silence_is_too_long_if_none_is_given() {
+    async fn zero_disables_keepalive() {
         let keepalive = Keepalive::after(Duration::ZERO);
         let listener = listen(local(), keepalive).await.unwrap();
         assert_eq!(kept_alive(&listener), None);
     }
 
     #[test]
-    fn a_silence_that_systems_do_not_take_is_the_nearest_that_they_take() {
-        for (silence, expected) in [
+    fn idle_time_is_clamped_to_kernel_limits() {
+        for (idle_time, expected) in [
             (Duration::from_millis(1), (1, 1, 3, 2_000)),
             (
                 Duration::from_secs(1_000_000),
@@ -111,8 +112,8 @@ mod tests {
             ),
         ] {
             let socket = TcpSocket::new_v4().unwrap();
-            Keepalive::after(silence).apply(&socket);
-            assert_eq!(kept_alive(&socket), Some(expected), "{silence:?}");
+            Keepalive::after(idle_time).apply(&socket);
+            assert_eq!(kept_alive(&socket), Some(expected), "{idle_time:?}");
         }
     }
 }

@@ -1,15 +1,13 @@
-//! TCP sockets as values need them: what is written leaves at once, and a peer that is gone is
-//! noticed.
+//! TCP and TLS sockets, configured to send immediately and to detect dead peers.
 //!
-//! Two things hold bytes back. Nagle's algorithm waits for more of them
-//! (`TCP_NODELAY` ends that). And where the system's congestion control is BBR,
-//! the kernel spaces segments out by timers (`congestion`), which suits a long
-//! way with queues of unknown length, and costs a process that sends units to a
-//! dozen others over a short one a fifth of its throughput.
+//! Two mechanisms delay outgoing data. Nagle's algorithm waits for more data, and is disabled with
+//! `TCP_NODELAY`. BBR congestion control paces segments with timers (see `congestion`). That suits
+//! long paths with unknown queues, but costs a fifth of the throughput of a process that sends
+//! units to a dozen nearby peers.
 //!
-//! What a peer that is gone would have sent is waited for until [`Keepalive`] ends that.
+//! [`Keepalive`] bounds how long a read waits for a dead peer.
 //!
-//! Nothing here is needed for anything to work: what the system refuses stays as it is.
+//! This tuning is best effort: an option that the system rejects keeps its default.
 #![forbid(unsafe_code)]
 
 mod common_name;
@@ -39,7 +37,7 @@ use tracing::{debug, warn};
 pub use either::{Listener, ReadHalf, Stream, WriteHalf};
 pub use keepalive::Keepalive;
 
-/// How long a listener that failed is left alone.
+/// The delay before retrying a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The accept queue length of a listener that changes hands between processes. With the default of
@@ -52,14 +50,14 @@ pub type Listener = TcpListener;
 /// A TCP connection.
 #[cfg(not(feature = "simulation"))]
 pub type Stream = TcpStream;
-/// What is received of a TCP connection.
+/// The read half of a TCP connection.
 #[cfg(not(feature = "simulation"))]
 pub type ReadHalf = tcp::OwnedReadHalf;
-/// What is sent of a TCP connection.
+/// The write half of a TCP connection.
 #[cfg(not(feature = "simulation"))]
 pub type WriteHalf = tcp::OwnedWriteHalf;
 
-/// A listener whose connections are not paced, and kept alive.
+/// Binds a listener whose connections use `keepalive` and are not paced.
 ///
 /// `[::]` accepts IPv4 and IPv6, or IPv4 alone on a host without IPv6.
 ///
@@ -68,7 +66,10 @@ pub type WriteHalf = tcp::OwnedWriteHalf;
 /// If the address cannot be bound.
 #[cfg_attr(
     not(feature = "simulation"),
-    expect(clippy::useless_conversion, reason = "one of two types")
+    expect(
+        clippy::useless_conversion,
+        reason = "the type depends on the simulation feature"
+    )
 )]
 pub async fn listen(address: SocketAddr, keepalive: Keepalive) -> io::Result<Listener> {
     #[cfg(feature = "simulation")]
@@ -81,27 +82,30 @@ pub async fn listen(address: SocketAddr, keepalive: Keepalive) -> io::Result<Lis
     Ok(listener.into())
 }
 
-/// The listener that this process was given as its standard input, as `inetd` does it: so connections
-/// wait there while the process does not run.
+/// Returns the listener that this process inherited as standard input, in the style of `inetd`.
+/// Connections queue on it while the process is not running.
 ///
 /// # Errors
 ///
-/// If that is no listener.
+/// Fails if standard input is not a listening socket.
 pub fn inherit(keepalive: Keepalive) -> io::Result<Listener> {
     let listener = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // Fails if it is something else.
+    // Fails if standard input is not a socket.
     listener.local_addr()?;
     adopt(listener, keepalive)
 }
 
-/// A listener that there is already.
+/// Configures an existing listener and registers it with the runtime.
 ///
 /// # Errors
 ///
-/// If the system refuses it.
+/// Returns the error of a failed system call.
 #[cfg_attr(
     not(feature = "simulation"),
-    expect(clippy::useless_conversion, reason = "one of two types")
+    expect(
+        clippy::useless_conversion,
+        reason = "the type depends on the simulation feature"
+    )
 )]
 pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Result<Listener> {
     listener.set_nonblocking(true)?;
@@ -112,17 +116,17 @@ pub fn adopt(listener: std::net::TcpListener, keepalive: Keepalive) -> io::Resul
     Ok(listener.into())
 }
 
-/// The next connection of a listener, and its peer. A listener that fails is asked again after a pause.
+/// Accepts the next connection and returns it with the peer's address. Retries after errors.
 ///
 /// # Cancellation
 ///
-/// Safe.
+/// Cancel safe.
 pub async fn accept(listener: &Listener) -> (Stream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => return (stream, dual_stack::canonical(peer)),
             Err(error) => {
-                // Typically EMFILE: retrying at once would spin.
+                // Typically EMFILE. Retrying immediately would spin.
                 warn!(%error, "cannot accept a connection");
                 sleep(ACCEPT_PAUSE).await;
             }
@@ -141,17 +145,21 @@ pub fn addresses(stream: &Stream) -> io::Result<(SocketAddr, SocketAddr)> {
     Ok((dual_stack::canonical(peer), dual_stack::canonical(local)))
 }
 
-/// Connects to the first address behind `name` that answers, after each socket has been prepared.
+/// Connects to the first reachable address of `name`. Calls `prepare` on each socket before it
+/// connects. There is no timeout.
 ///
 /// # Errors
 ///
-/// That of the last address, or that there is none. There is no deadline.
+/// Returns the error for the last address, or an error if `name` does not resolve.
 pub async fn connect(
     name: &str,
     keepalive: Keepalive,
     prepare: impl Fn(&TcpSocket) -> io::Result<()>,
 ) -> io::Result<Stream> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut failure = io::Error::new(
+        io::ErrorKind::NotFound,
+        "host name resolved to no addresses",
+    );
     for address in resolve(name).await? {
         match connect_to(address, keepalive, &prepare).await {
             Ok(stream) => return Ok(stream),
@@ -164,11 +172,11 @@ pub async fn connect(
     Err(failure)
 }
 
-/// The addresses that a name stands for, `host:port`. An IPv6 address needs no brackets.
+/// Resolves `host:port`. An IPv6 address needs no brackets. There is no timeout.
 ///
 /// # Errors
 ///
-/// That of the system. There is no deadline.
+/// Returns the resolver's error.
 pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     #[cfg(feature = "simulation")]
     if infinicache_host::simulation::is_running() {
@@ -177,14 +185,17 @@ pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(lookup_host(name).await?.collect())
 }
 
-/// Connects to one address, after the socket has been prepared.
+/// Connects to `address`, calling `prepare` on the socket first. There is no timeout.
 ///
 /// # Errors
 ///
-/// That of the system. There is no deadline.
+/// Returns the error of `prepare` or of a failed system call.
 #[cfg_attr(
     not(feature = "simulation"),
-    expect(clippy::useless_conversion, reason = "one of two types")
+    expect(
+        clippy::useless_conversion,
+        reason = "the type depends on the simulation feature"
+    )
 )]
 pub async fn connect_to(
     address: SocketAddr,
@@ -206,11 +217,11 @@ pub async fn connect_to(
     socket.connect(address).await.map(Stream::from)
 }
 
-/// Has another runtime wait for what comes over a socket.
+/// Moves a socket to the I/O driver of `runtime`.
 ///
 /// # Errors
 ///
-/// If the halves are of two sockets, or the system does not allow it.
+/// Fails if the halves belong to different sockets or a system call fails.
 pub fn migrate(
     reader: ReadHalf,
     writer: WriteHalf,
@@ -230,12 +241,12 @@ pub fn migrate(
             let (reader, writer) = move_tcp(reader, writer)?;
             Ok((ReadHalf::Tcp(reader), WriteHalf::Tcp(writer)))
         }
-        // There is one runtime.
+        // A simulation has only one runtime.
         halves => Ok(halves),
     }
 }
 
-/// Has another runtime wait for a connection, of which another descriptor is made for that.
+/// Moves a stream to the I/O driver of `runtime` in place, by duplicating its descriptor.
 fn renew(stream: &mut Stream, runtime: &Handle) -> io::Result<()> {
     let renew_tcp = |stream: &mut TcpStream| {
         let same = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned()?);
@@ -248,7 +259,7 @@ fn renew(stream: &mut Stream, runtime: &Handle) -> io::Result<()> {
     #[cfg(feature = "simulation")]
     match stream {
         Stream::Tcp(stream) => renew_tcp(stream),
-        // There is one runtime.
+        // A simulation has only one runtime.
         Stream::Simulated(_) => Ok(()),
     }
 }
@@ -264,9 +275,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_address_that_answers_is_taken() {
+    async fn connects_to_first_reachable_address() {
         let listener = listen(local(), Keepalive::PROMPT).await.unwrap();
-        // The name has an address of the other family too, where no socket listens.
+        // `localhost` also resolves to an IPv6 address, where nothing is listening.
         let name = format!("localhost:{}", listener.local_addr().unwrap().port());
         let stream = connect(&name, Keepalive::PROMPT, |_| Ok(())).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
@@ -274,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_cannot_be_prepared_is_not_connected() {
+    async fn prepare_error_aborts_connect() {
         let listener = listen(local(), Keepalive::PROMPT).await.unwrap();
         let name = listener.local_addr().unwrap().to_string();
         let refused = connect(&name, Keepalive::PROMPT, |_| {

@@ -1,6 +1,6 @@
-//! The halves of a connection that may be under TLS.
+//! The halves of a connection that may use TLS.
 //!
-//! One that is not costs no more for it than a look at which of both it is.
+//! For a plain connection, the only overhead is one enum match per call.
 
 use std::{
     io,
@@ -16,37 +16,37 @@ use tokio_rustls::TlsStream;
 
 use crate::{ReadHalf, Stream, WriteHalf, migrate, renew};
 
-/// What is received.
+/// The read half of a plain or TLS connection.
 #[derive(Debug)]
 pub enum MaybeTlsReader {
-    /// As it comes.
+    /// A plain connection.
     Plain(ReadHalf),
-    /// Once it is decrypted.
+    /// A TLS connection.
     Tls(tokio::io::ReadHalf<TlsStream<Stream>>),
 }
 
-/// What is sent.
+/// The write half of a plain or TLS connection.
 #[derive(Debug)]
 pub enum MaybeTlsWriter {
-    /// As it is.
+    /// A plain connection.
     Plain(WriteHalf),
-    /// Once it is encrypted.
+    /// A TLS connection.
     Tls(TlsWriter),
 }
 
-/// The sending half of a connection under TLS.
+/// The write half of a TLS connection.
 ///
-/// It says that bytes are written once the system has them, as a plain one does, and not as soon as
-/// they are encrypted: so a caller need not flush it. A caller that gives up on a write has to begin
-/// the next with the same bytes.
+/// Like a plain socket, it reports bytes as written only once the kernel has them, not when they
+/// are encrypted, so callers need not flush. After canceling a write, the caller must start the
+/// next one with the same bytes.
 #[derive(Debug)]
 pub struct TlsWriter {
     stream: tokio::io::WriteHalf<TlsStream<Stream>>,
-    /// Bytes that are encrypted, and were not said to be written.
+    /// Number of bytes that have been encrypted but not yet reported as written.
     taken: usize,
 }
 
-/// The halves of a plain connection.
+/// Splits a plain connection into its halves.
 pub fn plain(stream: Stream) -> (MaybeTlsReader, MaybeTlsWriter) {
     let (reader, writer) = stream.into_split();
     (MaybeTlsReader::Plain(reader), MaybeTlsWriter::Plain(writer))
@@ -58,11 +58,11 @@ pub(crate) fn encrypted(stream: TlsStream<Stream>) -> (MaybeTlsReader, MaybeTlsW
     (MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer))
 }
 
-/// Has another runtime wait for what comes over a connection.
+/// Moves a plain or TLS connection to the I/O driver of `runtime`.
 ///
 /// # Errors
 ///
-/// If the halves are of two connections, or the system does not allow it.
+/// Fails if the halves belong to different connections or a system call fails.
 pub fn migrate_maybe_tls(
     reader: MaybeTlsReader,
     writer: MaybeTlsWriter,
@@ -82,7 +82,9 @@ pub fn migrate_maybe_tls(
             let writer = TlsWriter { stream, ..writer };
             Ok((MaybeTlsReader::Tls(reader), MaybeTlsWriter::Tls(writer)))
         }
-        _ => Err(io::Error::other("halves of two connections")),
+        _ => Err(io::Error::other(
+            "the halves belong to different connections",
+        )),
     }
 }
 

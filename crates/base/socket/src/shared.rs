@@ -1,10 +1,10 @@
 //! Listeners that a parent process shares with its child.
 //!
-//! The parent keeps the ports open while no child runs, and tells the child when to accept
+//! The parent keeps the ports open while no child runs, and controls when the child accepts
 //! connections on them. Both use one Unix socket:
 //!
 //! ```text
-//! parent ── one byte with the listeners (SCM_RIGHTS) ──▶ child    it does not accept yet
+//! parent ── one byte with the listeners (SCM_RIGHTS) ──▶ child    not accepting yet
 //!        ── one byte: sequence number, accept or not ──▶
 //!        ◀─ the same byte, once it has taken effect ────
 //! ```
@@ -72,8 +72,8 @@ pub fn share<'a>(
 }
 
 impl AcceptControl {
-    /// Tells the child whether to accept connections, and waits for its acknowledgement. There is
-    /// no timeout.
+    /// Sets whether the child accepts connections, and waits for its acknowledgment. There is no
+    /// timeout.
     ///
     /// # Errors
     ///
@@ -99,7 +99,7 @@ impl AcceptControl {
 /// If `channel` is not a descriptor from [`share`].
 pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<Entrance>> {
     let channel = net::UnixStream::from(channel);
-    // The parent has sent them before it started this process.
+    // The parent sent the listeners before starting this process, so the read cannot block.
     channel.set_nonblocking(true)?;
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -110,11 +110,11 @@ pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<Entranc
         RecvFlags::empty(),
     )?;
     let (sender, is_accepting) = watch::channel(false);
-    let mut entrances = Vec::new();
+    let mut listeners = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(descriptors) = message {
             for descriptor in descriptors {
-                entrances.push(Entrance {
+                listeners.push(Entrance {
                     is_accepting: Some(is_accepting.clone()),
                     ..Arc::new(adopt(descriptor.into(), keepalive)?).into()
                 });
@@ -122,7 +122,7 @@ pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<Entranc
         }
     }
     task::spawn(follow_parent(UnixStream::from_std(channel)?, sender));
-    Ok(entrances)
+    Ok(listeners)
 }
 
 /// Applies the parent's requests until it closes the channel.
@@ -143,18 +143,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_child_accepts_only_while_the_parent_lets_it() {
+    async fn child_accepts_only_while_parent_allows() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let (mut control, channel) = share(&listeners).unwrap();
-        let entrances = receive(channel, Keepalive::PROMPT).unwrap();
-        assert_eq!(entrances.len(), 2);
-        for (listener, entrance) in listeners.iter().zip(&entrances) {
+        let received = receive(channel, Keepalive::PROMPT).unwrap();
+        assert_eq!(received.len(), 2);
+        for (listener, shared) in listeners.iter().zip(&received) {
             let client = TcpStream::connect(listener.local_addr().unwrap()).await;
             let client = client.unwrap();
             control.set_accepting(false).await.unwrap();
-            assert!(entrance.accept().now_or_never().is_none());
+            assert!(shared.accept().now_or_never().is_none());
             control.set_accepting(true).await.unwrap();
-            assert_eq!(entrance.accept().await.1, client.local_addr().unwrap());
+            assert_eq!(shared.accept().await.1, client.local_addr().unwrap());
             control.set_accepting(false).await.unwrap();
         }
     }

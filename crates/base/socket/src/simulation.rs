@@ -1,12 +1,11 @@
-//! A network of simulated sockets: in order within a connection, in any order between two.
+//! A simulated network. Data is ordered within a connection, but not across connections.
 //!
-//! What is written arrives after a while that the seed decides. A connection that is severed loses
-//! what is under way, and each end learns of it when it does. Between two addresses that are
-//! parted nothing gets through, not even that.
+//! The seed determines each write's latency. A severed connection loses its in-flight data, and
+//! each end notices after its own delay. Nothing crosses a partition, not even a reset.
 //!
-//! - `latency`: how long that takes;
-//! - `pipe`: one connection, as bytes that are due at each end;
-//! - `stream`: its two ends, as sockets.
+//! - `latency`: the latency distribution;
+//! - `pipe`: the in-flight data of one connection;
+//! - `stream`: the two ends of a connection, as sockets.
 
 mod latency;
 mod pipe;
@@ -29,16 +28,16 @@ use tokio::time::sleep;
 pub use self::stream::{ReadHalf, SimulatedStream, WriteHalf};
 use self::{latency::latency, pipe::Pipe};
 
-/// Connections that wait to be accepted.
+/// The length of a listener's accept queue.
 const BACKLOG: usize = 128;
 
-/// How long a system goes on dialling an address from which nothing comes back.
+/// The time after which connecting to an unreachable address fails.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// When systems notice, by their probes, that nothing gets through any more.
+/// The time after which keepalive probes detect a dead connection.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The first port that is given to those who ask for none.
+/// The start of the ephemeral port range.
 const EPHEMERAL: u16 = 32_768;
 
 thread_local! {
@@ -52,8 +51,10 @@ struct Network {
     made: u64,
     ports: BTreeMap<IpAddr, u16>,
     names: BTreeMap<String, Vec<SocketAddr>>,
+    // RENAME parted partitions
     parted: BTreeSet<(IpAddr, IpAddr)>,
-    /// Addresses whose machine was switched off.
+    /// The addresses of machines that are powered off.
+    // RENAME dark powered_off
     dark: BTreeSet<IpAddr>,
 }
 
@@ -65,8 +66,8 @@ impl Network {
     }
 
     fn reaches(&self, one: IpAddr, other: IpAddr) -> bool {
-        let is_dark = self.dark.contains(&one) || self.dark.contains(&other);
-        !is_dark && !self.parted.contains(&(one, other)) && !self.parted.contains(&(other, one))
+        let is_off = self.dark.contains(&one) || self.dark.contains(&other);
+        !is_off && !self.parted.contains(&(one, other)) && !self.parted.contains(&(other, one))
     }
 
     fn alive(&mut self) -> Vec<Arc<Pipe>> {
@@ -78,31 +79,33 @@ impl Network {
     }
 }
 
-/// Forgets everything, before a simulation begins.
+/// Resets the network for a new simulation. If `is_slow`, long delays are frequent.
 pub fn begin(is_slow: bool) {
     latency::set_slow(is_slow);
     NETWORK.set(Network::default());
 }
 
-/// A name stands for these addresses from now on.
+/// Makes `name` resolve to `addresses`.
+// RENAME name register_name
 pub fn name(name: &str, addresses: Vec<SocketAddr>) {
     NETWORK.with_borrow_mut(|it| it.names.insert(name.to_owned(), addresses));
 }
 
-/// The addresses that a name stands for.
+/// Resolves a registered name or a literal address.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     let found = NETWORK.with_borrow(|it| it.names.get(name).cloned());
     let found = found.or_else(|| name.parse().ok().map(|address| vec![address]));
     found.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Nothing gets through between two addresses from now on.
+/// Blocks all traffic between two addresses.
+// RENAME part partition
 pub fn part(one: IpAddr, other: IpAddr) {
     NETWORK.with_borrow_mut(|network| network.parted.insert((one, other)));
     between(one, other).for_each(|pipe| pipe.sever(KEEPALIVE, KEEPALIVE));
 }
 
-/// The connections between two addresses deliver nothing new for so long, and then all of it.
+/// Delays all new data on the connections between two addresses until `by` has elapsed.
 pub fn delay(one: IpAddr, other: IpAddr, by: Duration) {
     let until = clock::now() + by;
     between(one, other).for_each(|pipe| pipe.delay_until(until));
@@ -116,12 +119,14 @@ fn between(one: IpAddr, other: IpAddr) -> impl Iterator<Item = Arc<Pipe>> {
     })
 }
 
-/// Addresses that were parted reach each other again.
+/// Heals all partitions.
+// RENAME reunite heal_partitions
 pub fn reunite() {
     NETWORK.with_borrow_mut(|network| network.parted.clear());
 }
 
-/// Two addresses that were parted reach each other again.
+/// Heals the partition between two addresses.
+// RENAME rejoin heal_partition
 pub fn rejoin(one: IpAddr, other: IpAddr) {
     NETWORK.with_borrow_mut(|network| {
         network.parted.remove(&(one, other));
@@ -129,13 +134,14 @@ pub fn rejoin(one: IpAddr, other: IpAddr) {
     });
 }
 
-/// Addresses that were parted reach each other again, and nothing is late by far any more.
+/// Heals all partitions and restores normal latency.
+// RENAME mend heal_network
 pub fn mend() {
     latency::set_slow(false);
     reunite();
 }
 
-/// The machine at an address is switched off: no peer hears from it again.
+/// Powers off the machine at `address`, so its peers receive nothing more from it.
 pub fn switch_off(address: IpAddr) {
     let alive = NETWORK.with_borrow_mut(|network| {
         network.dark.insert(address);
@@ -148,14 +154,14 @@ pub fn switch_off(address: IpAddr) {
     }
 }
 
-/// The ends of all connections that are up, in the order in which they were made.
+/// Returns the ID and endpoints of each live connection, in order of creation.
 pub fn connections() -> Vec<(u64, [SocketAddr; 2])> {
     let alive = NETWORK.with_borrow_mut(Network::alive);
     let up = alive.iter().filter(|it| it.is_up());
     up.map(|it| (it.id(), it.addresses())).collect()
 }
 
-/// Breaks a connection. What is under way is lost, and each end learns of it after so long.
+/// Breaks a connection and drops its in-flight data. Each end notices after its delay in `notices`.
 pub fn sever(id: u64, notices: [Duration; 2]) {
     let pipe = NETWORK.with_borrow(|it| it.connections.get(&id).and_then(Weak::upgrade));
     if let Some(pipe) = pipe {
@@ -163,14 +169,14 @@ pub fn sever(id: u64, notices: [Duration; 2]) {
     }
 }
 
-/// Those who wait to be accepted.
+/// A listener's accept queue.
 #[derive(Debug, Default)]
 struct Queue(Mutex<(VecDeque<SimulatedStream>, Vec<Waker>)>);
 
 impl Queue {
-    /// Whether there was room.
+    /// Enqueues a connection. Returns `false` if the queue is full.
     fn push(&self, stream: SimulatedStream) -> bool {
-        let mut queue = self.0.lock().expect("plain data");
+        let mut queue = self.0.lock().expect("lock poisoned");
         if queue.0.len() >= BACKLOG {
             return false;
         }
@@ -180,7 +186,7 @@ impl Queue {
     }
 }
 
-/// A listener.
+/// A simulated TCP listener.
 #[derive(Debug)]
 pub struct Listener {
     address: SocketAddr,
@@ -188,11 +194,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens at an address, at any free port if none is given.
+    /// Binds `address`. Port 0 selects a free port.
     ///
     /// # Errors
     ///
-    /// If another listener has the address.
+    /// Fails if the address is in use.
     pub fn bind(mut address: SocketAddr) -> io::Result<Self> {
         let queue = Arc::new(Queue::default());
         NETWORK.with_borrow_mut(|network| {
@@ -211,19 +217,19 @@ impl Listener {
         })
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// The next connection, and who dialled.
+    /// Accepts the next connection and returns it with the peer's address.
     ///
     /// # Errors
     ///
-    /// None.
+    /// Never fails.
     pub async fn accept(&self) -> io::Result<(SimulatedStream, SocketAddr)> {
         let stream = poll_fn(|context| {
-            let mut queue = self.queue.0.lock().expect("plain data");
+            let mut queue = self.queue.0.lock().expect("lock poisoned");
             match queue.0.pop_front() {
                 Some(stream) => Poll::Ready(stream),
                 None => {
@@ -242,13 +248,15 @@ impl Listener {
 ///
 /// # Errors
 ///
-/// If no process listens there, or nothing gets there.
+/// Fails if the address is unreachable or nothing is listening on it.
 ///
 /// # Panics
 ///
-/// Outside a process.
+/// If called outside a simulated process.
 pub async fn connect(to: SocketAddr) -> io::Result<SimulatedStream> {
-    let from = Process::current().expect("a process dials").address();
+    let from = Process::current()
+        .expect("connect called outside a simulated process")
+        .address();
     sleep(latency()).await;
     let reaches = NETWORK.with_borrow(|it| it.reaches(from, to.ip()));
     if !reaches {

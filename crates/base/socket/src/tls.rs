@@ -1,4 +1,4 @@
-//! TLS: what each side proves itself with, read from files in the PEM format.
+//! TLS servers and clients, configured from PEM files.
 
 use std::{
     io,
@@ -25,38 +25,38 @@ use crate::{
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter, encrypted},
 };
 
-/// What a server proves itself with, and asks of its clients.
+/// The certificate files and client authentication settings of a TLS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerIdentity {
-    /// Its certificate, and those that it was signed with.
+    /// The certificate chain, starting with the server's certificate.
     pub certificates: PathBuf,
-    /// The private key of the first.
+    /// The private key of the server's certificate.
     pub key: PathBuf,
-    /// What signs the certificates of clients; without, none is looked at.
+    /// The CAs for client certificates. If `None`, clients are not asked for certificates.
     pub clients: Option<ClientAuthorities>,
 }
 
-/// What signs the certificates of clients.
+/// The settings for verifying client certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientAuthorities {
-    /// Their certificates.
+    /// The file with the CA certificates.
     pub file: PathBuf,
-    /// Whether each client needs a certificate.
+    /// True if every client must present a certificate.
     pub is_required: bool,
-    /// Whether the certificate of a client names a user.
+    /// True if the common name of a client's certificate is its user name.
     pub names_users: bool,
 }
 
-/// Accepts connections under TLS.
+/// A TLS acceptor whose certificates can be reloaded.
 #[derive(Debug)]
 pub struct TlsServer {
     identity: ServerIdentity,
-    /// The files as they were used last.
+    /// The file contents that were last loaded.
     seen: Mutex<Vec<Vec<u8>>>,
     loaded: RwLock<Loaded>,
 }
 
-/// What is in use of a server's files.
+/// The active configuration of a server.
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
@@ -64,11 +64,11 @@ struct Loaded {
 }
 
 impl TlsServer {
-    /// Reads the files. It waits for the disk.
+    /// Loads the files of `identity`. Blocks on disk I/O.
     ///
     /// # Errors
     ///
-    /// If one cannot be read, or is not what it should be.
+    /// Fails if a file is unreadable or invalid.
     pub fn new(identity: ServerIdentity) -> io::Result<Self> {
         let files = identity.read()?;
         let loaded = identity.load(&files)?;
@@ -94,12 +94,12 @@ impl TlsServer {
         self.loaded.read()
     }
 
-    /// Takes over what is in the files, for connections that come from now on; whether it has
-    /// changed. It waits for the disk.
+    /// Reloads the files for future connections, and returns whether they changed. Blocks on disk
+    /// I/O.
     ///
     /// # Errors
     ///
-    /// As of [`Self::new`]; nothing has changed then.
+    /// Fails, and keeps the current configuration, if a file is unreadable or invalid.
     pub fn refresh(&self) -> io::Result<bool> {
         let mut seen = self.seen.lock();
         let files = self.identity.read()?;
@@ -116,12 +116,12 @@ impl TlsServer {
         Ok(true)
     }
 
-    /// Shakes hands with a client, which may have proved to be the user of a name. There is no
-    /// deadline.
+    /// Performs the server handshake. Returns the connection's halves, and the user name from the
+    /// client's certificate if there is one. There is no timeout.
     ///
     /// # Errors
     ///
-    /// If it speaks no TLS, or does not prove what it should.
+    /// Fails if the handshake or client authentication fails.
     pub async fn accept(
         &self,
         stream: Stream,
@@ -178,17 +178,17 @@ impl ServerIdentity {
     }
 }
 
-/// Connects under TLS.
+/// A TLS connector.
 #[derive(Clone)]
 pub struct TlsClient(tokio_rustls::TlsConnector);
 
 impl TlsClient {
-    /// Believes servers whose certificates the authorities in a file have signed, or those that the
-    /// system trusts. It waits for the disk.
+    /// Creates a client that trusts the CAs in the file `authorities`, or the system's CAs if it is
+    /// `None`. Blocks on disk I/O.
     ///
     /// # Errors
     ///
-    /// If there are none, or the file cannot be read.
+    /// Fails if the file is unreadable or no CA certificate is found.
     pub fn new(authorities: Option<&Path>) -> io::Result<Self> {
         let roots = match authorities {
             Some(file) => roots(file, &read(file)?)?,
@@ -199,7 +199,9 @@ impl TlsClient {
             }
         };
         if roots.is_empty() {
-            return Err(io::Error::other("this system trusts no authority"));
+            return Err(io::Error::other(
+                "no trusted CA certificates found on this system",
+            ));
         }
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider);
@@ -209,11 +211,11 @@ impl TlsClient {
         Ok(Self(Arc::new(config).into()))
     }
 
-    /// Shakes hands with a server of this name, or address. There is no deadline.
+    /// Performs the client handshake with `host`, a name or IP address. There is no timeout.
     ///
     /// # Errors
     ///
-    /// If it speaks no TLS, or does not prove to be that.
+    /// Fails if the handshake fails or the server's certificate is not valid for `host`.
     pub async fn connect(
         &self,
         stream: Stream,
@@ -256,7 +258,7 @@ fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'stati
     let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.map_err(|error| unusable(file, error))?;
     if certificates.is_empty() {
-        return Err(unusable(file, "there is no certificate in it"));
+        return Err(unusable(file, "no certificate found"));
     }
     Ok(certificates)
 }
@@ -271,6 +273,7 @@ fn roots(file: &Path, pem: &[u8]) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
+// RENAME unusable invalid_file
 fn unusable(file: &Path, why: impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -297,7 +300,7 @@ mod tests {
     use super::*;
     use crate::{Keepalive, connect, listen, maybe_tls::migrate_maybe_tls};
 
-    /// Files of an authority, and of a server that it has signed; gone when this is.
+    /// A temporary directory with a CA and a server certificate that it signed.
     struct Files(PathBuf);
 
     impl Files {
@@ -310,7 +313,7 @@ mod tests {
             files
         }
 
-        /// Another authority, and another certificate.
+        /// Generates a new CA and server certificate.
         fn renew(&self) {
             let mut params = CertificateParams::new(Vec::new()).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_arrives_without_a_flush_whichever_runtime_waits_for_it() {
+    async fn data_arrives_without_flush_after_migration() {
         let files = Files::new("arrives");
         let (server, client) = shake_hands(&files.server(), &files.client(), "localhost").await;
         let ((mut reader, mut writer), (client_reader, client_writer)) =
@@ -379,7 +382,7 @@ mod tests {
         let here = Handle::current();
         let moved = migrate_maybe_tls(client_reader, client_writer, &here).unwrap();
         let (mut client_reader, mut client_writer) = moved;
-        // More than the system takes at once, both ways.
+        // More than the socket buffers hold, in both directions.
         let sent = vec![7; 8 << 20];
         let echo = async {
             let mut piece = vec![0; 100_000];
@@ -396,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_proves_to_be_another_is_not_believed() {
+    async fn wrong_ca_or_host_name_is_rejected() {
         let (files, others) = (Files::new("one"), Files::new("other"));
         let (_, by_other) = shake_hands(&files.server(), &others.client(), "localhost").await;
         assert!(by_other.is_err());
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_certificate_is_for_clients_that_come_after_it_and_a_broken_one_for_none() {
+    async fn refresh_loads_new_certificate_and_skips_invalid() {
         let files = Files::new("renewed");
         let (server, before) = (files.server(), files.client());
         assert!(!server.refresh().unwrap());
@@ -435,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_chain_is_not_loaded() {
+    fn truncated_chain_is_not_loaded() {
         let files = Files::new("truncated");
         let read = |name| fs::read_to_string(files.0.join(name)).unwrap();
         let leaf = read("tls.crt");
@@ -449,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_a_user_if_it_has_one_common_name() {
+    fn user_name_is_the_single_common_name() {
         let named = |names: &[&str]| {
             let mut params = CertificateParams::new(Vec::new()).unwrap();
             params.distinguished_name = DistinguishedName::new();

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn both_time_formats_are_read() {
+    fn both_time_formats_parse() {
         for (from, until) in [(1950, 1999), (2000, 2049), (2050, 9999)] {
             let read = Validity::of(&certificate(from, until));
             assert_eq!(read, Some(period(from, until)));
@@ -119,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_valid_while_all_of_its_certificates_are() {
+    fn chain_validity_is_the_intersection() {
         let chain = [certificate(2020, 2040), certificate(2010, 2030)];
         assert_eq!(Validity::of_chain(&chain), Some(period(2020, 2030)));
     }
 
     #[test]
-    fn a_damaged_certificate_causes_no_panic() {
+    fn damaged_certificate_does_not_panic() {
         let whole = certificate(2020, 2060).to_vec();
         for at in 0..whole.len() {
             assert_eq!(Validity::of(&whole[..at]), None);

@@ -1,4 +1,4 @@
-//! How long what is sent over a simulated network is on its way.
+//! The latency distribution of the simulated network.
 
 use std::{cell::Cell, time::Duration};
 
@@ -8,12 +8,12 @@ thread_local! {
     static IS_SLOW: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether what is sent is often late by far.
+/// Sets whether long delays are frequent.
 pub(super) fn set_slow(is_slow: bool) {
     IS_SLOW.set(is_slow);
 }
 
-/// How long something is on its way.
+/// Returns a random one-way latency.
 pub(super) fn latency() -> Duration {
     let is_slow = IS_SLOW.get();
     let micros = match range(0, 60) {

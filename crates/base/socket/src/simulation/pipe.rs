@@ -1,4 +1,4 @@
-//! One connection: bytes on their way to each of its ends.
+//! The in-flight data of one simulated connection.
 
 use std::{
     collections::VecDeque,
@@ -14,41 +14,43 @@ use infinicache_host::clock;
 
 use super::latency::latency;
 
-/// Bytes that may be under way, or unread, to each end.
+/// Maximum bytes in flight or unread in each direction.
 const WINDOW: usize = 512 << 10;
 
-/// The most that one write sends.
+/// Maximum bytes sent by one write.
 const SEGMENT: usize = 64 << 10;
 
-/// A connection.
+/// A simulated connection.
 #[derive(Debug)]
 pub(super) struct Pipe {
     id: u64,
     ends: [SocketAddr; 2],
+    // RENAME ways directions
     ways: Mutex<[Way; 2]>,
 }
 
-/// What is on its way to one end.
+/// The state of one direction, indexed by its receiving end.
 #[derive(Debug, Default)]
+// RENAME Way Direction
 struct Way {
     segments: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// When the last of it arrives: nothing overtakes.
+    /// The arrival time of the last segment. Later segments never arrive before it.
     last: Option<Instant>,
-    /// When this end learns that nothing more will come.
+    /// The time at which the receiver sees end of stream.
     ended: Option<Instant>,
-    /// When this end learns that the connection is broken.
+    /// The time at which the receiver sees that the connection is broken.
     broken: Option<Instant>,
-    /// Nothing gets there any more.
+    /// True if no more data is delivered.
     is_severed: bool,
-    /// The end is closed: no reader takes what arrives.
+    /// True if the receiver has closed its socket.
     is_closed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
 impl Way {
-    /// When what is sent now arrives.
+    /// Returns the arrival time for data sent now.
     fn arrival(&mut self) -> Instant {
         let due = clock::now() + latency();
         let arrival = self.last.map_or(due, |last| last.max(due));
@@ -56,7 +58,7 @@ impl Way {
         arrival
     }
 
-    /// When there is something to see next at this end.
+    /// Returns the time of the receiver's next event.
     fn due(&self) -> Option<Instant> {
         let first = self.segments.front().map(|(due, _)| *due);
         let due = match first {
@@ -82,7 +84,7 @@ impl Way {
         }
     }
 
-    /// Wakes those who write to this end.
+    /// Wakes the task that is waiting to send in this direction.
     fn wake_writer(&mut self) {
         if let Some(waker) = self.writer.take() {
             waker.wake();
@@ -90,7 +92,7 @@ impl Way {
     }
 }
 
-/// What there is to read.
+/// The time at which an end becomes readable.
 pub(super) enum Readable {
     Now,
     At(Instant),
@@ -114,25 +116,26 @@ impl Pipe {
         self.ends
     }
 
+    // RENAME ways directions
     fn ways(&self) -> MutexGuard<'_, [Way; 2]> {
-        self.ways.lock().expect("plain data")
+        self.ways.lock().expect("lock poisoned")
     }
 
-    /// Whether bytes get through, both ways.
+    /// Returns whether data is delivered in both directions.
     pub(super) fn is_up(&self) -> bool {
         let ways = self.ways();
         let is_up = |way: &Way| way.broken.is_none() && way.ended.is_none() && !way.is_severed;
         ways.iter().all(is_up)
     }
 
-    /// What is sent from now on arrives no sooner than that.
+    /// Delays all data sent from now on until at least `at`.
     pub(super) fn delay_until(&self, at: Instant) {
         for way in self.ways().iter_mut() {
             way.last = way.last.max(Some(at));
         }
     }
 
-    /// What is under way is lost, and each end learns of it after so long.
+    /// Drops the in-flight data. The two ends notice after `one` and `other`.
     pub(super) fn sever(&self, one: Duration, other: Duration) {
         let now = clock::now();
         for (way, notices) in self.ways().iter_mut().zip([one, other]) {
@@ -150,7 +153,7 @@ impl Pipe {
         }
     }
 
-    /// Whether an end has something to read; the pipe wakes the caller when there may be.
+    /// Returns when `end` becomes readable, and registers a waker if it is not readable now.
     pub(super) fn readable(&self, end: usize, context: &Context<'_>) -> Readable {
         let way = &mut self.ways()[end];
         match way.due() {
@@ -162,7 +165,7 @@ impl Pipe {
         }
     }
 
-    /// Takes what has arrived at an end.
+    /// Reads the data that has arrived at `end`.
     pub(super) fn read(&self, end: usize, mut buffer: impl BufMut) -> io::Result<usize> {
         let now = clock::now();
         let way = &mut self.ways()[end];
@@ -193,7 +196,7 @@ impl Pipe {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    /// Whether an end can send; who asks is woken when it can.
+    /// Polls whether `end` can write.
     pub(super) fn poll_writable(&self, end: usize, context: &Context<'_>) -> Poll<()> {
         let ways = &mut *self.ways();
         if ways[end].is_broken() || ways[1 - end].bytes < WINDOW {
@@ -203,7 +206,7 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// Sends from an end as much as there is room for.
+    /// Writes as much from `end` as the window allows.
     pub(super) fn write(&self, end: usize, mut bytes: impl Buf) -> io::Result<usize> {
         let ways = &mut *self.ways();
         if ways[end].is_broken() {
@@ -221,7 +224,7 @@ impl Pipe {
         }
         let arrival = way.arrival();
         if way.is_closed {
-            // Its system answers that the socket is closed.
+            // The peer's kernel responds with a reset.
             let sent = bytes.remaining();
             ways[end].breaks_at(arrival + latency());
             return Ok(sent);
@@ -233,7 +236,7 @@ impl Pipe {
         Ok(sent)
     }
 
-    /// An end sends nothing any more.
+    /// Shuts down the write direction of `end`.
     pub(super) fn shut_down(&self, end: usize) {
         let way = &mut self.ways()[1 - end];
         if way.ended.is_none() && !way.is_severed {
@@ -242,7 +245,7 @@ impl Pipe {
         }
     }
 
-    /// An end is gone. If it has not read all that came, the other end gets a reset.
+    /// Closes `end`. If it has unread data, the peer gets a reset.
     pub(super) fn close(&self, end: usize) {
         let is_unread = {
             let ways = &mut *self.ways();

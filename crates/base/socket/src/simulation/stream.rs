@@ -1,4 +1,4 @@
-//! The ends of a connection, as sockets.
+//! The ends of a simulated connection, as sockets.
 
 use std::{
     future::poll_fn,
@@ -17,12 +17,12 @@ use tokio::{
 
 use super::pipe::{Pipe, Readable};
 
-/// An end of a connection; closed when it is dropped.
+/// One end of a simulated connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct SimulatedStream {
     pipe: Arc<Pipe>,
     end: usize,
-    /// Until something arrives.
+    /// The timer for the next arrival.
     timer: Mutex<Option<Pin<Box<Sleep>>>>,
 }
 
@@ -41,67 +41,67 @@ impl SimulatedStream {
         })
     }
 
-    /// Where this end is.
+    /// Returns the local address.
     pub fn local_addr(&self) -> SocketAddr {
         self.pipe.addresses()[self.end]
     }
 
-    /// Where the other end is.
+    /// Returns the peer's address.
     pub fn peer_addr(&self) -> SocketAddr {
         self.pipe.addresses()[1 - self.end]
     }
 
-    /// What is received of it, and what is sent.
+    /// Splits the stream into a read half and a write half.
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         let shared = Arc::new(self);
         (ReadHalf(shared.clone()), WriteHalf(shared))
     }
 
-    /// Waits until there is something to read.
+    /// Waits until the stream is readable.
     ///
     /// # Errors
     ///
-    /// None.
+    /// Never fails.
     pub async fn readable(&self) -> io::Result<()> {
         poll_fn(|context| self.poll_readable(context)).await;
         Ok(())
     }
 
-    /// Waits until something can be sent.
+    /// Waits until the stream is writable.
     ///
     /// # Errors
     ///
-    /// None.
+    /// Never fails.
     pub async fn writable(&self) -> io::Result<()> {
         poll_fn(|context| self.pipe.poll_writable(self.end, context)).await;
         Ok(())
     }
 
-    /// Reads what has arrived.
+    /// Reads the available data without waiting.
     ///
     /// # Errors
     ///
-    /// If the connection is broken, or nothing has.
+    /// Fails if the connection is broken, or with `WouldBlock` if no data has arrived.
     pub fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.pipe.read(self.end, buffer)
     }
 
-    /// Reads what has arrived.
+    /// Reads the available data into a [`BufMut`] without waiting.
     ///
     /// # Errors
     ///
-    /// If the connection is broken, or nothing has.
+    /// Fails if the connection is broken, or with `WouldBlock` if no data has arrived.
     pub fn try_read_buf(&self, buffer: &mut impl BufMut) -> io::Result<usize> {
-        // As much as a system hands over at a time: some buffers have no end.
+        // Limit the read as a kernel would, because some buffers grow without bound.
         let limited = buffer.limit(64 << 10);
         self.pipe.read(self.end, limited)
     }
 
-    /// Sends what there is room for.
+    /// Writes as much as the window allows without waiting.
     ///
     /// # Errors
     ///
-    /// If the connection is broken, or there is none.
+    /// Fails if the connection is broken, or with `WouldBlock` if the window is full.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.pipe.write(self.end, bytes)
     }
@@ -112,7 +112,7 @@ impl SimulatedStream {
                 Readable::Now => return Poll::Ready(()),
                 Readable::Never => return Poll::Pending,
                 Readable::At(due) => {
-                    let mut timer = self.timer.lock().expect("plain data");
+                    let mut timer = self.timer.lock().expect("lock poisoned");
                     let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(due.into())));
                     if timer.deadline() != due.into() {
                         timer.as_mut().reset(due.into());
@@ -172,17 +172,17 @@ impl Buf for Slices<'_, '_> {
 impl<'a, 'b> Slices<'a, 'b> {
     fn new(slices: &'a [io::IoSlice<'b>]) -> Self {
         let mut all = Self { slices, read: 0 };
-        // Not to begin with an empty one.
+        // Skip leading empty slices.
         all.advance(0);
         all
     }
 }
 
-/// What is received.
+/// The read half of a [`SimulatedStream`].
 #[derive(Debug)]
 pub struct ReadHalf(Arc<SimulatedStream>);
 
-/// What is sent.
+/// The write half of a [`SimulatedStream`].
 #[derive(Debug)]
 pub struct WriteHalf(Arc<SimulatedStream>);
 
@@ -212,7 +212,7 @@ impl AsyncRead for ReadHalf {
     }
 }
 
-macro_rules! sends {
+macro_rules! impl_async_write {
     ($type:ty, $it:ident => $stream:expr) => {
         impl AsyncWrite for $type {
             fn poll_write(
@@ -251,5 +251,5 @@ macro_rules! sends {
     };
 }
 
-sends!(SimulatedStream, it => *it);
-sends!(WriteHalf, it => it.0);
+impl_async_write!(SimulatedStream, it => *it);
+impl_async_write!(WriteHalf, it => it.0);

@@ -11,7 +11,7 @@ use super::*;
 const ONE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
-/// Both ends of a connection, of processes that stay alive.
+/// Returns both ends of a new connection between two live processes.
 async fn connected() -> (SimulatedStream, SimulatedStream) {
     let listener = Listener::bind(SocketAddr::new(OTHER, 80)).unwrap();
     let dialled = process().spawn(connect(listener.local_addr()));
@@ -30,7 +30,7 @@ fn run<T>(test: impl AsyncFnOnce() -> T) {
 }
 
 #[test]
-fn what_is_written_arrives_in_order_and_later() {
+fn data_arrives_in_order_after_a_delay() {
     run(async || {
         let (mut near, mut far) = connected().await;
         let before = clock::now();
@@ -47,7 +47,7 @@ fn what_is_written_arrives_in_order_and_later() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_holds_up_the_one_that_writes() {
+fn slow_reader_blocks_the_writer() {
     run(async || {
         let (mut near, mut far) = connected().await;
         let much = vec![0; 2 << 20];
@@ -62,7 +62,7 @@ fn a_peer_that_does_not_read_holds_up_the_one_that_writes() {
 }
 
 #[test]
-fn both_ends_learn_that_a_connection_is_severed_and_what_was_under_way_is_lost() {
+fn sever_drops_data_and_resets_both_ends() {
     run(async || {
         let (mut near, mut far) = connected().await;
         near.write_all(b"lost").await.unwrap();
@@ -79,7 +79,7 @@ fn both_ends_learn_that_a_connection_is_severed_and_what_was_under_way_is_lost()
 }
 
 #[test]
-fn an_end_that_is_dropped_with_bytes_unread_resets_the_connection() {
+fn close_with_unread_data_resets_the_connection() {
     run(async || {
         let (mut near, far) = connected().await;
         near.write_all(b"unread").await.unwrap();
@@ -91,7 +91,7 @@ fn an_end_that_is_dropped_with_bytes_unread_resets_the_connection() {
 }
 
 #[test]
-fn nothing_gets_through_between_addresses_that_are_parted() {
+fn partition_blocks_all_traffic() {
     run(async || {
         let (mut near, _far) = connected().await;
         part(ONE, OTHER);
@@ -107,7 +107,7 @@ fn nothing_gets_through_between_addresses_that_are_parted() {
 }
 
 #[test]
-fn a_dropped_listener_takes_no_connection() {
+fn dropped_listener_refuses_connections() {
     run(async || {
         let address = Listener::bind(SocketAddr::new(OTHER, 0))
             .unwrap()
