@@ -1,16 +1,15 @@
-//! How fast each kernel of this machine codes, beside reed-solomon-erasure and `memcpy`.
+//! Measures the throughput of each available kernel against reed-solomon-erasure and `memcpy`.
 //!
 //! ```text
 //! cargo bench -p infinicache-erasure
 //! cargo bench -p infinicache-erasure -- 10+2 64 hot encode
 //! ```
 //!
-//! Rates are GB/s of data bytes on one core: medians of short measurements taken
-//! in turn, so that whatever else the machine does disturbs all alike. After each
-//! is its ratio to `memcpy` of the same bytes in the same rounds. A *hot* stripe is
-//! the same one over and over, as one that has just arrived is in the cache; *cold*
-//! stripes are worked on in turn out of more memory than caches hold. Parity and
-//! rebuilt units go to memory that was written before.
+//! Rates are GB/s of data bytes on one core. They are medians of short interleaved measurements,
+//! so background load affects all implementations equally. Each is followed by its ratio to
+//! `memcpy` of the same bytes in the same rounds. *Hot* runs reuse one stripe, which stays in the
+//! CPU cache like a stripe that has just arrived. *Cold* runs cycle through more memory than the
+//! caches hold. Parity and rebuilt units are written to memory that has already been touched.
 
 use std::{
     env,
@@ -26,12 +25,12 @@ const CODES: [&str; 2] = ["10+2", "4+2"];
 const UNITS: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 128 << 10, 1 << 20];
 const COLD: usize = 128 << 20;
 
-/// Rates that a median is of, and how long each is measured at least.
+/// The number of samples per median, and the minimum duration of each.
 const ROUNDS: usize = 41;
 const ROUND: Duration = Duration::from_micros(300);
 
-/// One way of doing something to the stripe of a number. The copy comes first, then the other
-/// library, then our kernels.
+/// An operation on the stripe with the given index. Lists of these start with `memcpy`, then
+/// reed-solomon-erasure, then this crate's kernels.
 type Work<'a> = Box<dyn FnMut(usize) + 'a>;
 
 fn main() {
@@ -80,7 +79,7 @@ fn main() {
     }
 }
 
-/// The copy that everything is compared with.
+/// Returns the `memcpy` baseline.
 fn memcpy<'a>(stripes: &'a [Vec<&[u8]>]) -> Work<'a> {
     let mut to: Vec<Vec<u8>> = stripes[0].iter().map(|unit| unit.to_vec()).collect();
     let work = move |stripe: usize| {
@@ -98,7 +97,7 @@ fn encoders<'a>(code: Code, stripes: &'a [Vec<&[u8]>]) -> Vec<Work<'a>> {
     let (library, mut to) = (reed_solomon(code), parity());
     let other: Work<'a> = Box::new(move |stripe| {
         let coded = library.encode_sep(&stripes[stripe], &mut to);
-        coded.expect("as many units as the code has");
+        coded.expect("the unit count matches the code");
         black_box(&mut to);
     });
     let ours = Kernel::available().into_iter().map(|kernel| {
@@ -112,14 +111,14 @@ fn encoders<'a>(code: Code, stripes: &'a [Vec<&[u8]>]) -> Vec<Work<'a>> {
     [memcpy(stripes), other].into_iter().chain(ours).collect()
 }
 
-/// Rebuild the first `lost` data units from all others and as much parity. Which bytes those hold
-/// does not change the work, so that data units stand for parity.
+/// Returns operations that rebuild the first `lost` data units from the other data units and `lost`
+/// parity units. The cost does not depend on the contents, so data units stand in for parity.
 fn rebuilders<'a>(code: Code, stripes: &'a [Vec<&[u8]>], lost: usize) -> Vec<Work<'a>> {
     let missing: Vec<usize> = (0..lost).collect();
     let have: Vec<usize> = (lost..code.data() + lost).collect();
 
     let library = reed_solomon(code);
-    // It wants all units in one list, so they are copied, once: its rate is that of hot stripes.
+    // The library needs all units in one list. They are copied once, so its rate is always hot.
     let mut units: Vec<(Vec<u8>, bool)> = (0..code.width())
         .map(|chunk| (stripes[0][chunk % code.data()].to_vec(), true))
         .collect();
@@ -144,14 +143,14 @@ fn rebuilders<'a>(code: Code, stripes: &'a [Vec<&[u8]>], lost: usize) -> Vec<Wor
 }
 
 fn reed_solomon(code: Code) -> ReedSolomon {
-    ReedSolomon::new(code.data(), code.parity()).expect("codes are within its limits")
+    ReedSolomon::new(code.data(), code.parity()).expect("every Code is within the library's limits")
 }
 
 fn slices(units: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
     units.iter_mut().map(Vec::as_mut_slice).collect()
 }
 
-/// The medians of `works`, which take turns at `stripes` stripes of `bytes`, as text.
+/// Runs `works` in turn over `stripes` stripes of `bytes` bytes, and formats their median rates.
 fn rates(mut works: Vec<Work<'_>>, stripes: usize, bytes: usize) -> String {
     let mut rates = vec![Vec::with_capacity(ROUNDS); works.len()];
     let mut at = 0;
@@ -165,7 +164,7 @@ fn rates(mut works: Vec<Work<'_>>, stripes: usize, bytes: usize) -> String {
         }
         done as f64 / start.elapsed().as_secs_f64() / 1e9
     };
-    // The first round warms up.
+    // The first round is a warm-up.
     for _ in 0..=ROUNDS {
         for (work, rates) in works.iter_mut().zip(&mut rates) {
             rates.push(measure(work));

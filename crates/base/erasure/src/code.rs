@@ -1,21 +1,21 @@
-//! The two numbers of an erasure code, and how they follow from an object's size.
+//! The parameters of an erasure code, and their selection by object size and pool size.
 
 use std::{fmt, num::NonZero, str::FromStr};
 
 use crate::error::{CodeError, WIDTH_MAX};
 
-/// An object gets a data chunk for each so many bytes, unless its pool or its policy says otherwise.
+/// The default number of bytes per data chunk. A pool or policy can override it.
 ///
-/// A chunk costs a frame, a checksum and a round trip whatever its length. At
-/// 32 KiB moving the bytes costs about as much as that; below, ten crumbs are
-/// slower than one copy.
+/// Each chunk costs a frame, a checksum and a round trip, regardless of its length. At 32 KiB the
+/// transfer costs about as much as that overhead. Below it, ten small chunks are slower than one
+/// copy.
 pub const UNIT_MIN: NonZero<u64> = NonZero::new(32 * 1024).unwrap();
 
-/// How many data and parity chunks an object has, written `10+2`.
+/// The numbers of data and parity chunks of an object, written as `10+2`.
 ///
-/// Any [`data`](Self::data) of the [`width`](Self::width) chunks give the object
-/// back. Data chunks are numbered first, parity chunks after them. With one data
-/// chunk the code is plain replication: every chunk is a copy.
+/// Any [`data`](Self::data) of the [`width`](Self::width) chunks are enough to reconstruct the
+/// object. Data chunks are numbered first, then parity chunks. With one data chunk the code is
+/// plain replication: every chunk is a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Code {
     data: NonZero<u8>,
@@ -23,11 +23,11 @@ pub struct Code {
 }
 
 impl Code {
-    /// The code of `data` data chunks and `parity` parity chunks.
+    /// Creates a code with `data` data chunks and `parity` parity chunks.
     ///
     /// # Errors
     ///
-    /// If there is no data chunk, or there are more than 255 chunks together.
+    /// Fails if `data` is 0 or there are more than 255 chunks in total.
     pub fn new(data: usize, parity: usize) -> Result<Self, CodeError> {
         if data.saturating_add(parity) > WIDTH_MAX {
             return Err(CodeError::TooWide { data, parity });
@@ -39,23 +39,23 @@ impl Code {
         })
     }
 
-    /// `k`: how many chunks hold the object's bytes, and suffice to read it.
+    /// Returns `k`, the number of data chunks and the number of chunks needed to read the object.
     pub fn data(self) -> usize {
         self.data.get().into()
     }
 
-    /// `p`: how many chunks may be lost without losing the object.
+    /// Returns `p`, the number of chunks that can be lost without losing the object.
     pub fn parity(self) -> usize {
         self.parity.into()
     }
 
-    /// `k + p`: how many chunks, each on a node of its own.
+    /// Returns `k + p`, the total number of chunks. Each is stored on a different node.
     pub fn width(self) -> usize {
         self.data() + self.parity()
     }
 
-    /// The code for an object of `size` bytes where the widest is `self`: a data chunk for each
-    /// `unit_min` bytes or part of them. A size of `None` is one not yet known, but at least a full stripe.
+    /// Returns the code for an object of `size` bytes: one data chunk per `unit_min` bytes, rounded
+    /// up, and no more than `self` has. `None` means an unknown size of at least a full stripe.
     #[must_use]
     pub fn for_size(self, size: Option<u64>, unit_min: NonZero<u64>) -> Self {
         let chunks = size.map_or(u64::MAX, |size| size.div_ceil(unit_min.get()));
@@ -66,11 +66,10 @@ impl Code {
         }
     }
 
-    /// What is left of the code where `usable` nodes can be written to; `None` when none can.
+    /// Narrows the code to fit on `usable` nodes. Returns `None` if `usable` is 0.
     ///
-    /// A shrunken pool first costs data chunks, then parity: tolerance is the last
-    /// thing to go, and a result with less parity than `self` is an object in
-    /// danger.
+    /// Data chunks are reduced before parity, to keep fault tolerance as long as possible. A result
+    /// with less parity than `self` tolerates fewer failures than configured.
     pub fn for_nodes(self, usable: usize) -> Option<Self> {
         let parity = self.parity().min(usable.checked_sub(1)?);
         Self::new(self.data().min(usable - parity), parity).ok()
@@ -89,7 +88,7 @@ impl FromStr for Code {
     fn from_str(text: &str) -> Result<Self, CodeError> {
         let malformed = || CodeError::Malformed { text: text.into() };
         let number = |digits: &str| {
-            // `parse` alone would take "+2", and so "10++2".
+            // `parse` alone would accept "+2", and therefore "10++2".
             let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
             plain.then(|| digits.parse().ok()).flatten()
         };
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_reads_as_it_is_written() {
+    fn codes_round_trip() {
         for text in ["10+2", "1+0", "1+254", "255+0", "4+2"] {
             assert_eq!(code(text).to_string(), text);
         }
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_code_is_refused() {
+    fn invalid_codes_are_rejected() {
         for text in [
             "", "+", "10", "10+", "+2", "10++2", "-1+2", "10+2+1", " 10+2", "ten+two",
         ] {
@@ -147,16 +146,16 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_the_violated_relation() {
+    fn too_wide_error_states_the_limit() {
         let error = Code::new(200, 56).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "200 data and 56 parity chunks, at most 255 together"
+            "200 data and 56 parity chunks exceed the limit of 255 in total"
         );
     }
 
     #[test]
-    fn the_code_follows_the_size_and_the_usable_nodes() {
+    fn code_depends_on_size_and_node_count() {
         const KIB: u64 = 1024;
         let table = [
             // A small object has fewer data chunks, never less parity.
@@ -169,10 +168,10 @@ mod tests {
             (Some(100 * KIB * KIB), 12, Some("10+2")),
             (Some(u64::MAX), 12, Some("10+2")),
             (None, 12, Some("10+2")),
-            // More nodes than the code is wide change nothing.
+            // Extra nodes have no effect.
             (None, 1000, Some("10+2")),
             (None, usize::MAX, Some("10+2")),
-            // Fewer cost data chunks first,
+            // With too few nodes, data chunks are reduced first,
             (None, 11, Some("9+2")),
             (Some(100 * KIB), 5, Some("3+2")),
             (None, 3, Some("1+2")),

@@ -1,4 +1,4 @@
-//! Parity from data.
+//! Computes parity and prepares reconstructions.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use crate::{
     code::Code, error::CodeError, kernel::Kernel, matrix::Matrix, reconstruction::Reconstruction,
 };
 
-/// Most coders kept for reuse. A pool has one code, and objects of it as many
-/// data chunks as that or fewer, so a process meets a dozen or two.
+/// Maximum number of cached coders. A pool has one code, and its objects use that many data chunks
+/// or fewer, so a process sees one or two dozen codes.
+// RENAME KEPT MAX_CACHED_CODERS
 const KEPT: usize = 64;
 
-/// Computes the parity of one code, and prepares its reconstructions.
+/// A Reed-Solomon encoder for one code, which also prepares reconstructions.
 ///
-/// The code is the systematic Vandermonde code of [`reed_solomon_erasure`], over
-/// the field of the polynomial 0x11d; its bytes are those of Go's
-/// klauspost/reedsolomon. Cheap to clone, and to make again for a code that the
-/// process has met.
+/// It uses the systematic Vandermonde code of [`reed_solomon_erasure`] over the field with the
+/// polynomial 0x11d, and its output is identical to that of Go's klauspost/reedsolomon. Cloning is
+/// cheap, and so is creating a coder for a code that the process has used before.
 #[derive(Clone, Debug)]
 pub struct Coder(Arc<CoderInner>);
 
@@ -26,35 +26,36 @@ pub struct Coder(Arc<CoderInner>);
 struct CoderInner {
     code: Code,
     kernel: Kernel,
-    /// From the data units to the parity units.
+    /// The matrix that maps data units to parity units.
     parity: Matrix,
-    /// Solves for missing chunks; codes without parity have nothing to solve.
+    /// The solver for missing chunks, or `None` if the code has no parity.
     solver: Option<ReedSolomon>,
 }
 
 impl Coder {
-    /// The coder of `code`, with the fastest kernel of this machine.
+    /// Returns a coder for `code` that uses the fastest available kernel.
     pub fn new(code: Code) -> Self {
-        static MADE: Mutex<Vec<Coder>> = Mutex::new(Vec::new());
+        static CACHE: Mutex<Vec<Coder>> = Mutex::new(Vec::new());
 
-        let made = || MADE.lock();
-        if let Some(coder) = made().iter().find(|coder| coder.code() == code) {
+        let cache = || CACHE.lock();
+        if let Some(coder) = cache().iter().find(|coder| coder.code() == code) {
             return coder.clone();
         }
-        // Without the lock: a wide code takes milliseconds.
+        // Build it without the lock, because a wide code takes milliseconds.
         let coder = Self::with_kernel(code, Kernel::detect());
-        let mut made = made();
-        if made.len() == KEPT {
-            made.remove(0);
+        let mut cache = cache();
+        if cache.len() == KEPT {
+            cache.remove(0);
         }
-        made.push(coder.clone());
+        cache.push(coder.clone());
         coder
     }
 
-    /// A new coder of `code` that uses `kernel`.
+    /// Creates an uncached coder for `code` that uses `kernel`.
     pub fn with_kernel(code: Code, kernel: Kernel) -> Self {
         let solver = (code.parity() > 0).then(|| {
-            ReedSolomon::new(code.data(), code.parity()).expect("codes are within its limits")
+            ReedSolomon::new(code.data(), code.parity())
+                .expect("every Code is within the library's limits")
         });
         let rows = solver.as_ref().map_or_else(Vec::new, |solver| {
             // Byte i of these data units together is the unit vector i, so byte i of
@@ -63,7 +64,7 @@ impl Coder {
             let units = Matrix::identity(code.data());
             solver
                 .encode_sep(&units, &mut rows)
-                .expect("as many units as the code has");
+                .expect("the unit count matches the code");
             rows
         });
         let parity = Matrix::new(code.data(), rows.iter().map(Vec::as_slice));
@@ -75,50 +76,49 @@ impl Coder {
         }))
     }
 
-    /// The code.
+    /// Returns the code.
     pub fn code(&self) -> Code {
         self.0.code
     }
 
     /// Computes all parity units of a stripe.
     ///
-    /// Data units may be shorter than the stripe's longest, even empty; parity
-    /// units are as long as that. What they held before does not matter.
+    /// Data units may be shorter than the longest one, or empty. Parity units must be as long as
+    /// the longest data unit, and are overwritten.
     ///
     /// # Panics
     ///
-    /// If there are not as many units as the code has, or a parity unit is not as
-    /// long as the longest data unit.
+    /// If the number of units does not match the code, or a parity unit has the wrong length.
     pub fn encode(&self, data: &[&[u8]], parity: &mut [&mut [u8]]) {
         let longest = data.iter().map(|unit| unit.len()).max().unwrap_or(0);
         assert!(
             parity.iter().all(|unit| unit.len() == longest),
-            "parity units are as long as the longest data unit"
+            "parity units must be as long as the longest data unit"
         );
         self.0.parity.apply(self.0.kernel, data, parity);
     }
 
-    /// All parity units of a stripe, in memory that is written only once.
+    /// Returns all parity units of a stripe in new buffers.
     ///
-    /// Does what [`encode`](Self::encode) does, without zeroing units first.
+    /// Unlike with [`encode`](Self::encode), no buffers have to be zeroed first.
     ///
     /// # Panics
     ///
-    /// If there are not as many data units as the code has.
+    /// If the number of data units does not match the code.
     pub fn parity(&self, data: &[&[u8]]) -> Vec<Vec<u8>> {
         let longest = data.iter().map(|unit| unit.len()).max().unwrap_or(0);
         let lengths = vec![longest; self.code().parity()];
         self.0.parity.product(self.0.kernel, data, &lengths)
     }
 
-    /// Prepares to rebuild the chunks `missing` from the chunks `have`, in any
-    /// order, of all stripes of an object.
+    /// Prepares to rebuild the chunks `missing` from the chunks `have`, for all stripes of an
+    /// object. Both may be in any order.
     ///
-    /// Of more chunks than the code has data chunks, only the first are used.
+    /// Only the first `k` chunks of `have` are used.
     ///
     /// # Errors
     ///
-    /// If `have` are too few, or a chunk is out of range or named twice.
+    /// Fails if `have` has fewer than `k` chunks, or an index is out of range or repeated.
     pub fn reconstruction(
         &self,
         have: &[usize],
@@ -148,18 +148,18 @@ impl Coder {
         Ok(Reconstruction::new(have, missing, matrix, self.0.kernel))
     }
 
-    /// The matrix from the units of `have` to those of `missing`.
+    /// Returns the matrix that maps the units of `have` to those of `missing`.
     fn solve(&self, have: &[usize], missing: &[usize]) -> Matrix {
         let mut chunks = vec![None; self.code().width()];
-        // As for parity: the chunks at hand are unit vectors, so that the missing
-        // come out as their rows of the matrix.
+        // As in `with_kernel`: with unit vectors as the available chunks, each reconstructed chunk
+        // is its own row of the matrix.
         for (&chunk, unit) in have.iter().zip(Matrix::identity(have.len())) {
             chunks[chunk] = Some(unit);
         }
         if let Some(solver) = &self.0.solver {
             solver
                 .reconstruct(&mut chunks)
-                .expect("any k chunks give the others");
+                .expect("any k chunks determine the others");
         }
         let rows = missing
             .iter()
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn parity_rows_are_those_that_stored_objects_were_written_with() {
+    fn parity_matrix_is_pinned() {
         let rows: Vec<_> = coder("10+2").0.parity.rows().map(<[u8]>::to_vec).collect();
         let golden = [
             [0x81, 0x96, 0xaf, 0xb8, 0xd2, 0xc4, 0xfe, 0xe8, 0x03, 0x02],
@@ -187,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn a_coder_is_made_once_for_a_code() {
+    fn coders_are_cached() {
         assert!(Arc::ptr_eq(&coder("10+2").0, &coder("10+2").0));
     }
 
     #[test]
-    fn more_codes_than_are_kept_still_code() {
+    fn encoding_works_beyond_cache_capacity() {
         for data in 1..=2 * KEPT {
             let mut parity = [0; 2];
             let units = vec![&b"xy"[..]; data];
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_without_parity_has_nothing_to_compute() {
+    fn code_without_parity_is_a_no_op() {
         let coder = coder("3+0");
         coder.encode(&[b"a", b"b", b""], &mut []);
         coder
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reconstructed_is_refused() {
+    fn invalid_reconstructions_are_rejected() {
         let refused = |have: &[usize], missing: &[usize]| {
             coder("3+2").reconstruction(have, missing).unwrap_err()
         };
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "as long as the longest data unit")]
-    fn parity_of_another_length_is_a_programming_error() {
+    fn wrong_parity_length_panics() {
         coder("2+1").encode(&[b"ab", b"c"], &mut [&mut [0; 3]]);
     }
 }

@@ -1,51 +1,51 @@
-//! Why a code, or a set of chunks, cannot be used.
+//! Errors for invalid codes and chunk sets.
 
-/// Most chunks of one code, so that a byte counts them. The field allows 256.
+/// Maximum number of chunks in a code, so that the count fits in a byte. The field allows 256.
 pub(crate) const WIDTH_MAX: usize = 255;
 
-/// A request that no code can serve.
+/// An error for an invalid code or an impossible reconstruction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
-    /// A code has at least one data chunk.
-    #[error("0 data chunks, at least 1 needed")]
+    /// The code has no data chunk.
+    #[error("a code needs at least 1 data chunk")]
     NoData,
 
-    /// Chunk indexes are field elements, and one byte has to count them all.
-    #[error("{data} data and {parity} parity chunks, at most {WIDTH_MAX} together")]
+    /// The code has more than 255 chunks.
+    #[error("{data} data and {parity} parity chunks exceed the limit of {WIDTH_MAX} in total")]
     TooWide {
-        /// The data chunks asked for.
+        /// The requested number of data chunks.
         data: usize,
-        /// The parity chunks asked for.
+        /// The requested number of parity chunks.
         parity: usize,
     },
 
-    /// A text that does not name a code.
-    #[error("{text:?} is not a code, \"10+2\" is")]
+    /// The text is not of the form `k+p`.
+    #[error("invalid code {text:?}: expected DATA+PARITY, such as \"10+2\"")]
     Malformed {
-        /// The text.
+        /// The invalid text.
         text: String,
     },
 
-    /// Fewer chunks at hand than the code has data chunks.
-    #[error("{have} chunks at hand, {needed} needed")]
+    /// Fewer than `k` chunks are available.
+    #[error("only {have} chunks are available, but {needed} are needed")]
     TooFewChunks {
-        /// The chunks at hand.
+        /// Number of available chunks.
         have: usize,
-        /// The data chunks of the code.
+        /// Number of data chunks in the code.
         needed: usize,
     },
 
-    /// A chunk index beyond the code's last chunk.
-    #[error("chunk {chunk} of a code of {width} chunks")]
+    /// A chunk index is out of range.
+    #[error("chunk index {chunk} is out of range for a code with {width} chunks")]
     NoSuchChunk {
         /// The index.
         chunk: usize,
-        /// The chunks that the code has.
+        /// Number of chunks in the code.
         width: usize,
     },
 
-    /// A chunk named twice, or both at hand and missing.
-    #[error("chunk {chunk} named more than once")]
+    /// A chunk is listed twice, or as both available and missing.
+    #[error("chunk {chunk} is listed more than once")]
     Duplicate {
         /// The index.
         chunk: usize,

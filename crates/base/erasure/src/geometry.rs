@@ -1,38 +1,37 @@
-//! Which bytes of an object are in which unit of which chunk.
+//! Maps an object's bytes to stripes, units and chunks.
 //!
-//! Units of one length follow each other round-robin over the data chunks, a
-//! full stripe after the other. The last stripe is cut anew, into shorter units:
+//! Equal-sized units are assigned to the data chunks round-robin, one full stripe after another.
+//! The last stripe is split separately, into shorter units:
 //!
 //! ```text
 //!  k = 3, p = 2         data             parity
 //!  full stripe      [####][####][####]  [####][####]     unit bytes each
-//!  last stripe      [##  ][##  ][#   ]  [##  ][##  ]     tail bytes, the last data unit less
+//!  last stripe      [##  ][##  ][#   ]  [##  ][##  ]     shorter; the last data unit is shortest
 //! ```
 //!
-//! What a unit lacks to its stripe's longest counts as zeros in the code and is
-//! never stored or sent; a data unit of the last stripe may have no bytes at all.
-//! The layout follows from the size and the code alone.
+//! For coding, a unit is treated as zero-padded to the longest in its stripe. The padding is never
+//! stored or sent, and a data unit of the last stripe may be empty. The layout depends only on the
+//! size and the code.
 
 use std::ops::Range;
 
 use crate::code::Code;
 
-/// Most bytes of one unit.
+/// Maximum unit size in bytes.
 ///
-/// Each costs its frame, its acknowledgement and the waking of a process: with 128 KiB streams
-/// are a tenth slower. With 512 KiB values of some MiB are too few stripes to overlap, and slower
-/// by a quarter.
+/// Each unit costs a frame, an acknowledgment and a process wakeup: with 128 KiB, streams are 10%
+/// slower. With 512 KiB, values of a few MiB have too few stripes to pipeline, and are 25% slower.
 pub const UNIT_MAX: usize = 256 * 1024;
 
-/// Units are cut to multiples of this, a cache line and the widest vector.
+/// Unit sizes are rounded up to a multiple of this: one cache line, and the widest SIMD vector.
 pub const UNIT_ALIGN: usize = 64;
 
-/// Most bytes of one object: 2^32 - 1 stripes of the narrowest code, 1 PiB.
+/// Maximum object size in bytes: 2^32 - 1 stripes of the narrowest code, about 1 PiB.
 pub const MAX_SIZE: u64 = u32::MAX as u64 * UNIT_MAX as u64;
 
 /// The layout of one object.
 ///
-/// Units, chunks and stripes beyond those that it has are empty.
+/// Out-of-range units, chunks and stripes are treated as empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
     size: u64,
@@ -41,7 +40,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// The layout of `size` bytes, or of [`MAX_SIZE`] where that is less.
+    /// Returns the layout of an object of `size` bytes. The size is capped at [`MAX_SIZE`].
     pub fn new(size: u64, code: Code) -> Self {
         let size = size.min(MAX_SIZE);
         Self {
@@ -51,12 +50,11 @@ impl Geometry {
         }
     }
 
-    /// The layout while the size is not known, but at least a full stripe of
-    /// [`UNIT_MAX`]: every stripe is full, and [`size`](Self::size) is beyond
-    /// what can be written.
+    /// Returns the layout for an object of unknown size that has at least one full stripe of
+    /// [`UNIT_MAX`] units. Every stripe is full, and [`size`](Self::size) exceeds any real object.
     ///
-    /// [`with_size`](Self::with_size) ends it; the stripes cut until then keep
-    /// their layout.
+    /// Call [`with_size`](Self::with_size) once the size is known. The full stripes written until
+    /// then keep their layout.
     pub fn unbounded(code: Code) -> Self {
         Self {
             size: code.data() as u64 * MAX_SIZE,
@@ -65,52 +63,52 @@ impl Geometry {
         }
     }
 
-    /// The layout with the same code, now that the size is known.
+    /// Returns the layout for `size` bytes with the same code.
     pub fn with_size(self, size: u64) -> Self {
         Self::new(size, self.code)
     }
 
-    /// Bytes of the object.
+    /// Returns the object's size in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The object's code.
+    /// Returns the object's code.
     pub fn code(&self) -> Code {
         self.code
     }
 
-    /// Bytes of a full unit; 0 for the empty object only.
+    /// Returns the size of a full unit in bytes. It is 0 only for an empty object.
     pub fn unit(&self) -> usize {
         self.unit as usize
     }
 
-    /// Data bytes of a full stripe.
+    /// Returns the number of data bytes in a full stripe.
     pub fn stripe(&self) -> usize {
         self.code.data() * self.unit()
     }
 
-    /// Number of stripes; 0 for the empty object.
+    /// Returns the number of stripes, which is 0 for an empty object.
     pub fn stripes(&self) -> u32 {
         self.stripes_to(self.size)
     }
 
-    /// Data bytes of `stripe`.
+    /// Returns the number of data bytes in `stripe`.
     pub fn stripe_len(&self, stripe: u32) -> usize {
         let rest = self.size - self.stripe_offset(stripe);
         rest.min(self.stripe() as u64) as usize
     }
 
-    /// First byte of the object in `stripe`; [`size`](Self::size) past the last.
+    /// Returns the offset of `stripe` in the object, or [`size`](Self::size) if it is out of range.
     pub fn stripe_offset(&self, stripe: u32) -> u64 {
-        // Below 2^32 stripes of 2^26 bytes: no overflow.
+        // Cannot overflow: there are fewer than 2^32 stripes, of less than 2^26 bytes each.
         (u64::from(stripe) * self.stripe() as u64).min(self.size)
     }
 
-    /// Bytes of the unit that `chunk` holds of `stripe`.
+    /// Returns the length in bytes of the unit of `chunk` in `stripe`.
     ///
-    /// 0 for trailing data chunks of a last stripe with few bytes. Parity units
-    /// are as long as data unit 0, the longest.
+    /// It is 0 for the trailing data chunks of a short last stripe. Parity units are as long as
+    /// data unit 0, the longest.
     pub fn unit_len(&self, stripe: u32, chunk: usize) -> usize {
         if chunk >= self.code.width() {
             return 0;
@@ -128,8 +126,8 @@ impl Geometry {
         len.saturating_sub(before).min(longest)
     }
 
-    /// Number of units of `chunk` that have bytes. They are its first: only the
-    /// last stripe's can be empty.
+    /// Returns the number of non-empty units in `chunk`. Only the unit of the last stripe can be
+    /// empty.
     pub fn chunk_units(&self, chunk: usize) -> u32 {
         match self.stripes().checked_sub(1) {
             Some(last) if chunk < self.code.width() => {
@@ -139,7 +137,7 @@ impl Geometry {
         }
     }
 
-    /// Bytes of `chunk`.
+    /// Returns the length of `chunk` in bytes.
     pub fn chunk_len(&self, chunk: usize) -> u64 {
         match self.stripes().checked_sub(1) {
             Some(last) if chunk < self.code.width() => {
@@ -149,13 +147,13 @@ impl Geometry {
         }
     }
 
-    /// Bytes of all chunks together.
+    /// Returns the total size of all chunks in bytes, including parity.
     pub fn stored(&self) -> u64 {
         self.size + self.code.parity() as u64 * self.chunk_len(self.code.data())
     }
 
-    /// The stripes that hold the object's bytes `range`; an empty range of
-    /// stripes if it holds none.
+    /// Returns the stripes that contain the byte range `range`, or an empty range if it covers no
+    /// byte of the object.
     pub fn stripes_of(&self, range: Range<u64>) -> Range<u32> {
         let end = range.end.min(self.size);
         if range.start >= end {
@@ -164,18 +162,19 @@ impl Geometry {
         (range.start / self.stripe() as u64) as u32..self.stripes_to(end)
     }
 
-    /// How many stripes the first `bytes` of the object take.
+    /// Returns the number of stripes that the object's first `bytes` bytes occupy.
     fn stripes_to(&self, bytes: u64) -> u32 {
         match self.stripe() as u64 {
             0 => 0,
-            // Most values have one stripe, and a division takes long.
+            // Most values have one stripe, so avoid the slow division for them.
             stripe if bytes <= stripe => u32::from(bytes > 0),
             stripe => bytes.div_ceil(stripe) as u32,
         }
     }
 }
 
-/// The unit for `bytes` over the data chunks of `code`, at most `unit`.
+/// Returns the unit size that spreads `bytes` over the data chunks of `code`, at most `unit`.
+// RENAME cut unit_size
 fn cut(bytes: u64, code: Code, unit: usize) -> usize {
     let even = bytes.div_ceil(code.data() as u64);
     even.next_multiple_of(UNIT_ALIGN as u64).min(unit as u64) as usize

@@ -1,33 +1,30 @@
-//! How an object is cut into chunks, and how lost chunks are computed again.
+//! Splits objects into chunks with Reed-Solomon coding, and reconstructs lost chunks.
 //!
-//! An object is cut into stripes of `k` data units, and each stripe gets `p`
-//! parity units. A node holds one chunk of the object: its unit of every
-//! stripe. Any `k` of the `k + p` chunks give the object back.
+//! An object is split into stripes of `k` data units, and each stripe gets `p` parity units. A
+//! chunk consists of one unit from every stripe, and is stored on one node. Any `k` of the `k + p`
+//! chunks are enough to reconstruct the object.
 //!
 //! ```text
 //!              chunk 0   chunk 1   chunk 2  |  chunk 3   chunk 4      k = 3, p = 2
 //! stripe 0     unit 0    unit 1    unit 2   |  parity    parity
 //! stripe 1     unit 3    unit 4    unit 5   |  parity    parity
-//! stripe 2     unit 6    unit 7..           |  parity    parity       the last, shorter
+//! stripe 2     unit 6    unit 7..           |  parity    parity       last stripe, shorter
 //! ```
 //!
-//! Many libraries of this field say *shard* where this project says *chunk*;
-//! the word is translated where [`reed_solomon_erasure`] is called, and nowhere
-//! else.
+//! Many erasure coding libraries, including [`reed_solomon_erasure`], call a chunk a *shard*.
 //!
-//! The crate knows bytes and indexes only. It does not know of nodes, networks
-//! or clocks, does no I/O, and allocates nothing that grows with the bytes that
-//! it codes, except the units that it is asked for.
+//! This crate deals only in bytes and indexes. It knows nothing of nodes, networks or clocks, and
+//! does no I/O. Apart from the units that it returns, its allocations do not grow with the data.
 //!
 //! In reading order:
 //!
-//! - `code`: [`Code`], how many data and parity chunks, and which for what size.
-//! - `geometry`: [`Geometry`], which bytes of the object are in which unit.
-//! - `coder`: [`Coder`], parity from data.
-//! - `reconstruction`: [`Reconstruction`], missing chunks from any `k`.
-//! - `matrix`: what both are, a matrix times a stripe of unequal units.
-//! - `kernel`: [`Kernel`], the inner loop. All `unsafe` of the workspace is there,
-//!   and where `matrix` vouches for what it had written.
+//! - `code`: [`Code`], the numbers of data and parity chunks, and their choice by object size.
+//! - `geometry`: [`Geometry`], the mapping of an object's bytes to units.
+//! - `coder`: [`Coder`], which computes parity.
+//! - `reconstruction`: [`Reconstruction`], which rebuilds missing chunks from any `k` others.
+//! - `matrix`: the basis of both, a matrix times a stripe whose units differ in length.
+//! - `kernel`: [`Kernel`], the inner loop. It contains all `unsafe` code of the workspace, except
+//!   where `matrix` asserts that its outputs are initialized.
 //! - `error`: [`CodeError`].
 //!
 //! ```

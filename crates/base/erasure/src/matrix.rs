@@ -1,25 +1,25 @@
-//! A matrix over GF(2^8) times a stripe, whose units need not be of one length.
+//! Multiplies a matrix over GF(2^8) with a stripe whose units may differ in length.
 //!
-//! Kernels want slices of one length. The units of a last stripe are longer and
-//! shorter, and count as zero-extended: a shorter unit adds nothing beyond its
-//! end. So the stripe is cut at every end of a unit into spans, and in each span
-//! the product is that of the columns and rows that reach it.
+//! Kernels require slices of equal length. The units of a last stripe differ in length and are
+//! treated as zero-padded, so a unit contributes nothing beyond its end. The stripe is therefore
+//! split into spans at the end of each unit, and each span uses only the rows and columns whose
+//! units cover it.
 //!
 //! ```text
 //! unit 0   ########|###|####
 //! unit 1   ########|###|
 //! unit 2   ########|   |
-//!           span 0   1   2      of 3, 2 and 1 columns
+//!           span 0   1   2      with 3, 2 and 1 columns
 //! ```
 
 use std::ops::Range;
 
 use crate::kernel::{
     Kernel,
-    room::{Room, fresh, room},
+    uninit::{UninitBytes, as_uninit, new_units},
 };
 
-/// Coefficients, a row for each unit computed and a column for each unit given.
+/// A coefficient matrix, with one row per output unit and one column per input unit.
 #[derive(Debug)]
 pub(crate) struct Matrix {
     columns: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Matrix {
 }
 
 impl Matrix {
-    /// The matrix of `rows`, each of `columns` coefficients.
+    /// Creates a matrix from `rows` of `columns` coefficients each.
     pub(crate) fn new<'a>(columns: usize, rows: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let coefficients: Vec<u8> = rows.into_iter().flatten().copied().collect();
         debug_assert_eq!(coefficients.len() % columns, 0);
@@ -37,7 +37,7 @@ impl Matrix {
         }
     }
 
-    /// The rows of the identity matrix. As units, they make a code show its own
+    /// Returns the rows of the identity matrix. Encoding them as units yields a code's
     /// coefficients.
     pub(crate) fn identity(columns: usize) -> Vec<Vec<u8>> {
         (0..columns)
@@ -54,41 +54,42 @@ impl Matrix {
     ///
     /// # Panics
     ///
-    /// If there is not one input a column and one output a row.
+    /// Unless there is one input per column and one output per row.
     pub(crate) fn apply(&self, kernel: Kernel, inputs: &[&[u8]], outputs: &mut [&mut [u8]]) {
-        let mut outputs: Vec<&mut Room> = outputs.iter_mut().map(|output| room(output)).collect();
+        let mut outputs: Vec<&mut UninitBytes> =
+            outputs.iter_mut().map(|output| as_uninit(output)).collect();
         self.write(kernel, inputs, &mut outputs);
     }
 
-    /// The matrix times `inputs`, as units of these lengths.
+    /// Returns the matrix times `inputs`, as new units of the given lengths.
     ///
     /// # Panics
     ///
-    /// As [`apply`](Self::apply).
-    #[allow(unsafe_code, reason = "the units are not initialised before")]
+    /// Unless there is one input per column and one length per row.
+    #[allow(unsafe_code, reason = "the units start uninitialized")]
     pub(crate) fn product(
         &self,
         kernel: Kernel,
         inputs: &[&[u8]],
         lengths: &[usize],
     ) -> Vec<Vec<u8>> {
-        // SAFETY: `write` initialises all outputs.
-        unsafe { fresh(lengths, |outputs| self.write(kernel, inputs, outputs)) }
+        // SAFETY: `write` initializes all outputs.
+        unsafe { new_units(lengths, |outputs| self.write(kernel, inputs, outputs)) }
     }
 
-    /// Writes every byte of `outputs`, whatever they held before: spans meet, and
-    /// the last one ends with the longest unit.
-    fn write(&self, kernel: Kernel, inputs: &[&[u8]], outputs: &mut [&mut Room]) {
-        assert_eq!(inputs.len(), self.columns, "one unit for each column");
+    /// Writes every byte of `outputs`, because the spans are contiguous and the last one ends with
+    /// the longest unit.
+    fn write(&self, kernel: Kernel, inputs: &[&[u8]], outputs: &mut [&mut UninitBytes]) {
+        assert_eq!(inputs.len(), self.columns, "expected one input per column");
         assert_eq!(
             outputs.len() * self.columns,
             self.coefficients.len(),
-            "one unit for each row"
+            "expected one output per row"
         );
 
         let ends = ends(inputs, outputs);
         if let [_] = ends[..] {
-            // The usual stripe: one span of all columns and rows.
+            // Common case: all units have the same length, so there is a single span.
             return kernel.dot(&self.coefficients, inputs, outputs);
         }
         let mut start = 0;
@@ -98,14 +99,13 @@ impl Matrix {
         }
     }
 
-    /// Does what [`write`](Self::write) does for the bytes of `span`, in which no
-    /// unit ends.
+    /// Like [`write`](Self::write), for the bytes in `span`. No unit may end inside the span.
     fn write_span(
         &self,
         kernel: Kernel,
         span: Range<usize>,
         inputs: &[&[u8]],
-        outputs: &mut [&mut Room],
+        outputs: &mut [&mut UninitBytes],
     ) {
         let reaches = |input: &&[u8]| input.len() >= span.end;
         let mut coefficients = Vec::with_capacity(self.coefficients.len());
@@ -125,8 +125,8 @@ impl Matrix {
     }
 }
 
-/// Where units end, ascending.
-fn ends(inputs: &[&[u8]], outputs: &[&mut Room]) -> Vec<usize> {
+/// Returns the distinct unit lengths in ascending order.
+fn ends(inputs: &[&[u8]], outputs: &[&mut UninitBytes]) -> Vec<usize> {
     let inputs = inputs.iter().map(|input| input.len());
     let outputs = outputs.iter().map(|output| output.len());
     let mut ends: Vec<_> = inputs.chain(outputs).collect();
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_zero_beyond_all_that_they_are_computed_from() {
+    fn outputs_are_zero_beyond_all_inputs() {
         let matrix = Matrix::new(2, [&[1, 2][..], &[0, 3]]);
         for kernel in Kernel::available() {
             let units = matrix.product(kernel, &[&[1, 1, 1], &[1]], &[5, 2]);

@@ -1,11 +1,11 @@
-//! Missing chunks from any `k`.
+//! Rebuilds missing chunks from any `k` others.
 
 use crate::{kernel::Kernel, matrix::Matrix};
 
-/// Rebuilds given chunks from given others, stripe by stripe.
+/// A plan for rebuilding a set of missing chunks, stripe by stripe.
 ///
-/// Made by [`Coder::reconstruction`](crate::Coder::reconstruction), which does
-/// once for an object what does not depend on its bytes.
+/// Created by [`Coder::reconstruction`](crate::Coder::reconstruction), which does the
+/// data-independent work once per object.
 #[derive(Debug)]
 pub struct Reconstruction {
     have: Vec<usize>,
@@ -15,7 +15,7 @@ pub struct Reconstruction {
 }
 
 impl Reconstruction {
-    /// `matrix` gives the units of `missing` from those of `have`.
+    /// Creates a plan whose `matrix` maps the units of `have` to those of `missing`.
     pub(crate) fn new(have: &[usize], missing: &[usize], matrix: Matrix, kernel: Kernel) -> Self {
         Self {
             have: have.to_vec(),
@@ -25,12 +25,12 @@ impl Reconstruction {
         }
     }
 
-    /// The chunks whose units are given, exactly `k`.
+    /// Returns the indexes of the `k` input chunks.
     pub fn have(&self) -> &[usize] {
         &self.have
     }
 
-    /// The chunks whose units are rebuilt.
+    /// Returns the indexes of the chunks to rebuild.
     pub fn missing(&self) -> &[usize] {
         &self.missing
     }
@@ -39,25 +39,23 @@ impl Reconstruction {
     /// [`missing`](Self::missing), from `units`, in the order of
     /// [`have`](Self::have).
     ///
-    /// Every unit has the length that the object's
-    /// [`Geometry`](crate::Geometry) gives it, which differ in the last stripe.
-    /// What `out` held before does not matter.
+    /// Each unit must have the length given by the object's [`Geometry`](crate::Geometry). Lengths
+    /// differ in the last stripe. `out` is overwritten.
     ///
     /// # Panics
     ///
-    /// If there are not as many units as chunks.
+    /// If the numbers of units and chunks differ.
     pub fn run(&self, units: &[&[u8]], out: &mut [&mut [u8]]) {
         self.matrix.apply(self.kernel, units, out);
     }
 
-    /// The missing units of one stripe, of `lengths` bytes, in memory that is
-    /// written only once.
+    /// Returns the missing units of one stripe in new buffers of the given `lengths`.
     ///
-    /// Does what [`run`](Self::run) does, without zeroing units first.
+    /// Unlike with [`run`](Self::run), no buffers have to be zeroed first.
     ///
     /// # Panics
     ///
-    /// If there are not as many units and lengths as chunks.
+    /// If the number of units or lengths differs from the number of chunks.
     pub fn rebuild(&self, units: &[&[u8]], lengths: &[usize]) -> Vec<Vec<u8>> {
         self.matrix.product(self.kernel, units, lengths)
     }

@@ -1,4 +1,4 @@
-//! Every kernel codes as the other library does, and every tolerable loss is undone.
+//! Checks that every kernel matches reed-solomon-erasure and recovers every tolerable loss.
 
 use std::iter;
 
@@ -6,7 +6,7 @@ use infinicache_erasure::{Code, Coder, Geometry, Kernel};
 use proptest::{collection::vec, prelude::*};
 use reed_solomon_erasure::galois_8::ReedSolomon;
 
-/// Bytes that differ from each other, without a generator's cost.
+/// Returns cheap pseudorandom bytes.
 fn noise(len: usize, seed: u64) -> Vec<u8> {
     iter::successors(Some(seed | 1), |x| {
         Some(x.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(9))
@@ -25,7 +25,7 @@ fn slices_mut(units: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
     units.iter_mut().map(Vec::as_mut_slice).collect()
 }
 
-/// The parity of `data`, into buffers that held something else before.
+/// Returns the parity of `data`, computed into buffers prefilled with garbage.
 fn parity(coder: &Coder, data: &[&[u8]]) -> Vec<Vec<u8>> {
     let longest = data.iter().map(|unit| unit.len()).max().unwrap();
     let mut parity = vec![vec![0xee; longest]; coder.code().parity()];
@@ -33,7 +33,7 @@ fn parity(coder: &Coder, data: &[&[u8]]) -> Vec<Vec<u8>> {
     parity
 }
 
-/// What the other library makes of `data`, extended with zeros.
+/// Returns the reference library's parity for zero-padded `data`.
 fn expected_parity(code: Code, data: &[&[u8]]) -> Vec<Vec<u8>> {
     let longest = data.iter().map(|unit| unit.len()).max().unwrap();
     let mut parity = vec![vec![0; longest]; code.parity()];
@@ -46,7 +46,7 @@ fn expected_parity(code: Code, data: &[&[u8]]) -> Vec<Vec<u8>> {
     parity
 }
 
-/// All chunks of one stripe of the object that `noise` makes.
+/// Returns all units of one stripe of a pseudorandom object.
 fn stripe(coder: &Coder, geometry: Geometry, stripe: u32) -> Vec<Vec<u8>> {
     let mut rest = &noise(geometry.stripe_len(stripe), u64::from(stripe))[..];
     let mut units = Vec::new();
@@ -60,7 +60,7 @@ fn stripe(coder: &Coder, geometry: Geometry, stripe: u32) -> Vec<Vec<u8>> {
     units
 }
 
-/// Loses the chunks `lost` of `units` and asks for them back.
+/// Asserts that the chunks `lost` of `units` can be rebuilt from the chunks `have`.
 fn assert_rebuilt(coder: &Coder, units: &[Vec<u8>], have: &[usize], lost: &[usize]) {
     let reconstruction = coder.reconstruction(have, lost).unwrap();
     let given: Vec<_> = reconstruction
@@ -88,7 +88,7 @@ fn codes() -> impl Strategy<Value = Code> {
     (1..=14usize, 0..=6usize).prop_map(|(data, parity)| Code::new(data, parity).unwrap())
 }
 
-/// A code, data units of their own lengths, and how far each is off alignment.
+/// Generates a code, data units of differing lengths, and an alignment offset.
 fn ragged() -> impl Strategy<Value = (Code, Vec<Vec<u8>>, usize)> {
     let unit = (0..400usize, any::<u64>()).prop_map(|(len, seed)| noise(len, seed));
     codes().prop_flat_map(move |code| (Just(code), vec(unit.clone(), code.data()), 0..70usize))
@@ -96,7 +96,7 @@ fn ragged() -> impl Strategy<Value = (Code, Vec<Vec<u8>>, usize)> {
 
 proptest! {
     #[test]
-    fn every_kernel_codes_as_the_other_library_does((code, units, skip) in ragged()) {
+    fn all_kernels_match_reference_library((code, units, skip) in ragged()) {
         let data: Vec<_> = units.iter().map(|unit| &unit[skip.min(unit.len())..]).collect();
         let expected = expected_parity(code, &data);
         for kernel in Kernel::available() {
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn even_units_at_odd_addresses_code_alike(
+    fn unaligned_units_encode_correctly(
         code in codes(),
         len in prop_oneof![0..300usize, 4000..4200usize],
         skip in 0..65usize,
@@ -117,19 +117,19 @@ proptest! {
         let data: Vec<_> = bytes.iter().enumerate().map(|(i, unit)| &unit[skip + i..]).collect();
         let expected = expected_parity(code, &data);
         for kernel in Kernel::available() {
-            let mut room = vec![vec![0xee; skip + len + 64]; code.parity()];
-            let mut out: Vec<_> = room.iter_mut().map(|room| &mut room[skip..skip + len]).collect();
+            let mut buffer = vec![vec![0xee; skip + len + 64]; code.parity()];
+            let mut out: Vec<_> = buffer.iter_mut().map(|buffer| &mut buffer[skip..skip + len]).collect();
             Coder::with_kernel(code, kernel).encode(&data, &mut out);
-            for (room, expected) in room.iter().zip(&expected) {
-                prop_assert_eq!(&room[skip..skip + len], &expected[..], "{:?}", kernel);
-                let around = room[..skip].iter().chain(&room[skip + len..]);
-                prop_assert!(around.copied().all(|byte| byte == 0xee), "nothing else is written");
+            for (buffer, expected) in buffer.iter().zip(&expected) {
+                prop_assert_eq!(&buffer[skip..skip + len], &expected[..], "{:?}", kernel);
+                let around = buffer[..skip].iter().chain(&buffer[skip + len..]);
+                prop_assert!(around.copied().all(|byte| byte == 0xee), "wrote outside the output");
             }
         }
     }
 
     #[test]
-    fn any_k_chunks_of_any_object_give_the_others(
+    fn any_k_chunks_rebuild_the_others(
         code in codes(),
         size in prop_oneof![1..3000u64, 1..3_000_000u64],
         shuffled in Just((0..20usize).collect::<Vec<_>>()).prop_shuffle(),
@@ -146,10 +146,10 @@ proptest! {
 }
 
 #[test]
-fn every_loss_that_a_code_tolerates_is_undone() {
+fn every_tolerable_loss_is_recovered() {
     for code in ["10+2", "4+2", "1+2", "3+3"] {
         let code: Code = code.parse().unwrap();
-        // A stripe whose data units are three full lines, part of one, and none.
+        // Data units of three cache lines each, except for a short last one.
         let geometry = Geometry::new(192 * (code.data() as u64 - 1) + 17, code);
         for kernel in Kernel::available() {
             let coder = Coder::with_kernel(code, kernel);
@@ -167,7 +167,7 @@ fn every_loss_that_a_code_tolerates_is_undone() {
 }
 
 #[test]
-fn the_order_in_which_chunks_arrive_does_not_matter() {
+fn chunk_order_does_not_matter() {
     let coder = Coder::new("4+2".parse().unwrap());
     let units = stripe(&coder, Geometry::new(900, coder.code()), 0);
     assert_rebuilt(&coder, &units, &[5, 0, 4, 2], &[3, 1]);
@@ -176,7 +176,7 @@ fn the_order_in_which_chunks_arrive_does_not_matter() {
 }
 
 #[test]
-fn the_widest_codes_code() {
+fn widest_codes_encode_and_rebuild() {
     for (data, parity) in [(1, 254), (254, 1), (128, 127)] {
         let coder = Coder::new(Code::new(data, parity).unwrap());
         let units = stripe(&coder, Geometry::new(data as u64 * 64, coder.code()), 0);
@@ -191,7 +191,7 @@ fn the_widest_codes_code() {
 }
 
 #[test]
-fn losing_everything_but_copies_is_a_copy() {
+fn replicas_rebuild_from_one_copy() {
     let coder = Coder::new("1+2".parse().unwrap());
     assert_rebuilt(&coder, &vec![b"value".to_vec(); 3], &[2], &[0, 1]);
 }

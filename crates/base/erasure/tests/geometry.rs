@@ -1,4 +1,4 @@
-//! The layout covers an object exactly, whatever its size.
+//! Checks that the layout covers an object exactly, for any size.
 
 use infinicache_erasure::{Code, Geometry, MAX_SIZE, UNIT_ALIGN, UNIT_MAX};
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ fn any_code() -> impl Strategy<Value = Code> {
         .prop_map(|(data, parity)| Code::new(data, parity).unwrap())
 }
 
-/// Sizes of up to several stripes, many of them near where something changes.
+/// Generates sizes of up to several stripes, biased toward unit and alignment boundaries.
 fn sizes() -> impl Strategy<Value = u64> {
     let units = (0..60u64, -2..=2i64)
         .prop_map(|(units, off)| (units * UNIT_MAX as u64).saturating_add_signed(off));
@@ -33,7 +33,7 @@ fn huge_sizes() -> impl Strategy<Value = u64> {
 
 proptest! {
     #[test]
-    fn data_units_in_order_are_the_object(size in sizes(), code in codes()) {
+    fn data_units_cover_the_object_in_order(size in sizes(), code in codes()) {
         let geometry = Geometry::new(size, code);
         let mut at = 0;
         for stripe in 0..geometry.stripes() {
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn units_of_a_stripe_never_grow_and_parity_is_as_long_as_the_first(
+    fn unit_lengths_decrease_and_parity_matches_first(
         size in sizes(),
         code in codes(),
     ) {
@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn a_chunk_is_the_sum_of_its_units(size in sizes(), code in codes()) {
+    fn chunk_length_is_the_sum_of_its_units(size in sizes(), code in codes()) {
         let geometry = Geometry::new(size, code);
         for chunk in 0..code.width() {
             let lens: Vec<_> =
@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn a_range_is_in_the_stripes_that_hold_its_ends(
+    fn stripes_of_covers_both_ends_of_a_range(
         size in sizes(),
         code in codes(),
         start in sizes(),
@@ -108,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_cut_before_the_size_was_known_stays(size in sizes(), code in codes()) {
+    fn full_stripes_keep_layout_once_size_is_known(size in sizes(), code in codes()) {
         let unbounded = Geometry::unbounded(code);
         let known = unbounded.with_size(size);
         prop_assert_eq!(known, Geometry::new(size, code));
@@ -121,7 +121,7 @@ proptest! {
     }
 
     #[test]
-    fn no_size_code_or_index_overflows(
+    fn extreme_inputs_do_not_overflow(
         size in huge_sizes(),
         code in any_code(),
         stripe: u32,
@@ -147,7 +147,7 @@ proptest! {
 }
 
 #[test]
-fn the_empty_object_has_no_stripe() {
+fn empty_object_has_no_stripes() {
     let geometry = Geometry::new(0, Code::new(10, 2).unwrap());
     assert_eq!(
         (geometry.unit(), geometry.stripe(), geometry.stripes()),
@@ -158,7 +158,7 @@ fn the_empty_object_has_no_stripe() {
 }
 
 #[test]
-fn a_stripe_and_a_byte_is_two_stripes() {
+fn one_extra_byte_adds_a_stripe() {
     let code = Code::new(3, 2).unwrap();
     let stripe = 3 * UNIT_MAX as u64;
     let geometry = Geometry::new(stripe + 1, code);
@@ -169,7 +169,7 @@ fn a_stripe_and_a_byte_is_two_stripes() {
 }
 
 #[test]
-fn a_small_object_is_cut_into_whole_lines() {
+fn small_object_units_are_aligned() {
     let geometry = Geometry::new(1000, Code::new(3, 1).unwrap());
     assert_eq!(geometry.unit(), 384);
     let units: Vec<_> = (0..4).map(|chunk| geometry.unit_len(0, chunk)).collect();
@@ -177,7 +177,7 @@ fn a_small_object_is_cut_into_whole_lines() {
 }
 
 #[test]
-fn a_stripe_is_in_a_range_from_its_first_byte_to_its_last() {
+fn stripes_of_handles_stripe_boundaries() {
     let code = Code::new(2, 1).unwrap();
     let stripe = 2 * UNIT_MAX as u64;
     let geometry = Geometry::new(3 * stripe - 5, code);

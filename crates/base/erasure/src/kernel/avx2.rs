@@ -1,8 +1,8 @@
-//! The kernel for AVX2: products by two look-ups in registers, 32 bytes at once.
+//! The AVX2 kernel, which multiplies 32 bytes at a time with two in-register lookups.
 //!
-//! A byte is the sum of its halves, so its product with a coefficient is the sum
-//! of theirs, and the sixteen products of a half fit one vector, in which the
-//! shuffle instruction looks up 32 of them at a time.
+//! A byte is the sum of its two nibbles, so its product with a coefficient is the sum of their
+//! products. The 16 possible products of a nibble fit in one vector, and one shuffle instruction
+//! performs 32 lookups in it.
 
 #![allow(unsafe_code, reason = "vectors are loaded and stored through pointers")]
 
@@ -17,7 +17,7 @@ const WIDTH: usize = 32;
 
 type Vector = __m256i;
 
-/// The products of a coefficient, and the low and high halves of bytes.
+/// A coefficient's lookup tables, and the low and high nibbles of a vector.
 type Factor = &'static Halves;
 type Parts = [__m256i; 2];
 
@@ -32,15 +32,15 @@ fn zero() -> Vector {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn load(bytes: &[u8; WIDTH]) -> Vector {
-    // SAFETY: as many bytes as the vector has, which needs no alignment.
+    // SAFETY: the array is exactly one vector long, and the load may be unaligned.
     unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
-fn store(room: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
-    // SAFETY: as many bytes as the vector has, which needs no alignment.
-    unsafe { _mm256_storeu_si256(room.as_mut_ptr().cast(), vector) }
+fn store(output: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
+    // SAFETY: the array is exactly one vector long, and the store may be unaligned.
+    unsafe { _mm256_storeu_si256(output.as_mut_ptr().cast(), vector) }
 }
 
 #[inline]
@@ -66,10 +66,10 @@ fn plus_product(sum: Vector, of: Factor, [low, high]: Parts) -> Vector {
     _mm256_xor_si256(_mm256_xor_si256(sum, low), high)
 }
 
-/// A vector with `table` in each of its lanes, in which shuffles look up apart.
+/// Broadcasts `table` to both 128-bit lanes, because shuffles work within each lane.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn both_lanes(table: &[u8; 16]) -> __m256i {
-    // SAFETY: the table is one vector of 16 bytes, which needs no alignment.
+    // SAFETY: the table is exactly 16 bytes long, and the load may be unaligned.
     _mm256_broadcastsi128_si256(unsafe { _mm_loadu_si128(table.as_ptr().cast()) })
 }

@@ -1,24 +1,23 @@
-//! What a kernel must compute before it is used: known answers, on this very CPU.
+//! The known-answer self-test that a kernel must pass on this CPU before it is used.
 //!
-//! Tests hold kernels to the field wherever they run. But a kernel for a CPU that
-//! no test has met must not be the first to code a client's values.
+//! The test suite only covers kernels that the test machine can run. A kernel that no test has
+//! exercised must not run on user data unchecked.
 
 use std::iter;
 
 use super::{
     portable,
-    room::{Room, room},
+    uninit::{UninitBytes, as_uninit},
 };
 
-/// Lengths on both sides of those at which kernels go about it in another way. The
-/// longest is two blocks of the widest kernel, single vectors after them, and a
-/// part of one.
+/// Lengths on both sides of the thresholds at which kernels switch code paths. The longest covers
+/// two blocks of the widest kernel, then single vectors, then a partial vector.
 const LENGTHS: [usize; 7] = [1, 17, 33, 63, 65, 273, 2 * 256 + 3 * 64 + 17];
 
-/// Numbers of outputs: computed two, three, and four together, and one after them.
+/// Output counts that cover groups of two, three and four, and a remainder of one.
 const OUTPUTS: [usize; 3] = [2, 3, 5];
 
-/// What is asked, and what the portable kernel answers.
+/// Test cases, with the portable kernel's results as the expected outputs.
 pub(super) struct Answers(Vec<Answer>);
 
 struct Answer {
@@ -28,7 +27,7 @@ struct Answer {
 }
 
 impl Answers {
-    /// Of every product of two bytes, and of all [`LENGTHS`] and [`OUTPUTS`].
+    /// Creates cases for every product of two bytes, and for all [`LENGTHS`] and [`OUTPUTS`].
     pub(super) fn new() -> Self {
         let all: Vec<u8> = (0..=255).collect();
         let products = Answer::new(all.clone(), vec![all]);
@@ -39,8 +38,9 @@ impl Answers {
         Self(iter::once(products).chain(lengths).collect())
     }
 
-    /// Whether they are those of a kernel, by its `dot`.
-    pub(super) fn are_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut Room])) -> bool {
+    /// Returns whether `dot` computes the expected outputs for all cases.
+    // RENAME are_of verify
+    pub(super) fn are_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> bool {
         let same = |answer: &Answer| answer.asked_of(&dot) == answer.outputs;
         self.0.iter().all(same)
     }
@@ -57,17 +57,19 @@ impl Answer {
         answer
     }
 
-    fn asked_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut Room])) -> Vec<Vec<u8>> {
+    // RENAME asked_of compute_with
+    fn asked_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> Vec<Vec<u8>> {
         let outputs = self.coefficients.len() / self.inputs.len();
         let mut outputs = vec![vec![0xee; self.inputs[0].len()]; outputs];
-        let mut rooms: Vec<&mut Room> = outputs.iter_mut().map(|output| room(output)).collect();
+        let mut buffers: Vec<&mut UninitBytes> =
+            outputs.iter_mut().map(|output| as_uninit(output)).collect();
         let inputs: Vec<&[u8]> = self.inputs.iter().map(Vec::as_slice).collect();
-        dot(&self.coefficients, &inputs, &mut rooms);
+        dot(&self.coefficients, &inputs, &mut buffers);
         outputs
     }
 }
 
-/// Bytes that differ from each other.
+/// Returns pseudorandom bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let next = |x: &u64| Some(x.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(9));
     iter::successors(Some(seed), next)

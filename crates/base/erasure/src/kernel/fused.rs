@@ -1,27 +1,26 @@
-//! The loop that all vector kernels share: a block of every input at a time, for
-//! up to four outputs whose sums stay in registers.
+//! The loop shared by all SIMD kernels. It processes one block of every input at a time, for up to
+//! four outputs whose sums stay in registers.
 //!
 //! ```text
 //! input   |#### #### #### ####|#### #### #### ####|####|####|##
 //!          block               block               vectors
-//!                                                         |####|  the last, moved back
+//!                                                         |####|  last vector, overlapping
 //! ```
 //!
-//! What is left after the last whole block is done by single vectors. A last
-//! vector that is not whole is moved back over bytes already done: outputs are
-//! never read, so that writes them again as they were.
+//! The remainder after the last full block is processed one vector at a time. A final partial
+//! vector is shifted back to overlap finished bytes. Outputs are never read, so this rewrites them
+//! with the same values.
 //!
-//! It is a macro because functions that are generic over a trait cannot be
-//! compiled for the instructions that only some of its types need. A module that
-//! uses it has
+//! This is a macro because a generic function cannot enable different target features for each of
+//! its types. A module that uses it must define:
 //!
-//! - `Vector`, of `WIDTH` bytes, with `load`, `store`, `zero`;
-//! - `Parts`: what `parts` makes of a vector, for all coefficients;
-//! - `Factor`: what `factor` looks up for a coefficient, for all vectors;
-//! - `plus_product`: a sum plus the product of the two.
+//! - `Vector`, of `WIDTH` bytes, with `load`, `store` and `zero`;
+//! - `Parts` and `parts`: a vector, preprocessed once for all coefficients;
+//! - `Factor` and `factor`: a coefficient's lookup data, shared by all vectors;
+//! - `plus_product`: adds the product of a `Factor` and `Parts` to a sum.
 
-/// Defines `dot` with the instructions `features`. For one, two, three and four
-/// outputs a block is as many vectors of each input as `blocks` says.
+/// Defines `dot` for the target features `features`. `blocks` gives the number of vectors per block
+/// for one, two, three and four outputs.
 macro_rules! fused {
     (
         features: $features:literal,
@@ -32,7 +31,7 @@ macro_rules! fused {
         pub(in crate::kernel) fn dot(
             coefficients: &[u8],
             inputs: &[&[u8]],
-            outputs: &mut [&mut $crate::kernel::room::Room],
+            outputs: &mut [&mut $crate::kernel::uninit::UninitBytes],
         ) {
             if outputs.iter().any(|output| output.len() < WIDTH) {
                 return $crate::kernel::portable::dot(coefficients, inputs, outputs);
@@ -55,7 +54,7 @@ macro_rules! fused {
         fn fused<const R: usize, const N: usize>(
             rows: &[u8],
             inputs: &[&[u8]],
-            mut outputs: [&mut $crate::kernel::room::Room; R],
+            mut outputs: [&mut $crate::kernel::uninit::UninitBytes; R],
         ) {
             let len = outputs[0].len();
             let mut at = 0;
@@ -76,15 +75,15 @@ macro_rules! fused {
         fn block<const R: usize, const N: usize>(
             rows: &[u8],
             inputs: &[&[u8]],
-            outputs: &mut [&mut $crate::kernel::room::Room; R],
+            outputs: &mut [&mut $crate::kernel::uninit::UninitBytes; R],
             at: usize,
         ) {
             let span = at..at + N * WIDTH;
             let mut sums = [[zero(); N]; R];
             for (column, input) in inputs.iter().enumerate() {
                 let (vectors, _) = input[span.clone()].as_chunks::<WIDTH>();
-                // Either all factors are in registers or all parts: whichever are fewer.
-                // Loops, not closures given to `map`, which lacks the features.
+                // Keep either all factors or all parts in registers, whichever are fewer.
+                // Use loops, because `map` is compiled without the target features.
                 if R <= N {
                     let mut factors = [factor(0); R];
                     for (row, of_row) in factors.iter_mut().enumerate() {

@@ -1,12 +1,10 @@
-//! The kernels for GFNI: a product is a matrix of bits times a vector of bits.
+//! The GFNI kernels, which compute each product as a bit matrix times a bit vector.
 //!
-//! Multiplying by a coefficient is linear over the bits of a byte, so it is a
-//! matrix of 8 by 8 bits, and `GF2P8AFFINEQB` applies one to each byte of a
-//! vector: 64 products by one instruction. Its sibling `GF2P8MULB` multiplies
-//! bytes, but in the field of AES, which is another one.
+//! Multiplication by a coefficient is linear over the bits of a byte, so it is an 8x8 bit matrix.
+//! `GF2P8AFFINEQB` applies such a matrix to each byte of a vector, giving 64 products per
+//! instruction. `GF2P8MULB` cannot be used, because it multiplies in the AES field.
 //!
-//! The same instruction is there for vectors of 32 bytes, on CPUs that have AVX2
-//! and GFNI but not AVX-512.
+//! CPUs with AVX2 and GFNI but no AVX-512 have the same instruction for 32-byte vectors.
 
 #![cfg_attr(
     target_arch = "x86_64",
@@ -15,8 +13,8 @@
 
 use super::portable::product;
 
-/// For each coefficient its matrix, as the instruction wants it: byte `7 - i`
-/// has the bits of the input that add up to bit `i` of the output.
+/// The matrix of each coefficient, in the instruction's layout: byte `7 - i` selects the input bits
+/// that sum to bit `i` of the output.
 static MATRICES: [u64; 256] = {
     let mut matrices = [0; 256];
     let mut coefficient = 0;
@@ -42,7 +40,7 @@ const fn matrix(coefficient: u8) -> u64 {
     u64::from_le_bytes(matrix)
 }
 
-/// The kernel of one width of vector.
+/// Defines the kernel for one vector width.
 #[cfg(target_arch = "x86_64")]
 macro_rules! gfni {
     (
@@ -70,15 +68,15 @@ macro_rules! gfni {
         #[inline]
         #[target_feature(enable = $features)]
         fn load(bytes: &[u8; WIDTH]) -> Vector {
-            // SAFETY: as many bytes as the vector has, which needs no alignment.
+            // SAFETY: the array is exactly one vector long, and the load may be unaligned.
             unsafe { $load(bytes.as_ptr().cast()) }
         }
 
         #[inline]
         #[target_feature(enable = $features)]
-        fn store(room: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
-            // SAFETY: as many bytes as the vector has, which needs no alignment.
-            unsafe { $store(room.as_mut_ptr().cast(), vector) }
+        fn store(output: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
+            // SAFETY: the array is exactly one vector long, and the store may be unaligned.
+            unsafe { $store(output.as_mut_ptr().cast(), vector) }
         }
 
         #[inline]
@@ -100,7 +98,7 @@ macro_rules! gfni {
     };
 }
 
-/// 32 bytes at once, and 16 registers.
+/// The kernel for 32-byte vectors and 16 registers.
 #[cfg(target_arch = "x86_64")]
 pub(super) mod avx2 {
     gfni! {
@@ -110,7 +108,7 @@ pub(super) mod avx2 {
     }
 }
 
-/// 64 bytes at once, and 32 registers.
+/// The kernel for 64-byte vectors and 32 registers.
 #[cfg(target_arch = "x86_64")]
 pub(super) mod avx512 {
     gfni! {
@@ -126,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// What `GF2P8AFFINEQB` does to one byte, as its definition says, the constant being zero.
+    /// Emulates `GF2P8AFFINEQB` on one byte, with a constant of zero.
     fn affine(matrix: u64, byte: u8) -> u8 {
         let matrix = matrix.to_le_bytes();
         (0..8)
@@ -135,9 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_bits_is_that_of_the_instruction() {
-        // The two matrices that are found in print: of the identity, and of the order of bits
-        // turned round.
+    fn bit_order_matches_the_instruction() {
+        // Two well-known matrices: the identity and bit reversal.
         for byte in 0..=255 {
             assert_eq!(affine(0x0102_0408_1020_4080, byte), byte);
             assert_eq!(affine(0x8040_2010_0804_0201, byte), byte.reverse_bits());
@@ -146,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn matrices_multiply_in_the_field_of_the_code() {
+    fn matrices_match_field_multiplication() {
         for coefficient in 0..=255 {
             for byte in 0..=255 {
                 let product = affine(MATRICES[usize::from(coefficient)], byte);

@@ -1,9 +1,8 @@
-//! The products of every coefficient with the halves of a byte, for kernels that
-//! look them up.
+//! Lookup tables with the product of every coefficient and every nibble.
 
 use super::portable::product;
 
-/// The products of one coefficient with each low and with each high half of a byte.
+/// The products of one coefficient with each low nibble and each high nibble.
 #[derive(Clone, Copy)]
 #[repr(C, align(32))]
 pub(super) struct Halves {
@@ -11,7 +10,7 @@ pub(super) struct Halves {
     pub(super) high: [u8; 16],
 }
 
-/// For each coefficient. 8 KiB, of which a code's few lines stay in the cache.
+/// The tables of all coefficients (8 KiB). One code uses only a few, which stay in the CPU cache.
 pub(super) static HALVES: [Halves; 256] = {
     let mut halves = [Halves {
         low: [0; 16],

@@ -1,6 +1,6 @@
-//! The kernel for NEON: products by two look-ups in registers, 16 bytes at once.
+//! The NEON kernel, which multiplies 16 bytes at a time with two in-register lookups.
 //!
-//! As in `avx2`. A table of sixteen products is one vector.
+//! The method is that of `avx2`. A table of 16 products fills one vector.
 
 #![allow(unsafe_code, reason = "vectors are loaded and stored through pointers")]
 
@@ -12,7 +12,7 @@ const WIDTH: usize = 16;
 
 type Vector = uint8x16_t;
 
-/// The products of a coefficient with low and with high halves, and those halves of bytes.
+/// A coefficient's lookup tables, and the low and high nibbles of a vector.
 type Factor = [uint8x16_t; 2];
 type Parts = [uint8x16_t; 2];
 
@@ -27,15 +27,15 @@ fn zero() -> Vector {
 #[inline]
 #[target_feature(enable = "neon")]
 fn load(bytes: &[u8; WIDTH]) -> Vector {
-    // SAFETY: as many bytes as the vector has, which needs no alignment.
+    // SAFETY: the array is exactly one vector long, and the load may be unaligned.
     unsafe { vld1q_u8(bytes.as_ptr()) }
 }
 
 #[inline]
 #[target_feature(enable = "neon")]
-fn store(room: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
-    // SAFETY: as many bytes as the vector has, which needs no alignment.
-    unsafe { vst1q_u8(room.as_mut_ptr().cast(), vector) }
+fn store(output: &mut [MaybeUninit<u8>; WIDTH], vector: Vector) {
+    // SAFETY: the array is exactly one vector long, and the store may be unaligned.
+    unsafe { vst1q_u8(output.as_mut_ptr().cast(), vector) }
 }
 
 #[inline]

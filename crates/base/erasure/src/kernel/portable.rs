@@ -1,4 +1,4 @@
-//! The kernel for any CPU: Horner's rule over the bits of the coefficients.
+//! The portable kernel, which applies Horner's rule to the bits of the coefficients.
 //!
 //! A product is a sum of the input doubled once for each bit of the coefficient,
 //! and doubling is linear, so the inputs can be summed first and doubled
@@ -8,19 +8,19 @@
 //! sum of c * x  =  2(... 2(2 B7 + B6) + ...) + B0     Bi = sum of the x whose c has bit i
 //! ```
 //!
-//! That takes eight doublings an output however many inputs there are, and no
-//! tables, which the compiler turns into vector code for whatever it builds for.
+//! This takes eight doublings per output, regardless of the number of inputs. It needs no tables,
+//! so the compiler can auto-vectorize it for any target.
 
 use std::mem::MaybeUninit;
 
-use super::room::Room;
+use super::uninit::UninitBytes;
 
-/// Bytes at a time: enough to keep vector registers busy, few enough to stay in
+/// The block size in bytes: large enough to use the vector registers, and small enough to fit in
 /// them.
 const BLOCK: usize = 64;
 
 /// See [`Kernel::dot`](super::Kernel), which checks the lengths.
-pub(super) fn dot(coefficients: &[u8], inputs: &[&[u8]], outputs: &mut [&mut Room]) {
+pub(super) fn dot(coefficients: &[u8], inputs: &[&[u8]], outputs: &mut [&mut UninitBytes]) {
     for (row, output) in coefficients.chunks_exact(inputs.len()).zip(outputs) {
         let (blocks, _) = output.as_chunks_mut::<BLOCK>();
         for (i, block) in blocks.iter_mut().enumerate() {
@@ -34,7 +34,7 @@ pub(super) fn dot(coefficients: &[u8], inputs: &[&[u8]], outputs: &mut [&mut Roo
     }
 }
 
-/// The weighted sum of the `N` bytes at `at` of each input.
+/// Returns the weighted sum of the `N` bytes at offset `at` of each input.
 fn sum<const N: usize>(row: &[u8], inputs: &[&[u8]], at: usize) -> [u8; N] {
     let mut sum = [0; N];
     for bit in (0..8).rev() {
@@ -51,12 +51,12 @@ fn sum<const N: usize>(row: &[u8], inputs: &[&[u8]], at: usize) -> [u8; N] {
     sum
 }
 
-/// Twice `x` in the field: the bit shifted out comes back as the polynomial.
+/// Multiplies `x` by 2 in the field, reducing by the polynomial on overflow.
 const fn double(x: u8) -> u8 {
     x << 1 ^ if x & 0x80 == 0 { 0 } else { 0x1d }
 }
 
-/// `a` times `b` in the field, for tables made at compile time.
+/// Multiplies `a` by `b` in the field. Used to build tables at compile time.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64", test))]
 pub(super) const fn product(mut a: u8, mut b: u8) -> u8 {
     let mut product = 0;
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_product_is_that_of_the_other_library() {
+    fn products_match_reference_library() {
         for a in 0..=255 {
             for b in 0..=255 {
                 assert_eq!(
