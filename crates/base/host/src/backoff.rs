@@ -1,20 +1,20 @@
-//! Exponential back-off: how long to wait between attempts that fail.
+//! Exponential backoff for retries.
 //!
-//! A wait is twice as long as the one before, up to a longest one. With *jitter* it ends somewhere
-//! in its second half: so those that failed together do not return together, and half of a wait
-//! is certain.
+//! Each delay doubles, up to a maximum. With *jitter*, the delay is a random value between half and
+//! all of that. Callers that failed together then retry at different times, and each still waits at
+//! least half.
 //!
 //! ```text
-//! failures   |1st|  2nd  |      3rd      |      4th      |     the longest is that of the third
+//! failures   |1st|  2nd  |      3rd      |      4th      |     the third reaches the maximum
 //! with jitter  |~|    |~~|        |~~~~~~|        |~~~~~~|
 //! ```
 //!
-//! Nothing here reads a clock or a source of randomness. The caller counts its failures and brings
-//! random bits, so state machines that use it stay functions of their arguments.
+//! This module reads no clock and generates no random numbers. The caller passes in the failure
+//! count and random bits, so state machines that use it stay deterministic.
 
 use std::time::Duration;
 
-/// Between which bounds waits grow.
+/// An exponential backoff policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
@@ -22,29 +22,29 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after a first failure is `first`, and none is longer than `longest`.
+    /// Creates a policy whose delays start at `first` and are capped at `longest`.
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest }
     }
 
-    /// The wait after a first failure.
+    /// Returns the delay after the first failure.
     pub const fn first(&self) -> Duration {
         self.first
     }
 
-    /// The longest wait.
+    /// Returns the maximum delay.
     pub const fn longest(&self) -> Duration {
         self.longest
     }
 
-    /// How long to wait after a failure that so many came before, all in a row.
+    /// Returns the delay after a failure that follows `before` consecutive failures.
     pub fn wait(&self, before: u32) -> Duration {
         let doubled = self.first.saturating_mul(2u32.saturating_pow(before));
         doubled.min(self.longest)
     }
 
-    /// The same with jitter: `random` is uniform among all numbers; at `u32::MAX`, all of it is
-    /// waited for.
+    /// Like [`Self::wait`], with jitter. `random` must be uniformly distributed: 0 gives half the
+    /// delay and `u32::MAX` all of it.
     pub fn jittered(&self, before: u32, random: u32) -> Duration {
         let half = self.wait(before) / 2;
         half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))
@@ -60,7 +60,7 @@ mod tests {
     const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
     #[test]
-    fn waits_double_up_to_the_longest() {
+    fn delays_double_up_to_the_maximum() {
         let waits = (0..6).map(|before| BACKOFF.wait(before).as_millis());
         assert_eq!(waits.collect::<Vec<_>>(), [100, 200, 400, 800, 1000, 1000]);
         assert_eq!(BACKOFF.wait(u32::MAX), BACKOFF.longest());
@@ -69,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn jitter_spans_the_second_half_of_a_wait() {
+    fn jitter_bounds_are_half_and_full_delay() {
         assert_eq!(BACKOFF.jittered(1, 0), BACKOFF.first());
         assert_eq!(BACKOFF.jittered(1, u32::MAX), BACKOFF.wait(1));
     }
 
     proptest! {
         #[test]
-        fn a_wait_with_jitter_is_between_half_and_all_of_it(before: u32, random: u32) {
+        fn jitter_stays_within_bounds(before: u32, random: u32) {
             let (wait, jittered) = (BACKOFF.wait(before), BACKOFF.jittered(before, random));
             prop_assert!(wait / 2 <= jittered && jittered <= wait);
         }

@@ -1,7 +1,7 @@
-//! The monotonic clock, the same with the time that the machine was suspended, and the wall clock.
+//! The monotonic clock, the boot-time clock and the wall clock.
 //!
-//! A test that pauses tokio's timers pauses the monotonic clock with them, and a
-//! simulation has clocks of its own.
+//! Pausing tokio's timers in a test also pauses the monotonic clock. A simulation replaces all
+//! three.
 
 use std::{
     future::poll_fn,
@@ -10,13 +10,12 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// The monotonic clock. Unlike [`Instant::now`], it stands still while a test has paused tokio's
-/// timers.
+/// Returns the monotonic time. Unlike [`Instant::now`], it stops while tokio's timers are paused.
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Waits for `future`; `None` after `limit`. It makes no timer for what is ready at once.
+/// Waits for `future`, or returns `None` after `limit`. Creates no timer if it is already ready.
 pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     match poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await {
@@ -25,10 +24,10 @@ pub async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> 
     }
 }
 
-/// The clock of leases: the monotonic one, but it goes on while the machine is suspended.
+/// Returns the time for leases: monotonic, but including the time that the machine was suspended.
 ///
-/// A process that relies on what others have granted it must not take a night for a moment. Its
-/// times compare with each other only: no timer goes by it.
+/// Otherwise a leader could wake from a long suspend and still consider its lease valid. These
+/// instants are only comparable with each other, and must not be used for timers.
 pub fn boottime() -> Instant {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {
@@ -49,7 +48,7 @@ mod since_boot {
 
     use rustix::time::{ClockId, clock_gettime};
 
-    /// An instant, and how long the machine had been up by then.
+    /// The instant of the first call, and the system's uptime at that point.
     static FIRST: OnceLock<(Instant, Duration)> = OnceLock::new();
 
     pub(super) fn instant() -> Instant {
@@ -64,7 +63,7 @@ mod since_boot {
     }
 }
 
-/// The wall clock: milliseconds since 1970, and 0 before.
+/// Returns the wall clock in Unix milliseconds, or 0 if it is set before 1970.
 pub fn unix_ms() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(now) = crate::simulation::unix_ms() {
@@ -76,8 +75,8 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The wall clock in seconds, as it was at the kernel's last tick: that is read much faster, and is
-/// some milliseconds behind.
+/// Returns the wall clock in Unix seconds as of the last kernel tick. This is much faster than
+/// [`unix_ms`], and lags by a few milliseconds.
 pub fn unix_seconds() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(now) = crate::simulation::unix_ms() {
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_monotonic_clock_goes_by_the_timers_of_a_test() {
+    async fn monotonic_clock_follows_paused_timers() {
         let before = now();
         assert_eq!(now(), before);
         tokio::time::sleep(Duration::from_secs(3600)).await;
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_leases_never_goes_back_nor_slower_than_the_monotonic_one() {
+    fn boottime_is_monotonic_and_keeps_pace() {
         let (began, start) = (boottime(), Instant::now());
         let mut last = began;
         while start.elapsed() < Duration::from_millis(2) {
@@ -121,13 +120,13 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_counts_milliseconds() {
+    fn unix_ms_is_in_milliseconds() {
         let year_2020 = 1_577_836_800_000;
         assert!((year_2020..4 * year_2020).contains(&unix_ms()));
     }
 
     #[test]
-    fn the_seconds_of_the_wall_clock_are_at_most_one_behind() {
+    fn unix_seconds_lags_by_at_most_one() {
         let (before, seconds, after) = (unix_ms(), unix_seconds(), unix_ms());
         assert!((before / 1000 - 1..=after / 1000).contains(&seconds));
     }

@@ -1,10 +1,10 @@
-//! Fail points: steps of a protocol that a simulation leaves out, to see that they are missed.
+//! Fail points, which let a simulation disable a protocol rule to confirm that the checks notice.
 //!
-//! A check that cannot tell a broken protocol from a sound one shows nothing. So each rule that
-//! the protocol rests on has a fail point where the program follows it.
+//! A check is worthless if it also passes for a broken protocol. Each rule that the protocol relies
+//! on therefore has a fail point where the code enforces it.
 
-/// Whether a simulation leaves out the rule of this name. Never, in a program that is built
-/// without the feature `simulation`.
+/// Returns whether the simulation has disabled `rule`. Always false without the `simulation`
+/// feature.
 #[inline]
 #[must_use]
 pub fn fail_point(rule: &'static str) -> bool {
@@ -17,9 +17,8 @@ pub fn fail_point(rule: &'static str) -> bool {
     }
 }
 
-/// A step, named after what comes next, before which it matters that the process may be held up: a
-/// simulation holds it up here more often than elsewhere. Nothing, in a program that is built
-/// without the feature.
+/// Marks a point where a stall could expose a race, so a simulation stalls here more often. `next`
+/// names the step that follows. Does nothing without the `simulation` feature.
 #[inline]
 pub async fn stall_point(next: &'static str) {
     #[cfg(feature = "simulation")]
@@ -28,8 +27,8 @@ pub async fn stall_point(next: &'static str) {
     let _ = next;
 }
 
-/// A step before which a directed simulation can hold tasks up. Nothing else happens here, nor in a
-/// program that is built without the feature.
+/// Marks a point where a directed simulation can block tasks, but injects no random stalls. Does
+/// nothing without the `simulation` feature.
 #[inline]
 pub async fn sync_point(next: &'static str) {
     #[cfg(feature = "simulation")]

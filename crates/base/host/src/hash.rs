@@ -1,18 +1,17 @@
-//! Hash maps whose order a simulation decides.
+//! Hash maps whose iteration order is deterministic in a simulation.
 //!
-//! Each process of the standard library's [`RandomState`](std::hash::RandomState) has keys of its
-//! own, against peers who choose what collides. A simulation has fixed ones, so that a map is
-//! walked in the same order again.
+//! Normally they use the random keys of [`RandomState`](std::hash::RandomState), which protect
+//! against hash flooding. A simulation uses fixed keys, so that runs are reproducible.
 
 use std::hash::{BuildHasher, Hash};
 
 use foldhash::fast::FixedState;
 
-/// The hasher of all maps of the simulated crates.
+/// The hasher for all maps in crates that run in the simulation.
 #[cfg(not(feature = "simulation"))]
 pub type HashState = std::hash::RandomState;
 
-/// The hasher of all maps of the simulated crates.
+/// The hasher for all maps in crates that run in the simulation.
 #[cfg(feature = "simulation")]
 pub use simulated::HashState;
 
@@ -22,21 +21,21 @@ pub type HashMap<K, V> = std::collections::HashMap<K, V, HashState>;
 /// A hash set.
 pub type HashSet<K> = std::collections::HashSet<K, HashState>;
 
-/// A hash map that many threads change at once.
+/// A concurrent hash map.
 pub type DashMap<K, V> = dashmap::DashMap<K, V, HashState>;
 
-/// A hash map by numbers or names that the pool gives out. No client chooses them, so a cheap hash
-/// does.
+/// A hash map keyed by IDs or names that the pool assigns. Clients cannot choose the keys, so a
+/// fast unkeyed hash is safe.
 pub type IdMap<K, V> = std::collections::HashMap<K, V, FixedState>;
 
-/// An [`IdMap`] that many threads change at once.
+/// A concurrent [`IdMap`].
 pub type IdDashMap<K, V> = dashmap::DashMap<K, V, FixedState>;
 
-/// An empty [`DashMap`] or [`IdDashMap`].
+/// Creates an empty [`DashMap`] or [`IdDashMap`].
 pub fn dash_map<K: Eq + Hash, V, S: BuildHasher + Clone + Default>() -> dashmap::DashMap<K, V, S> {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {
-        // As many parts as the machine has cores would be another order on another machine.
+        // The default shard count depends on the core count, and would change the iteration order.
         return dashmap::DashMap::with_hasher_and_shard_amount(S::default(), 4);
     }
     dashmap::DashMap::default()
@@ -46,7 +45,7 @@ pub fn dash_map<K: Eq + Hash, V, S: BuildHasher + Clone + Default>() -> dashmap:
 mod simulated {
     use std::hash::{BuildHasher, DefaultHasher, RandomState};
 
-    /// Keys of this map alone, or the same for all within a simulation.
+    /// A hasher with random keys per map, or with fixed keys during a simulation.
     #[derive(Clone, Debug)]
     pub struct HashState(Option<RandomState>);
 

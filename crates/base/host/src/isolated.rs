@@ -1,16 +1,16 @@
-//! Work that leaves nothing behind: it has a runtime of its own, with which all of its tasks end.
+//! Runs a future in a dedicated runtime, so that all tasks that it spawns end with it.
 
 use std::{io, pin::Pin};
 
-/// Work of which the parts may be anywhere.
+/// A boxed future for [`isolated`].
 pub type IsolatedWork<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Does `work` in a runtime of its own, on threads of that `name`; until it is done, or this is
-/// dropped.
+/// Runs `work` in a new runtime whose threads are called `name`. The runtime shuts down when `work`
+/// completes or the returned future is dropped.
 ///
 /// # Errors
 ///
-/// If there can be no such runtime, or the work panicked.
+/// Fails if the runtime cannot be created or `work` panics.
 pub async fn isolated<T: Send + 'static>(
     name: &'static str,
     work: IsolatedWork<T>,
@@ -23,8 +23,9 @@ pub async fn isolated<T: Send + 'static>(
     threads::run(name, work).await
 }
 
-/// A part of a simulated process, which ends with this.
+/// A guard that kills a simulated subprocess on drop.
 #[cfg(feature = "simulation")]
+// RENAME EndsWithWork KillOnDrop
 struct EndsWithWork(crate::simulation::Process);
 
 #[cfg(feature = "simulation")]
@@ -59,7 +60,7 @@ mod threads {
                     output = work => Some(output),
                 }
             });
-            // Its tasks are dropped where they are; none is waited for.
+            // Drop the remaining tasks without waiting for them.
             runtime.shutdown_background();
             if let Some(output) = output {
                 let _ = done.send(output);
@@ -81,7 +82,7 @@ mod tests {
     use crate::task;
 
     #[tokio::test]
-    async fn what_was_started_by_work_ends_with_it() {
+    async fn spawned_tasks_end_with_the_work() {
         let held = Arc::new(Notify::new());
         let inside = held.clone();
         let work = async move {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_is_not_waited_for_ends() {
+    async fn dropping_the_future_cancels_the_work() {
         let held = Arc::new(Notify::new());
         let (inside, begun) = (held.clone(), Arc::new(Notify::new()));
         let beginning = begun.clone();
@@ -105,7 +106,7 @@ mod tests {
         };
         tokio::select! {
             biased;
-            _ = isolated("test", Box::pin(work)) => panic!("it has no end"),
+            _ = isolated("test", Box::pin(work)) => panic!("the work should never complete"),
             () = begun.notified() => {}
         }
         while Arc::strong_count(&held) > 1 {

@@ -1,10 +1,9 @@
-//! What the machine gives a process: the time, randomness, and tasks that run.
+//! Clocks, randomness and tasks that a deterministic simulation can replace.
 //!
-//! The proxy, the nodes and the client library take all of it from here, and their
-//! sockets from `infinicache_socket`. So with the feature `simulation` many processes
-//! of them run on one thread in virtual time, and everything that they do is decided
-//! by one seed. Without it, each function here is the one of tokio or of the system
-//! that it stands for.
+//! The proxy, the nodes and the client library get these from this crate, and their sockets from
+//! `infinicache_socket`. With the `simulation` feature, many such processes can therefore run on
+//! one thread in virtual time, determined entirely by one seed. Without it, each function forwards
+//! to tokio or the operating system.
 #![forbid(unsafe_code)]
 
 pub mod backoff;

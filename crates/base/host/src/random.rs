@@ -1,21 +1,21 @@
-//! Random numbers of the system, or of the seed of a simulation.
+//! Random numbers from the operating system, or from the seed during a simulation.
 
 pub use getrandom::Error;
 
-/// A random number.
+/// Returns a random `u32`.
 ///
 /// # Errors
 ///
-/// If the system has none.
+/// Fails if the system's random source is unavailable.
 pub fn u32() -> Result<u32, Error> {
     u64().map(|random| random as u32)
 }
 
-/// A random number.
+/// Returns a random `u64`.
 ///
 /// # Errors
 ///
-/// If the system has none.
+/// Fails if the system's random source is unavailable.
 pub fn u64() -> Result<u64, Error> {
     #[cfg(feature = "simulation")]
     if let Some(random) = crate::simulation::random() {
@@ -28,7 +28,7 @@ pub fn u64() -> Result<u64, Error> {
 ///
 /// # Errors
 ///
-/// If the system has none.
+/// Fails if the system's random source is unavailable.
 pub fn fill(bytes: &mut [u8]) -> Result<(), Error> {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {

@@ -1,8 +1,8 @@
-//! A task that many futures share.
+//! Runs many futures on a single task.
 //!
-//! A worker of tokio wakes another thread as soon as two tasks are ready. Twelve links on tasks of
-//! their own do that at each request, and the wake costs more than the work that it hands over. On one
-//! task they are ready as one.
+//! A tokio worker wakes another thread whenever two tasks are ready. With twelve links on separate
+//! tasks that happens on every request, and the wakeup costs more than the work that it hands over.
+//! On a shared task, the links become ready together.
 
 use std::{future::pending, panic::AssertUnwindSafe};
 
@@ -14,21 +14,22 @@ use tokio::{
 
 use crate::task;
 
-/// Clones are handles to the same task; it ends with the last.
+/// A handle to a task that runs many futures. The task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct SharedTask(mpsc::Sender<BoxFuture<'static, ()>>);
 
 impl SharedTask {
-    /// Starts one.
+    /// Spawns the task.
     pub fn start() -> Self {
         let (sender, added) = mpsc::channel(1);
         task::spawn(run(added));
         Self(sender)
     }
 
-    /// Runs a future there; `None` if it panics, or the runtime stops.
+    /// Runs `future` on the task. Returns `None` if it panics or the runtime shuts down.
     ///
-    /// It has to yield by itself: with tokio's budget, one would use up that of all.
+    /// The future must yield on its own. It is exempt from tokio's cooperative budget, because one
+    /// future could otherwise exhaust the budget of all.
     pub async fn run<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
@@ -44,7 +45,8 @@ impl SharedTask {
 }
 
 async fn run(mut added: mpsc::Receiver<BoxFuture<'static, ()>>) {
-    // The set yields whenever it has polled all of its futures. It does not poll this one again.
+    // The set yields once it has polled all its futures. This placeholder keeps it from being
+    // empty, and is polled only once.
     let mut running = FuturesUnordered::from_iter([pending().boxed()]);
     loop {
         tokio::select! {
@@ -63,11 +65,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn futures_run_on_one_task_which_outlives_their_panics() {
+    async fn futures_share_a_task_that_survives_panics() {
         let shared = SharedTask::start();
         let task = || shared.run(async { tokio::task::id() });
         let first = task().await.unwrap();
-        assert_eq!(shared.run(async { panic!("alone") }).await, None::<()>);
+        assert_eq!(
+            shared.run(async { panic!("expected panic") }).await,
+            None::<()>
+        );
         assert_eq!(task().await, Some(first));
     }
 }

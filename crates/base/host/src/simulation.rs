@@ -1,8 +1,8 @@
-//! Many processes on one thread, in virtual time, decided by one seed.
+//! Runs many simulated processes on one thread in virtual time, determined by one seed.
 //!
-//! [`run`] has the world for one thread: a runtime whose clock advances when no task has anything
-//! left to do, random numbers of the seed, and the rules that are left out. A [`Process`] is what
-//! tasks belong to: it can be frozen, as by SIGSTOP, and killed.
+//! [`run`] sets up the thread's simulation: a runtime whose clock advances when all tasks are idle,
+//! a seeded random generator, and the set of disabled rules. Tasks belong to a [`Process`], which
+//! can be frozen, as by SIGSTOP, or killed.
 
 use std::{
     cell::RefCell,
@@ -21,17 +21,19 @@ use tokio::{
     task::{AbortHandle, JoinHandle},
 };
 
-/// The wall clock when a simulation begins, in milliseconds since 1970.
+/// The wall clock at the start of a simulation, in Unix milliseconds.
+// RENAME BEGINNING START_UNIX_MS
 pub const BEGINNING: u64 = 1_700_000_000_000;
 
-/// How long a process is frozen at most at a stall point.
+/// Maximum time that a stall point freezes a process.
+// RENAME LONGEST_FREEZE_MS MAX_FREEZE_MS
 const LONGEST_FREEZE_MS: u64 = 12_000;
 
-/// How long a task alone is held up there at most.
+/// Maximum time that a stall point delays a single task.
+// RENAME LONGEST_DELAY_MS MAX_DELAY_MS
 const LONGEST_DELAY_MS: u64 = 4_000;
 
-/// How much more often than usual something happens at a stall point: each has its own in each
-/// world.
+/// Multipliers for the fault rates at a stall point. Each point draws one per simulation.
 const WEIGHTS: [u64; 4] = [0, 1, 1, 10];
 
 thread_local! {
@@ -42,40 +44,42 @@ thread_local! {
 struct World {
     random: u64,
     began: Instant,
+    // RENAME left_out disabled_rules
     left_out: BTreeSet<String>,
-    /// How often the program came by each fail point.
+    /// The number of times that each fail point was reached.
     reached: BTreeMap<&'static str, u64>,
     stalls: Stalls,
-    /// How much more often than usual something happens at each stall point.
+    /// The fault rate multiplier of each stall point.
     weights: BTreeMap<&'static str, u64>,
     barriers: Vec<Arc<Gate>>,
 }
 
-/// What happens at how many of a thousand [stall points](crate::stall_point).
+/// The fault rates at [stall points](crate::stall_point), per thousand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stalls {
-    /// The process freezes for a while.
+    /// The rate of temporary process freezes.
     pub freezes: u64,
-    /// It ends.
+    /// The rate of process crashes.
     pub crashes: u64,
-    /// The task alone is held up, as by a peer that is slow to answer.
+    /// The rate of delays of a single task, as caused by a slow peer.
     pub delays: u64,
 }
 
-/// What came of a run.
+/// The result of a simulation.
 #[derive(Debug)]
+// RENAME Ran RunResult
 pub struct Ran<T> {
-    /// What its work returned.
+    /// The value that `work` returned.
     pub output: T,
-    /// How often the program came by each fail point.
+    /// The number of times that each fail point was reached.
     pub reached: BTreeMap<&'static str, u64>,
 }
 
-/// Runs a world to its end: until `work` returns. The rules named are left out.
+/// Runs a simulation until `work` returns, with the rules in `left_out` disabled.
 ///
 /// # Panics
 ///
-/// Within a simulation or a runtime.
+/// If called inside a simulation or a tokio runtime.
 pub fn run<T>(
     seed: u64,
     left_out: impl IntoIterator<Item = String>,
@@ -85,7 +89,7 @@ pub fn run<T>(
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without I/O can be had");
+        .expect("building a runtime without I/O cannot fail");
     let began = {
         let _entered = runtime.enter();
         now()
@@ -100,9 +104,12 @@ pub fn run<T>(
         barriers: Vec::new(),
     };
     let before = WORLD.with_borrow_mut(|it| it.replace(world));
-    assert!(before.is_none(), "one simulation at a time on a thread");
+    assert!(
+        before.is_none(),
+        "a simulation is already running on this thread"
+    );
     let output = runtime.block_on(work());
-    // Its tasks go while the world is still there.
+    // Drop the tasks first, because their destructors may use the simulation.
     drop(runtime);
     let world = WORLD
         .with_borrow_mut(Option::take)
@@ -113,14 +120,14 @@ pub fn run<T>(
     }
 }
 
-/// Whether this thread runs a simulation.
+/// Returns whether this thread is running a simulation.
 pub fn is_running() -> bool {
     WORLD.with_borrow(Option::is_some)
 }
 
-/// A random number of the seed; `None` outside a simulation.
+/// Returns the next seeded random number, or `None` outside a simulation.
 pub fn random() -> Option<u64> {
-    // SplitMix64: small, and good enough to pick delays and victims by.
+    // SplitMix64 is small, and good enough for choosing delays and faults.
     WORLD.with_borrow_mut(|world| {
         let state = &mut world.as_mut()?.random;
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -131,17 +138,18 @@ pub fn random() -> Option<u64> {
     })
 }
 
-/// One of `from..to`, or `from` if there is none.
+/// Returns a random number in `from..to`, or `from` if that range is empty.
 ///
 /// # Panics
 ///
-/// Outside a simulation.
+/// If called outside a simulation.
 pub fn range(from: u64, to: u64) -> u64 {
-    let random = random().expect("within a simulation");
+    let random = random().expect("called outside a simulation");
     from + random % to.saturating_sub(from).max(1)
 }
 
-/// From now on this happens at stall points.
+/// Sets the fault rates at stall points.
+// RENAME stall_often set_stall_rates
 pub fn stall_often(stalls: Stalls) {
     WORLD.with_borrow_mut(|world| {
         if let Some(world) = world {
@@ -150,7 +158,7 @@ pub fn stall_often(stalls: Stalls) {
     });
 }
 
-/// How much more often than usual something happens at a stall point.
+/// Returns the fault rate multiplier of a stall point, drawing it on first use.
 fn weight(point: &'static str) -> u64 {
     let drawn = WEIGHTS[range(0, WEIGHTS.len() as u64) as usize];
     WORLD.with_borrow_mut(|world| {
@@ -159,7 +167,7 @@ fn weight(point: &'static str) -> u64 {
     })
 }
 
-/// Holds up the tasks of a process at a stall point, for as long as this lives.
+/// A guard that blocks a process's tasks at a stall point until it is dropped.
 #[derive(Debug)]
 pub struct Barrier(Arc<Gate>);
 
@@ -167,14 +175,15 @@ pub struct Barrier(Arc<Gate>);
 struct Gate {
     process: Process,
     next: &'static str,
-    /// A permit for each task that has come.
+    /// Gains one permit for each task that arrives.
+    // RENAME come arrivals
     come: Semaphore,
-    /// Closed once all may go on.
+    /// Each permit releases one task. Closing it releases all.
     passage: Semaphore,
 }
 
 impl Barrier {
-    /// From now on tasks of `process` that come by the stall point wait there.
+    /// Blocks the tasks of `process` that reach the stall point `next`.
     pub fn new(process: &Process, next: &'static str) -> Self {
         let gate = Arc::new(Gate {
             process: process.clone(),
@@ -183,21 +192,22 @@ impl Barrier {
             passage: Semaphore::new(0),
         });
         WORLD.with_borrow_mut(|world| {
-            let world = world.as_mut().expect("within a simulation");
+            let world = world.as_mut().expect("called outside a simulation");
             world.barriers.push(gate.clone());
         });
         Self(gate)
     }
 
-    /// Lets one task go on.
+    /// Releases one task.
     pub fn pass_one(&self) {
         self.0.passage.add_permits(1);
     }
 
-    /// Waits until another task has come.
+    /// Waits until the next task arrives at the barrier.
     pub async fn reached(&self) {
         let come = self.0.come.acquire().await;
-        come.expect("only the passage is closed").forget();
+        come.expect("the arrivals semaphore is never closed")
+            .forget();
     }
 }
 
@@ -212,7 +222,7 @@ impl Drop for Barrier {
     }
 }
 
-/// Waits at the barrier that holds the current process up before this step, if there is one.
+/// Waits at the current process's barrier for the step `next`, if there is one.
 pub(crate) async fn wait_at_barrier(next: &'static str) {
     let Some(process) = Process::current() else {
         return;
@@ -224,14 +234,14 @@ pub(crate) async fn wait_at_barrier(next: &'static str) {
     });
     if let Some(gate) = gate {
         gate.come.add_permits(1);
-        // It is closed when all may pass.
+        // Fails once the barrier is dropped, which releases all tasks.
         if let Ok(passed) = gate.passage.acquire().await {
             passed.forget();
         }
     }
 }
 
-/// Perhaps holds up the current task, freezes its process for a while, or kills it.
+/// Randomly delays the current task, temporarily freezes its process, or kills the process.
 pub(crate) async fn stall(next: &'static str) {
     wait_at_barrier(next).await;
     let stalls = WORLD.with_borrow(|world| world.as_ref().map(|it| it.stalls));
@@ -268,7 +278,7 @@ async fn freeze_for_a_while(process: Process, next: &'static str) {
     process.freeze();
     let millis = range(0, LONGEST_FREEZE_MS);
     tracing::debug!(next, millis, "held up");
-    // Not by the process, which does nothing meanwhile.
+    // Spawn the timer outside the process, or it would be frozen too.
     let entered = Entered::new(None);
     spawn(async move {
         tokio::time::sleep(Duration::from_millis(millis)).await;
@@ -278,19 +288,20 @@ async fn freeze_for_a_while(process: Process, next: &'static str) {
     tokio::task::yield_now().await;
 }
 
-/// How long the simulation has run; `None` outside one.
+/// Returns the elapsed virtual time, or `None` outside a simulation.
 pub fn elapsed() -> Option<Duration> {
     let began = WORLD.with_borrow(|world| world.as_ref().map(|it| it.began))?;
     Some(now() - began)
 }
 
-/// The wall clock of the current process.
+/// Returns the current process's wall clock, including its skew.
 pub(crate) fn unix_ms() -> Option<u64> {
     let elapsed = elapsed()?.as_millis() as u64;
     let skew = Process::current().map_or(0, |it| it.0.skew_ms);
     Some((BEGINNING + elapsed).saturating_add_signed(skew))
 }
 
+// RENAME is_left_out is_rule_disabled
 pub(crate) fn is_left_out(rule: &'static str) -> bool {
     WORLD.with_borrow_mut(|world| {
         let Some(world) = world else { return false };
@@ -299,12 +310,12 @@ pub(crate) fn is_left_out(rule: &'static str) -> bool {
     })
 }
 
-/// The monotonic clock.
+/// Returns the monotonic time.
 fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Starts a task, which ends with the current process.
+/// Spawns a task that ends with the current process.
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send + 'static> + Send + 'static,
@@ -321,7 +332,7 @@ where
     spawned
 }
 
-/// What tasks, sockets and a clock belong to.
+/// A simulated process, which owns tasks, sockets and a wall clock.
 #[derive(Clone)]
 pub struct Process(Arc<Inner>);
 
@@ -329,7 +340,8 @@ struct Inner {
     name: String,
     address: IpAddr,
     skew_ms: i64,
-    /// The process that it is a part of.
+    /// The parent, if this is a subprocess.
+    // RENAME whole parent
     whole: Option<Process>,
     state: Mutex<ProcessState>,
 }
@@ -339,8 +351,10 @@ struct ProcessState {
     is_dead: bool,
     is_frozen: bool,
     tasks: Vec<AbortHandle>,
-    /// Of tasks that were woken while it was frozen.
+    /// The wakers of tasks that were woken while the process was frozen.
+    // RENAME held_up deferred_wakers
     held_up: Vec<Waker>,
+    // RENAME parts children
     parts: Vec<Process>,
 }
 
@@ -351,7 +365,7 @@ impl fmt::Debug for Process {
 }
 
 impl Process {
-    /// A process with an address of its own, and a wall clock that is so far ahead.
+    /// Creates a process at `address` whose wall clock is `skew_ms` ahead.
     pub fn new(name: String, address: IpAddr, skew_ms: i64) -> Self {
         Self(Arc::new(Inner {
             name,
@@ -362,7 +376,8 @@ impl Process {
         }))
     }
 
-    /// A part of it, which can be killed alone, and freezes and dies with the whole.
+    /// Creates a subprocess. It can be killed on its own, and freezes and dies with its parent.
+    // RENAME part subprocess
     pub fn part(&self, name: &str) -> Self {
         let part = Self(Arc::new(Inner {
             name: format!("{}, {name}", self.0.name),
@@ -377,17 +392,18 @@ impl Process {
         part
     }
 
-    /// The process that it is a part of, or itself.
+    /// Returns the top-level process, which is `self` unless this is a subprocess.
+    // RENAME whole root
     pub fn whole(&self) -> &Self {
         self.0.whole.as_ref().map_or(self, Self::whole)
     }
 
-    /// The one whose task is being polled on this thread.
+    /// Returns the process whose task this thread is polling.
     pub fn current() -> Option<Self> {
         PROCESS.with_borrow(Clone::clone)
     }
 
-    /// Its name, for logs.
+    /// Returns the name used in logs.
     pub fn name(&self) -> &str {
         &self.0.name
     }
@@ -396,12 +412,12 @@ impl Process {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Where its sockets are.
+    /// Returns the IP address of the process's sockets.
     pub fn address(&self) -> IpAddr {
         self.0.address
     }
 
-    /// Starts a task of it.
+    /// Spawns a task in this process.
     pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -409,18 +425,19 @@ impl Process {
         self.enter(|| spawn(future))
     }
 
-    /// Does something as a part of it.
+    /// Runs `work` with this process as the current one.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         let _entered = Entered::new(Some(self.clone()));
         work()
     }
 
-    /// Stops it where it is, as SIGSTOP does.
+    /// Suspends the process, like SIGSTOP.
     pub fn freeze(&self) {
         self.whole().state().is_frozen = true;
     }
 
-    /// Lets it go on: with what came last, perhaps, as all that came meanwhile waits to be read.
+    /// Resumes the process. Its tasks wake in random order, because a real process would also find
+    /// all pending input ready together.
     pub fn thaw(&self) {
         let mut held_up = {
             let mut state = self.whole().state();
@@ -433,7 +450,7 @@ impl Process {
         }
     }
 
-    /// Ends it where it is, as SIGKILL does: its tasks are dropped.
+    /// Terminates the process, like SIGKILL, and drops its tasks.
     pub fn kill(&self) {
         let (tasks, parts) = {
             let mut state = self.state();
@@ -448,22 +465,22 @@ impl Process {
         tasks.iter().for_each(AbortHandle::abort);
     }
 
-    /// Whether it has not been killed.
+    /// Returns whether the process has not been killed.
     pub fn is_alive(&self) -> bool {
         !self.state().is_dead
     }
 
-    /// Whether it is stopped.
+    /// Returns whether the process is frozen.
     pub fn is_frozen(&self) -> bool {
         self.whole().state().is_frozen
     }
 
     fn state(&self) -> MutexGuard<'_, ProcessState> {
-        self.0.state.lock().expect("plain data")
+        self.0.state.lock().expect("lock poisoned")
     }
 }
 
-/// Makes a process the current one for as long as this lives.
+/// A guard that sets the current process, and restores the previous one on drop.
 struct Entered(Option<Process>);
 
 impl Entered {
@@ -478,7 +495,7 @@ impl Drop for Entered {
     }
 }
 
-/// A future that is polled as a part of the process in which it was made.
+/// A future that is polled in the process that created it.
 pub struct Scoped<F> {
     process: Option<Process>,
     /// `None` once its process was killed.
@@ -499,7 +516,10 @@ impl<F: Future> Future for Scoped<F> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let Some(process) = self.process.clone() else {
-            let future = self.future.as_mut().expect("only a kill takes it");
+            let future = self
+                .future
+                .as_mut()
+                .expect("a future without a process is never killed");
             return future.as_mut().poll(context);
         };
         {
@@ -544,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_decides_everything() {
+    fn runs_are_determined_by_the_seed() {
         let numbers = |seed| {
             let ran = run(seed, [], async || {
                 let map: HashMap<u64, ()> = (0..8).map(|_| (random::u64().unwrap(), ())).collect();
@@ -557,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frozen_process_goes_on_where_it_was_and_late() {
+    fn frozen_process_resumes_after_thaw() {
         run(0, [], async || {
             let process = process("p");
             let sleeping = process.spawn(async {
@@ -574,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_killed_drops_what_it_had_and_does_nothing_any_more() {
+    fn kill_drops_tasks_and_blocks_new_ones() {
         run(0, [], async || {
             let process = process("p");
             let (held, dropped) = oneshot::channel::<()>();
@@ -591,13 +611,13 @@ mod tests {
                     .unwrap()
                     .is_err()
             );
-            let late = process.spawn(async { panic!("it is dead") });
+            let late = process.spawn(async { panic!("a killed process must not run tasks") });
             assert!(late.await.unwrap_err().is_cancelled());
         });
     }
 
     #[test]
-    fn a_barrier_holds_up_the_tasks_of_a_process_at_a_stall_point() {
+    fn barrier_blocks_only_its_process_and_point() {
         run(0, [], async || {
             let (process, other) = (process("p"), process("other"));
             let barrier = Barrier::new(&process, "step");
@@ -614,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn fail_points_are_counted_and_those_that_are_named_are_on() {
+    fn fail_points_are_counted_and_set_by_name() {
         let ran = run(0, ["one".to_owned()], async || {
             [crate::fail_point("one"), crate::fail_point("other")]
         });

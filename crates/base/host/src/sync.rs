@@ -1,3 +1,3 @@
-//! The lock of what wakes tasks by hand. The test `interleavings` has that of loom in its place.
+//! The mutex used by `watch`. The `interleavings` test substitutes loom's.
 
 pub(crate) use std::sync::{Mutex, MutexGuard};

@@ -1,16 +1,17 @@
-//! Tasks, which belong to the process that starts them.
+//! Spawns tasks that belong to the current process.
 //!
-//! A simulation has many processes in one runtime: it stops, freezes and ends the tasks of one.
-//! So every task is spawned here, or is [`scoped`] where something else spawns it.
+//! A simulation runs many processes in one runtime, and must be able to freeze or kill the tasks of
+//! each. Every task must therefore be spawned here, or wrapped in [`scoped`] if other code spawns
+//! it.
 //!
-//! Both box the future: tokio compiles 7 KiB of code for each type that it spawns.
+//! Both box the future, because tokio generates 7 KiB of code for each type that it spawns.
 
 use std::num::NonZero;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::task::JoinHandle;
 
-/// [`tokio::spawn`].
+/// Spawns a task in the current process, like [`tokio::spawn`].
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send + 'static> + Send + 'static,
@@ -21,14 +22,14 @@ where
     tokio::spawn(future.boxed())
 }
 
-/// The future as a task of this process, wherever it is polled.
+/// Binds `future` to the current process, regardless of where it is polled.
 pub fn scoped<F: Future + Send + 'static>(future: F) -> BoxFuture<'static, F::Output> {
     #[cfg(feature = "simulation")]
     let future = crate::simulation::Scoped::new(future);
     future.boxed()
 }
 
-/// [`tokio::task::spawn_blocking`]. In a simulation, which has one thread, it is done at once.
+/// Like [`tokio::task::spawn_blocking`]. A simulation has one thread, and runs it as a normal task.
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -39,8 +40,8 @@ pub fn spawn_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work)
 }
 
-/// How many threads this process has cores for; `None` if it may have no thread besides those of
-/// its runtime.
+/// Returns the number of available cores, or `None` in a simulation, where no extra threads may be
+/// started.
 pub fn cores() -> Option<NonZero<usize>> {
     #[cfg(feature = "simulation")]
     if crate::simulation::is_running() {

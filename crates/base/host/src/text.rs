@@ -1,7 +1,7 @@
 //! Reads text files the same way whichever editor or system saved them. It knows no file format.
 //!
 //! - [`TextReader`]: converts a stream to UTF-8 with LF line endings;
-//! - [`read`], [`decode`]: the same for a whole file, with a size limit;
+//! - [`read`], [`decode`]: convert an entire file, with a size limit;
 //! - [`secret`]: passwords and secrets, which may also be binary.
 
 mod file;

@@ -1,8 +1,7 @@
-//! A value that others wait for changes of: [`tokio::sync::watch`], with those who wait woken in the
-//! order in which they came.
+//! A watch channel like [`tokio::sync::watch`] that wakes its waiters in FIFO order.
 //!
-//! tokio's is faster when many threads wait at once, because it spreads them by random numbers of
-//! its own. What happens next would depend on those.
+//! tokio's version is faster under contention because it shards waiters using its own random
+//! numbers, but that would make a simulation nondeterministic.
 
 use std::sync::{
     Arc, PoisonError,
@@ -15,35 +14,35 @@ use crate::sync::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 struct Shared<T> {
-    /// The value, how often it was set, and whether its sender is gone.
+    /// The value, its version, and whether the sender has been dropped.
     state: Mutex<(T, u64, bool)>,
     notify: Notify,
 }
 
 impl<T> Shared<T> {
     fn state(&self) -> MutexGuard<'_, (T, u64, bool)> {
-        // Each setting is one step.
+        // Each update is a single step, so poisoning can be ignored.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Sets the value.
+/// The sending half of a watch channel.
 #[derive(Debug)]
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Sees the value, and waits until it is set anew.
+/// The receiving half of a watch channel.
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: AtomicU64,
 }
 
-/// There is no sender any more.
+/// The error returned when the sender has been dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no sender any more")]
+#[error("watch channel closed")]
 pub struct Closed;
 
-/// A sender and its first receiver.
+/// Creates a channel with an initial value.
 pub fn channel<T: Clone>(first: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(first);
     let receiver = sender.subscribe();
@@ -64,7 +63,7 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T: Clone> Sender<T> {
-    /// A sender without receivers.
+    /// Creates a sender without receivers.
     pub fn new(first: T) -> Self {
         Self(Arc::new(Shared {
             state: Mutex::new((first, 0, false)),
@@ -72,7 +71,7 @@ impl<T: Clone> Sender<T> {
         }))
     }
 
-    /// A receiver that has seen the value of now.
+    /// Creates a receiver that has already seen the current value.
     pub fn subscribe(&self) -> Receiver<T> {
         let seen = self.0.state().1;
         Receiver {
@@ -81,12 +80,12 @@ impl<T: Clone> Sender<T> {
         }
     }
 
-    /// Sets the value.
+    /// Replaces the value and notifies the receivers.
     pub fn send_replace(&self, value: T) {
         self.send_modify(|it| *it = value);
     }
 
-    /// Changes the value.
+    /// Modifies the value and notifies the receivers.
     pub fn send_modify(&self, change: impl FnOnce(&mut T)) {
         {
             let mut state = self.0.state();
@@ -96,7 +95,7 @@ impl<T: Clone> Sender<T> {
         self.0.notify.notify_waiters();
     }
 
-    /// Changes the value, if it is to be; whether it was.
+    /// Calls `change`, and notifies the receivers only if it returns `true`. Returns that result.
     pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let is_changed = {
             let mut state = self.0.state();
@@ -110,7 +109,7 @@ impl<T: Clone> Sender<T> {
         is_changed
     }
 
-    /// The value of now.
+    /// Returns a clone of the current value.
     pub fn borrow(&self) -> T {
         self.0.state().0.clone()
     }
@@ -126,37 +125,37 @@ impl<T: Clone> Clone for Receiver<T> {
 }
 
 impl<T: Clone> Receiver<T> {
-    /// The value of now.
+    /// Returns a clone of the current value.
     pub fn borrow(&self) -> T {
         self.shared.state().0.clone()
     }
 
-    /// The value of now, which has been seen then.
+    /// Returns a clone of the current value, and marks it as seen.
     pub fn borrow_and_update(&mut self) -> T {
         let state = self.shared.state();
         *self.seen.get_mut() = state.1;
         state.0.clone()
     }
 
-    /// The value of now has been seen.
+    /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
         *self.seen.get_mut() = self.shared.state().1;
     }
 
-    /// The value of now has not been seen.
+    /// Marks the current value as unseen.
     pub fn mark_changed(&mut self) {
         *self.seen.get_mut() = u64::MAX;
     }
 
-    /// Waits until the value was set since it was seen.
+    /// Waits for an unseen value, and marks it as seen.
     ///
     /// # Errors
     ///
-    /// If it never will be.
+    /// Returns [`Closed`] if the sender is dropped and there is no unseen value.
     ///
     /// # Cancellation
     ///
-    /// Safe.
+    /// Cancel safe.
     pub async fn changed(&mut self) -> Result<(), Closed> {
         loop {
             let notified = self.shared.notify.notified();
@@ -173,19 +172,19 @@ impl<T: Clone> Receiver<T> {
         }
     }
 
-    /// Waits until the value is as it should be.
+    /// Waits until the value satisfies `predicate`, and returns it.
     ///
     /// # Errors
     ///
-    /// If it never will be.
+    /// Returns [`Closed`] if the sender is dropped first.
     ///
     /// # Cancellation
     ///
-    /// Safe.
-    pub async fn wait_for(&mut self, mut is_so: impl FnMut(&T) -> bool) -> Result<T, Closed> {
+    /// Cancel safe.
+    pub async fn wait_for(&mut self, mut predicate: impl FnMut(&T) -> bool) -> Result<T, Closed> {
         loop {
             let value = self.borrow_and_update();
-            if is_so(&value) {
+            if predicate(&value) {
                 return Ok(value);
             }
             self.changed().await?;

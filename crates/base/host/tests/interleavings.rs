@@ -1,9 +1,9 @@
-//! No wake-up of `watch` is lost, in whichever order threads take its lock: loom tries each.
+//! Uses loom to check that `watch` loses no wakeup in any thread interleaving.
 
 #[expect(
     dead_code,
     unreachable_pub,
-    reason = "the module of the library, as it is"
+    reason = "the library's module is included unchanged"
 )]
 #[path = "../src/watch.rs"]
 mod watch;
@@ -11,7 +11,7 @@ mod watch;
 use loom::{future::block_on, model, sync, thread};
 
 #[test]
-fn a_receiver_sees_the_last_value_of_a_sender_that_stays() {
+fn receiver_sees_final_value_of_live_sender() {
     model(|| {
         let (sender, mut receiver) = watch::channel(0);
         let waiting = thread::spawn(move || block_on(receiver.wait_for(|value| *value == 2)));
@@ -22,7 +22,7 @@ fn a_receiver_sees_the_last_value_of_a_sender_that_stays() {
 }
 
 #[test]
-fn a_receiver_sees_a_change_before_the_end() {
+fn receiver_sees_change_before_close() {
     model(|| {
         let (sender, mut receiver) = watch::channel(0);
         thread::spawn(move || sender.send_replace(1));

@@ -1,9 +1,9 @@
-//! What those see who wait for changes of a value.
+//! Tests for the watch channel.
 
 use infinicache_host::watch::*;
 
 #[tokio::test]
-async fn who_waits_sees_each_change_and_the_end() {
+async fn receiver_sees_changes_and_close() {
     let (sender, mut receiver) = channel(0);
     sender.send_replace(1);
     receiver.changed().await.unwrap();
@@ -22,7 +22,7 @@ async fn who_waits_sees_each_change_and_the_end() {
 }
 
 #[tokio::test]
-async fn what_was_seen_is_no_change_until_it_is_marked() {
+async fn mark_unchanged_and_mark_changed_apply() {
     let (sender, mut receiver) = channel(());
     sender.send_replace(());
     receiver.mark_unchanged();

@@ -1,4 +1,4 @@
-//! Whole files, with a size limit. Errors do not include the path: callers add it.
+//! Reads entire files, with a size limit. Errors do not include the path: callers add it.
 
 use std::{
     fs::File,
@@ -108,19 +108,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endless_file_is_too_large() {
+    fn endless_file_is_too_large() {
         let error = read_bytes(Path::new("/dev/zero"), 1024).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 
     #[test]
-    fn concatenated_files_lose_every_byte_order_mark() {
+    fn all_byte_order_marks_are_removed() {
         let text = decode("\u{FEFF}a\r\n\u{FEFF}b\r\n".as_bytes()).unwrap();
         assert_eq!(text, b"a\nb\n");
     }
 
     #[test]
-    fn only_a_cut_within_a_terminated_line_is_a_truncation() {
+    fn only_a_mid_line_cut_is_a_truncation() {
         let previous = b"a ttl=24h \nb ttl=24h\nc ttl=24h";
         for text in ["a ttl=24", "a", "a ttl=24h \nb "] {
             assert!(
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_excerpt_is_short() {
+    fn excerpt_is_escaped_and_shortened() {
         assert_eq!(excerpt("a\0"), r#""a\0""#);
         assert_eq!(
             excerpt(&"é".repeat(1000)).chars().count(),

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_the_same_however_it_was_saved() {
+    fn password_is_independent_of_encoding() {
         for bytes in [
             &b" a #b"[..],
             b"\xEF\xBB\xBF a #b\r\n",
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_zeros_is_empty() {
+    fn file_of_zeros_is_empty() {
         assert_eq!(decode(&[0; 32]), b"");
     }
 }
