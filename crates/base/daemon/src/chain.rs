@@ -1,8 +1,8 @@
-//! An error in one line, with what it comes from.
+//! Formats an error and its sources on one line.
 
 use std::error::Error;
 
-/// What went wrong, and what it comes from: clients of HTTP tell only that it did.
+/// Joins the messages of `error` and its sources. HTTP clients put the cause only in a source.
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

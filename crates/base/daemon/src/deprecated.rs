@@ -1,4 +1,4 @@
-//! Serves metrics under their former names and labels as well.
+//! Exports metrics under their deprecated names and labels in addition to the current ones.
 
 use std::fmt::Write;
 

@@ -1,27 +1,27 @@
-//! Metrics as text, in the format that all who read metrics know (Prometheus's, 0.0.4).
+//! Encodes metrics in the Prometheus text format 0.0.4, which all scrapers support.
 //!
 //! ```text
-//! # HELP infinicache_node_gets_total Units given back.
+//! # HELP infinicache_node_gets_total Units read.
 //! # TYPE infinicache_node_gets_total counter
 //! infinicache_node_gets_total 3
 //! ```
 
 use prometheus_client::{encoding::text::encode, registry::Registry};
 
-/// What a page of metrics is served as.
+/// The `Content-Type` of the metrics page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// All metrics of a registry.
+/// Encodes all metrics of `registry`.
 pub fn text(registry: &Registry) -> String {
     let mut open_metrics = String::new();
-    encode(&mut open_metrics, registry).expect("a string takes everything");
+    encode(&mut open_metrics, registry).expect("writing to a String cannot fail");
     let mut text = String::with_capacity(open_metrics.len());
     let mut lines = open_metrics.lines().peekable();
     while let Some(line) = lines.next() {
         let described = line.strip_prefix("# HELP ");
         let is_counter = lines.peek().is_some_and(|next| next.ends_with(" counter"));
         match described.and_then(|it| it.split_once(' ')) {
-            // There a counter is described without its ending.
+            // OpenMetrics omits `_total` from a counter's family name, but this format needs it.
             Some((name, help)) if is_counter => {
                 lines.next();
                 let name = format!("{name}_total");
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_family_is_described_by_the_name_of_its_samples() {
+    fn family_name_matches_sample_name() {
         let mut registry = Registry::with_prefix("a");
         registry.register("gets", "Units read", Counter::<u64>::default());
         registry.register_with_unit("held", "Memory", Unit::Bytes, Gauge::<i64>::default());

@@ -1,11 +1,11 @@
-//! How many files this process may have open, sockets included.
+//! The process's limit on open files, including sockets.
 //!
-//! Systems start processes with a low soft limit, commonly 1024, for the sake of programs that use
-//! `select`. None of ours does, so they take what the hard limit lets them.
+//! The default soft limit is low, commonly 1024, to protect programs that use `select`. These
+//! programs do not, so they raise it to the hard limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit to the hard one; what it is then. Where the system refuses, it stays.
+/// Raises the soft limit to the hard limit, and returns the limit in effect. Logs a failure.
 pub fn raise_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -13,15 +13,15 @@ pub fn raise_limit() -> u64 {
         maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     limit()
 }
 
-/// How many files may be open.
+/// Returns the soft limit on open files.
 pub fn limit() -> u64 {
     let Rlimit { current, .. } = getrlimit(Resource::Nofile);
-    // There need not be any.
+    // `None` means unlimited.
     current.unwrap_or(u64::MAX)
 }
 
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_soft_limit_becomes_the_hard_one() {
+    fn soft_limit_is_raised_to_hard_limit() {
         let before = limit();
         let raised = raise_limit();
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -1,7 +1,7 @@
-//! Files that are followed: what they hold is taken over when it changes.
+//! Reloads files when they change.
 //!
-//! They are read again and again rather than watched: Kubernetes changes the files of a Secret by
-//! turning a symbolic link above them, of which a watch of the file itself hears nothing.
+//! Files are polled instead of watched, because Kubernetes updates a mounted Secret by swapping a
+//! symlink in its path, which a watch on the file does not report.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -12,7 +12,8 @@ use infinicache_host::task;
 use tokio::time;
 use tracing::{info, warn};
 
-/// How often files are looked at.
+/// The interval between checks.
+// RENAME EVERY POLL_INTERVAL
 const EVERY: Duration = Duration::from_secs(5);
 
 /// The number of [`Stale`] values in this process.
@@ -39,15 +40,16 @@ pub(crate) fn has_stale_files() -> bool {
     STALE_FILES.load(Relaxed) > 0
 }
 
-/// Calls `refresh` now and every few seconds, for ever. It takes over what files hold, may wait for the
-/// disk, and tells whether that was anything new; `what` is what they hold. `told` hears each time
-/// whether they could be used.
+/// Calls `refresh` immediately and then every few seconds, forever.
+///
+/// `refresh` reloads the files and returns whether they changed. It may block. `what` describes
+/// the files in logs, and `on_result` is called after each attempt with whether it succeeded.
 ///
 /// An error changes nothing. It is logged once, and sets the metric `infinicache_files_stale`.
 pub async fn follow(
     what: &'static str,
     mut refresh: impl FnMut() -> anyhow::Result<bool> + Send + 'static,
-    told: impl Fn(bool),
+    on_result: impl Fn(bool),
 ) {
     let mut stale: Option<Stale> = None;
     loop {
@@ -58,13 +60,15 @@ pub async fn follow(
         let refreshed;
         (refresh, refreshed) = match refreshing.await {
             Ok(refreshed) => refreshed,
-            Err(error) => return warn!(what, %error, "files are not followed any more"),
+            Err(error) => {
+                return warn!(what, %error, "file reload task failed; changes will no longer be loaded");
+            }
         };
-        told(refreshed.is_ok());
+        on_result(refreshed.is_ok());
         match refreshed {
-            Ok(is_other) => {
+            Ok(changed) => {
                 stale = None;
-                if is_other {
+                if changed {
                     info!(event = "file_reloaded", what, "reloaded the file");
                 }
             }
@@ -79,7 +83,7 @@ pub async fn follow(
                 }
             }
         }
-        // Last, so that a process that has started from last good copies reports it immediately.
+        // Sleep last, so that a process that starts with stale files reports them immediately.
         time::sleep(EVERY).await;
     }
 }
@@ -94,27 +98,27 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_cannot_be_used_is_looked_at_again() {
-        let looks = Arc::new(AtomicUsize::new(0));
-        let counted = looks.clone();
+    async fn failed_reload_is_retried() {
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let counted = attempts.clone();
         let refresh = move || match counted.fetch_add(1, Relaxed) {
             1 => Err(anyhow::anyhow!("broken")),
             _ => Ok(true),
         };
-        let told = Mutex::new(Vec::new());
+        let results = Mutex::new(Vec::new());
         let following = follow("numbers", refresh, |is_used| {
-            told.lock().unwrap().push(is_used);
+            results.lock().unwrap().push(is_used);
         });
         let three = async {
-            while told.lock().unwrap().len() < 3 {
+            while results.lock().unwrap().len() < 3 {
                 time::sleep(EVERY).await;
             }
         };
         tokio::select! {
             biased;
-            () = following => unreachable!("it has no end"),
+            () = following => unreachable!("follow never returns"),
             () = three => {}
         }
-        assert_eq!(told.lock().unwrap()[..3], [true, false, true]);
+        assert_eq!(results.lock().unwrap()[..3], [true, false, true]);
     }
 }

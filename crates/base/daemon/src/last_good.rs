@@ -8,8 +8,8 @@ use tracing::warn;
 
 /// The last valid content of a file, and its parsed value. Clones share it.
 ///
-/// It lives in the options of a process, so a replica that starts a term while the file is unusable
-/// continues with what it read last.
+/// It is stored in the process's options, so a replica that becomes leader while the file is
+/// invalid continues with the last valid content.
 pub struct LastGood<T>(Arc<Mutex<Option<Parsed<T>>>>);
 
 struct Parsed<T> {
@@ -74,7 +74,6 @@ impl<T> LastGood<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Parsed<T>>> {
-        // The content is replaced as a whole, so a panic cannot leave it inconsistent.
         self.0.lock()
     }
 }

@@ -1,15 +1,15 @@
-//! What the long-running processes have in common: how they are configured, and
-//! how they log. It knows nothing of what they do.
+//! Configuration, logging, metrics and signal handling shared by the long-running processes. This
+//! crate knows nothing about caching.
 //!
-//! - [`units`]: the grammar of sizes, durations and dates;
-//! - [`follow`]: files that are read again when they change; [`LastGood`]: their last valid content;
-//! - [`secret`]: where the pool's secret comes from;
-//! - [`telemetry`]: what logs look like and where they go; [`traces`]: the same of spans;
-//! - [`signals`]: what asks a process to stop;
-//! - [`memory`]: how much memory the process has;
-//! - [`files`]: how many files it may have open;
-//! - [`exposition`]: what its metrics look like; [`deprecated`]: their former names;
-//! - [`process_metrics`]: those of any process.
+//! - [`units`]: parsing of sizes, durations and dates;
+//! - [`follow`]: reloads files when they change; [`LastGood`]: their last valid content;
+//! - [`secret`]: loads the pool's secret;
+//! - [`telemetry`]: log setup; [`traces`]: OpenTelemetry export;
+//! - [`signals`]: shutdown signals;
+//! - [`memory`]: memory usage and limits;
+//! - [`files`]: the open file limit;
+//! - [`exposition`]: the metrics text format; [`deprecated`]: former metric names;
+//! - [`process_metrics`]: standard process metrics.
 #![forbid(unsafe_code)]
 
 mod chain;

@@ -1,39 +1,40 @@
-//! How much memory the process has, and how much it may have.
+//! The process's memory usage and limits, and allocator tuning.
 
 use std::{path::Path, time::Duration};
 
 use tikv_jemalloc_ctl::{Access, AsName, Mib, background_thread};
 use tracing::warn;
 
-/// How long memory that was freed is kept to be used again.
+/// The time that the allocator keeps freed memory before returning it to the OS.
 ///
-/// Long enough that what a busy process frees and takes all the time costs no page fault.
+/// It is long enough that a busy process reuses memory without page faults.
 const DECAY: Duration = Duration::from_secs(2);
 
-/// Where the system shows a container its own control group.
+/// The mount point of a container's own cgroup.
 const CONTROL_GROUP: &str = "/sys/fs/cgroup";
 
-/// Control groups without a limit show a number beyond any machine's memory.
+/// The threshold above which a cgroup limit means unlimited.
 const UNLIMITED: u64 = 1 << 60;
 
-/// Has the allocator give memory back to the system a while after it was freed, also while nothing
-/// is allocated. For programs whose allocator is jemalloc; no others are harmed.
+/// Configures jemalloc to return freed memory to the OS after a short delay, even while the process
+/// is idle. Harmless if jemalloc is not the global allocator.
+// RENAME decay enable_decay
 pub fn decay() {
-    // Without the thread, memory is given back by those who go on allocating.
+    // Without the background thread, memory is only returned during later allocations.
     if let Err(error) = background_thread::write(true).and_then(|()| decay_after(DECAY)) {
-        warn!(%error, "freed memory may be given back late");
+        warn!(%error, "failed to configure jemalloc; freed memory may be returned to the OS late");
     }
 }
 
 fn decay_after(time: Duration) -> tikv_jemalloc_ctl::Result<()> {
     let time = time.as_millis() as isize;
     b"arenas.dirty_decay_ms\0".name().write(time)?;
-    // That is for arenas to come; there is one for each thread that has allocated, up to a number.
+    // That only sets the default for new arenas. Existing ones, up to one per thread, need it too.
     let arenas: u32 = b"arenas.narenas\0".name().read()?;
     let mut decay: Mib<[usize; 3]> = b"arena.0.dirty_decay_ms\0".name().mib()?;
     for arena in 0..arenas as usize {
         decay[1] = arena;
-        // An error says that it is one to come.
+        // Fails for arenas that do not exist yet, which will use the default.
         let _ = decay.write(time);
     }
     Ok(())
@@ -45,9 +46,9 @@ pub fn allocator_page_bytes() -> Option<u64> {
     Some(bytes as u64)
 }
 
-/// Resident bytes of this process; 0 where the system does not tell.
+/// Returns the process's resident memory in bytes, or 0 if unavailable.
 pub fn resident_bytes() -> u64 {
-    // The second number of `statm`, in pages; there is none but on Linux.
+    // The second field of `statm` is the resident page count. The file only exists on Linux.
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = statm
         .split_whitespace()
@@ -56,7 +57,7 @@ pub fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
-/// Bytes of memory that the machine has; 0 where the system does not tell.
+/// Returns the machine's total memory in bytes, or 0 if unavailable.
 pub fn machine_bytes() -> u64 {
     // `MemTotal: 24683768 kB`
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -65,17 +66,17 @@ pub fn machine_bytes() -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// Bytes that the container of this process may have; `None` if it is in none, or has no limit.
+/// Returns the container's memory limit in bytes, or `None` if there is no container or no limit.
 pub fn container_limit() -> Option<u64> {
     limit_of(Path::new(CONTROL_GROUP))
 }
 
-/// The limit of the group that is mounted at `root`, by version 2 or version 1 of the interface.
+/// Returns the memory limit of the cgroup (v2 or v1) mounted at `root`.
 fn limit_of(root: &Path) -> Option<u64> {
     ["memory.max", "memory/memory.limit_in_bytes"]
         .into_iter()
         .find_map(|file| std::fs::read_to_string(root.join(file)).ok())
-        // Version 2 writes `max` where there is none.
+        // cgroup v2 reports `max` for no limit, which fails to parse.
         .and_then(|limit| limit.trim().parse().ok())
         .filter(|limit| *limit < UNLIMITED)
 }
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_of_a_container_is_read_as_either_version_shows_it() {
+    fn limit_is_read_from_cgroup_v1_and_v2() {
         let root = std::env::temp_dir().join(format!("infinicache-limit-{}", std::process::id()));
         fs::create_dir_all(root.join("memory")).unwrap();
         assert_eq!(limit_of(&root), None);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_allocator_can_be_told_when_to_give_memory_back() {
+    fn decay_time_is_applied_to_all_arenas() {
         decay_after(Duration::from_millis(1234)).unwrap();
         for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
             let time: isize = name.name().read().unwrap();
@@ -122,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn allocator_pages_are_whole_pages_of_the_kernel() {
+    fn allocator_page_is_a_multiple_of_kernel_page() {
         let bytes = allocator_page_bytes().unwrap();
         assert!(bytes.is_power_of_two() && bytes >= rustix::param::page_size() as u64);
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_process_is_resident() {
+    fn resident_bytes_is_nonzero() {
         assert!(resident_bytes() > 0);
     }
 }

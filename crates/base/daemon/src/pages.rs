@@ -1,4 +1,4 @@
-//! Pages for operators over HTTP: probes, metrics, and the [`status`] of a cache.
+//! The admin HTTP server: health probes, metrics and the [`status`] page.
 
 mod bounded;
 mod html;
@@ -16,11 +16,11 @@ use infinicache_socket::Listener;
 use self::bounded::Bounded;
 use crate::exposition;
 
-/// Serves pages until `shutdown` completes: few connections at a time.
+/// Serves `routes` until `shutdown` completes, with a small limit on concurrent connections.
 ///
 /// # Errors
 ///
-/// If the listener fails for good.
+/// Fails if the listener fails permanently.
 pub async fn serve(
     listener: Arc<Listener>,
     routes: Router,
@@ -31,7 +31,7 @@ pub async fn serve(
         .await
 }
 
-/// Metrics, as Prometheus reads them.
+/// Returns a response with `text` as Prometheus metrics.
 pub fn metrics(text: String) -> Response {
     ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response()
 }

@@ -1,4 +1,4 @@
-//! What each program tells of its own process, under the names that Prometheus's libraries give.
+//! Process metrics, under the standard names of the Prometheus client libraries.
 
 use std::{fmt::Write, fs};
 
@@ -6,64 +6,69 @@ use infinicache_host::clock;
 
 use crate::{files, follow::has_stale_files, memory::resident_bytes};
 
-/// Processor time, memory and files of this process, and its version, as text that metrics may
-/// follow or go before.
+/// Returns the process's CPU, memory, file and version metrics in the Prometheus text format. The
+/// result can be concatenated with other metrics.
 pub fn process_metrics() -> String {
     let mut text = String::new();
-    let mut tell = |name: &str, kind: &str, help: &str, value: f64| {
+    let mut emit = |name: &str, kind: &str, help: &str, value: f64| {
         let labels = if name.ends_with("_info") {
             concat!("{version=\"", env!("CARGO_PKG_VERSION"), "\"}")
         } else {
             ""
         };
         let family = format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{labels} {value}");
-        writeln!(text, "{family}").expect("a string takes everything");
+        writeln!(text, "{family}").expect("writing to a String cannot fail");
     };
-    let help = "The version of the program";
-    tell("infinicache_build_info", "gauge", help, 1.0);
+    let help = "Always 1, with the program version as a label";
+    emit("infinicache_build_info", "gauge", help, 1.0);
     let help = "1 while a file cannot be reloaded and its last valid content is used";
     let stale = f64::from(u8::from(has_stale_files()));
-    tell("infinicache_files_stale", "gauge", help, stale);
+    emit("infinicache_files_stale", "gauge", help, stale);
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     if let Some(ProcessTimes { used, age }) = times(&stat) {
-        let help = "Processor time that the process has used";
-        tell("process_cpu_seconds_total", "counter", help, used);
+        let help = "Total user and system CPU time in seconds";
+        emit("process_cpu_seconds_total", "counter", help, used);
         let start = (clock::unix_ms() as f64 / 1000.0 - age).floor();
-        let help = "When the process started, in seconds since 1970";
-        tell("process_start_time_seconds", "gauge", help, start);
+        let help = "Process start time in Unix seconds";
+        emit("process_start_time_seconds", "gauge", help, start);
     }
     let resident = resident_bytes() as f64;
-    let help = "Resident memory";
-    tell("process_resident_memory_bytes", "gauge", help, resident);
+    let help = "Resident memory size in bytes";
+    emit("process_resident_memory_bytes", "gauge", help, resident);
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    tell("process_open_fds", "gauge", "Open files", open as f64);
-    let most = files::limit() as f64;
-    let help = "Files that may be open";
-    tell("process_max_fds", "gauge", help, most);
+    emit(
+        "process_open_fds",
+        "gauge",
+        "Number of open file descriptors",
+        open as f64,
+    );
+    let limit = files::limit() as f64;
+    let help = "Maximum number of open file descriptors";
+    emit("process_max_fds", "gauge", help, limit);
     text
 }
 
 #[derive(Debug, PartialEq)]
 struct ProcessTimes {
-    /// Seconds of processor time.
+    /// CPU time in seconds.
     used: f64,
     /// Seconds since the process was started.
     age: f64,
 }
 
-/// Reads `/proc/self/stat`; `None` where there is none.
+/// Parses the contents of `/proc/self/stat`. Returns `None` if the times are unavailable.
 fn times(stat: &str) -> Option<ProcessTimes> {
-    // The name of the program, in brackets, may have blanks and brackets.
+    // The program name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = |index: usize| fields.get(index)?.parse::<u64>().ok();
-    let a_second = rustix::param::clock_ticks_per_second() as f64;
+    let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
     let (used, started) = (ticks(11)? + ticks(12)?, ticks(19)?);
     let up = fs::read_to_string("/proc/uptime").ok()?;
     let up: f64 = up.split_whitespace().next()?.parse().ok()?;
     Some(ProcessTimes {
-        used: used as f64 / a_second,
-        age: up - started as f64 / a_second,
+        used: used as f64 / ticks_per_second,
+        age: up - started as f64 / ticks_per_second,
     })
 }
 
@@ -73,7 +78,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_process_tells_of_itself() {
+    fn standard_metrics_are_present() {
         let text = process_metrics();
         for name in [
             "infinicache_build_info",
@@ -91,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_may_have_any_name() {
+    fn program_name_may_contain_parentheses() {
         let fields = "S 1 1 1 0 -1 0 0 0 0 0 250 50 0 0 20 0 9 0 100 0 0";
         let times = times(&format!("7 (a) b (c) {fields}"));
         assert_eq!(times.map(|it| it.used), Some(3.0));

@@ -1,23 +1,23 @@
-//! How much of the processors the process has used.
+//! The process's CPU usage.
 
 use std::time::Duration;
 
-/// Time on processors, of all threads together.
+/// CPU time, summed over all threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessorTime {
-    /// In the program.
+    /// Time spent in user mode.
     pub user: Duration,
-    /// In the system, for the program.
+    /// Time spent in kernel mode.
     pub system: Duration,
 }
 
-/// What this process has used; nothing where the system does not tell.
+/// Returns the CPU time that this process has used, or zero if unavailable.
 pub fn used() -> ProcessorTime {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     parse(&stat, rustix::param::clock_ticks_per_second()).unwrap_or_default()
 }
 
-/// Reads the 14th and the 15th field of `stat`. The second is a name, which may have spaces.
+/// Parses fields 14 and 15 of `stat`. Field 2 is the program name, which may contain spaces.
 fn parse(stat: &str, ticks_per_second: u64) -> Option<ProcessorTime> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_are_found_behind_any_name() {
+    fn times_parse_after_any_program_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 31 0 0 20 0 4 0 99";
         let expected = ProcessorTime {
             user: Duration::from_millis(2_500),

@@ -1,6 +1,6 @@
-//! Where the pool's secret comes from: a file, or a variable.
+//! Loads the pool's secret from a file or an environment variable.
 //!
-//! A file is [followed](follow), so that a process takes up a rotated secret without a restart.
+//! The file is [reloaded](follow), so the secret can be rotated without a restart.
 
 use std::{
     fmt, io,
@@ -19,17 +19,17 @@ use infinicache_wire::Secret;
 
 use crate::{follow::follow, last_good::LastGood};
 
-/// What the name of the file with the previous secret ends with.
+/// The file name suffix of the previous secret.
 const PREVIOUS: &str = "-previous";
 
-/// The flags that name the secret which proxy and nodes share.
+/// The flags that specify the secret shared by proxies and nodes.
 #[derive(Args, Clone, Debug)]
 pub struct SecretSource {
-    /// File with the secret that the pool shares; it is read anew when it changes, and what is in FILE-previous is accepted too
+    /// File containing the pool's shared secret. Reloaded when it changes; the secret in FILE-previous is also accepted
     #[arg(long, env = "INFINICACHE_SECRET_FILE", value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
 
-    /// The secret itself. Best set by its variable, since command lines are not private
+    /// The pool's shared secret. Prefer the environment variable, because other users can see command lines
     #[arg(long, env = "INFINICACHE_SECRET", hide_env_values = true)]
     pub secret: Option<SecretText>,
 
@@ -37,23 +37,26 @@ pub struct SecretSource {
     last_good: LastGood<SecretPair>,
 }
 
-/// A secret, and another that is accepted too. Both are long enough.
+/// The current secret and an optional second one that is also accepted. Both have a valid length.
 struct SecretPair {
     current: Vec<u8>,
     previous: Option<Vec<u8>>,
 }
 
 impl SecretSource {
-    /// Returns the secret, from the one place that names it. If the file has become unusable since
-    /// an earlier call, returns the last valid secret.
+    /// Loads the secret from the configured source. If the file has become invalid since an earlier
+    /// call, returns the last valid secret.
     ///
     /// # Errors
     ///
-    /// If no place or both name one, if the file cannot be read, or the secret is too short.
+    /// Fails if neither or both sources are set, the file is unreadable, or the secret is too
+    /// short.
     pub fn load(&self) -> anyhow::Result<Secret> {
         match (&self.secret_file, &self.secret) {
             (None, None) => bail!("no secret: set INFINICACHE_SECRET_FILE or INFINICACHE_SECRET"),
-            (Some(_), Some(_)) => bail!("both a secret file and a secret are set, one expected"),
+            (Some(_), Some(_)) => bail!(
+                "both INFINICACHE_SECRET_FILE (--secret-file) and INFINICACHE_SECRET (--secret) are set; use only one"
+            ),
             (None, Some(secret)) => Ok(Secret::new(secret.0.as_bytes())?),
             (Some(file), None) => {
                 let pair = self.read(file);
@@ -65,19 +68,19 @@ impl SecretSource {
         }
     }
 
-    /// The same, if any place names one.
+    /// Like [`Self::load`], but returns `None` if no source is set.
     ///
     /// # Errors
     ///
-    /// As of [`Self::load`].
+    /// Fails if both sources are set, the file is unreadable, or the secret is too short.
     pub fn load_if_any(&self) -> anyhow::Result<Option<Secret>> {
-        let is_named = self.secret_file.is_some() || self.secret.is_some();
-        is_named.then(|| self.load()).transpose()
+        let is_set = self.secret_file.is_some() || self.secret.is_some();
+        is_set.then(|| self.load()).transpose()
     }
 
-    /// Keeps a secret that was [loaded](Self::load) as its files are, for ever.
+    /// Keeps a [loaded](Self::load) secret in sync with its files. Never returns.
     ///
-    /// What cannot be read or used is logged once, and changes nothing.
+    /// An unreadable or invalid file is logged once, and the secret stays unchanged.
     pub async fn follow(self, secret: Secret) {
         let Some(file) = self.secret_file.clone() else {
             return std::future::pending().await;
@@ -94,23 +97,24 @@ impl SecretSource {
 
     /// Reads the secret and the previous one.
     ///
-    /// In this order: if both change in between, the old one is read twice, which does no harm.
+    /// The order matters: if both files change between the reads, the old secret is read twice,
+    /// which is harmless.
     fn read(&self, file: &Path) -> anyhow::Result<Arc<SecretPair>> {
         let context = |file: &Path| format!("cannot use the secret file {}", file.display());
         let raw = read_raw(file).with_context(|| context(file))?;
         let current = decode_secret(&raw).with_context(|| context(file))?;
-        let mut beside = file.as_os_str().to_owned();
-        beside.push(PREVIOUS);
-        let beside = PathBuf::from(beside);
-        let previous = match read_raw(&beside) {
+        let mut previous_file = file.as_os_str().to_owned();
+        previous_file.push(PREVIOUS);
+        let previous_file = PathBuf::from(previous_file);
+        let previous = match read_raw(&previous_file) {
             // Version 0.1 uses the file's bytes undecoded. Accepting those too lets it share a pool
             // with this version during a rolling update.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Some(raw).filter(|raw| Secret::new(raw).is_ok())
             }
             read => {
-                let raw = read.with_context(|| context(&beside))?;
-                Some(decode_secret(&raw).with_context(|| context(&beside))?)
+                let raw = read.with_context(|| context(&previous_file))?;
+                Some(decode_secret(&raw).with_context(|| context(&previous_file))?)
             }
         };
         // One text for both files, so that a change of either is detected.
@@ -138,7 +142,8 @@ pub fn read_secret_file(file: &Path) -> io::Result<Vec<u8>> {
     Ok(password(&decode(&read_raw(file)?)).to_vec())
 }
 
-/// A secret as it was typed: parsed without a check, so that no error message repeats it, and never printed.
+/// A secret from a flag or variable. Parsing never fails, so no error message can contain it, and
+/// `Debug` redacts it.
 #[derive(Clone)]
 pub struct SecretText(String);
 
@@ -179,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_place_names_the_secret() {
+    fn exactly_one_source_is_required() {
         assert!(source(&["--secret", SECRET]).load().is_ok());
         assert!(source(&[]).load().is_err());
         assert!(
@@ -190,20 +195,20 @@ mod tests {
         let error = source(&["--secret-file", "/dev/null"]).load().unwrap_err();
         assert_eq!(
             format!("{error:#}"),
-            "cannot use the secret file /dev/null: secret of 0 bytes, at least 16 needed"
+            "cannot use the secret file /dev/null: secret is 0 bytes long, but must be at least 16"
         );
     }
 
     #[test]
-    fn the_secret_is_never_printed() {
+    fn debug_output_redacts_secret() {
         assert!(!format!("{:?}", source(&["--secret", SECRET])).contains(SECRET));
     }
 
-    /// A directory that is gone when this is.
+    /// A temporary directory that is removed on drop.
     struct Volume(PathBuf);
 
     impl Volume {
-        /// The files of a Secret as Kubernetes mounts them, below a link that it turns.
+        /// Creates a volume that is updated by swapping a symlink, like a Kubernetes Secret.
         fn new(name: &str) -> Self {
             let id = std::process::id();
             let path = std::env::temp_dir().join(format!("infinicache-{name}-{id}"));
@@ -211,7 +216,7 @@ mod tests {
             Self(path)
         }
 
-        fn turn(&self, generation: &str, files: &[(&str, &str)]) {
+        fn publish(&self, generation: &str, files: &[(&str, &str)]) {
             let data = self.0.join(generation);
             std::fs::create_dir_all(&data).unwrap();
             for (name, text) in files {
@@ -237,90 +242,93 @@ mod tests {
 
     const NEXT: &str = "fedcba9876543210";
 
-    fn believes(secret: &Secret, other: &str) -> bool {
+    fn accepts(secret: &Secret, other: &str) -> bool {
         let proof = Secret::new(other.as_bytes()).unwrap().prove("p", &[]);
         secret.verify("p", &[], &proof)
     }
 
     #[test]
-    fn a_secret_follows_the_files_of_a_mounted_volume() {
+    fn secret_is_reloaded_from_mounted_volume() {
         let volume = Volume::new("rotation");
-        volume.turn("one", &[("pool-secret", SECRET)]);
+        volume.publish("one", &[("pool-secret", SECRET)]);
         let source = volume.source();
         let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
         assert!(!source.refresh(&file, &secret).unwrap());
 
-        volume.turn(
+        volume.publish(
             "two",
             &[("pool-secret", NEXT), ("pool-secret-previous", SECRET)],
         );
         assert!(source.refresh(&file, &secret).unwrap());
-        assert!(believes(&secret, NEXT) && believes(&secret, SECRET));
+        assert!(accepts(&secret, NEXT) && accepts(&secret, SECRET));
         assert!(
-            believes(&source.load().unwrap(), SECRET),
-            "a process that starts now"
+            accepts(&source.load().unwrap(), SECRET),
+            "a newly started process should accept the previous secret"
         );
 
-        volume.turn("three", &[("pool-secret", NEXT)]);
+        volume.publish("three", &[("pool-secret", NEXT)]);
         assert!(source.refresh(&file, &secret).unwrap());
-        assert!(believes(&secret, NEXT) && !believes(&secret, SECRET));
+        assert!(accepts(&secret, NEXT) && !accepts(&secret, SECRET));
     }
 
     #[test]
-    fn files_that_cannot_be_used_change_nothing() {
+    fn invalid_files_keep_the_secret() {
         let volume = Volume::new("unusable");
-        volume.turn("one", &[("pool-secret", SECRET)]);
+        volume.publish("one", &[("pool-secret", SECRET)]);
         let source = volume.source();
         let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
-        volume.turn("two", &[("pool-secret", "short")]);
+        volume.publish("two", &[("pool-secret", "short")]);
         let error = source.refresh(&file, &secret).unwrap_err();
         assert!(error.is::<WeakSecret>(), "{error:#}");
-        volume.turn("three", &[("pool-secret", &"x".repeat(1 << 20))]);
+        volume.publish("three", &[("pool-secret", &"x".repeat(1 << 20))]);
         assert!(source.refresh(&file, &secret).is_err());
         std::fs::remove_file(volume.0.join("data")).unwrap();
         assert!(source.refresh(&file, &secret).is_err());
-        assert!(believes(&secret, SECRET));
-        assert!(believes(&source.load().unwrap(), SECRET), "a later term");
+        assert!(accepts(&secret, SECRET));
+        assert!(
+            accepts(&source.load().unwrap(), SECRET),
+            "a later load should return the last valid secret"
+        );
     }
 
     #[test]
-    fn a_truncated_secret_is_rejected() {
+    fn truncated_secret_is_rejected() {
         let volume = Volume::new("truncated");
-        volume.turn("one", &[("pool-secret", &format!("{SECRET}{NEXT}\n"))]);
+        volume.publish("one", &[("pool-secret", &format!("{SECRET}{NEXT}\n"))]);
         let source = volume.source();
         let (file, secret) = (source.secret_file.clone().unwrap(), source.load().unwrap());
-        volume.turn("two", &[("pool-secret", SECRET)]);
+        volume.publish("two", &[("pool-secret", SECRET)]);
         assert!(source.refresh(&file, &secret).is_err());
-        assert!(!believes(&secret, SECRET));
+        assert!(!accepts(&secret, SECRET));
     }
 
     #[test]
-    fn a_secret_is_decoded_and_still_accepted_by_version_0_1() {
+    fn decoded_secret_is_compatible_with_0_1() {
         let volume = Volume::new("decoded");
         let saved = format!("\u{FEFF}{SECRET}\r\n{NEXT}\r\n");
-        volume.turn("one", &[("pool-secret", &saved)]);
+        volume.publish("one", &[("pool-secret", &saved)]);
         let secret = volume.source().load().unwrap();
         for other in [&format!("{SECRET}\n{NEXT}"), &saved] {
-            assert!(believes(&secret, other));
+            assert!(accepts(&secret, other));
             let other = Secret::new(other.as_bytes()).unwrap();
             assert!(other.verify("p", &[], &secret.prove("p", &[])));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_follows_the_file_notices_a_rotation() {
+    async fn follow_picks_up_a_rotation() {
         let volume = Volume::new("following");
-        volume.turn("one", &[("pool-secret", SECRET)]);
+        volume.publish("one", &[("pool-secret", SECRET)]);
         let source = volume.source();
         let secret = source.load().unwrap();
         let following = tokio::spawn(source.follow(secret.clone()));
-        volume.turn("two", &[("pool-secret", NEXT)]);
+        volume.publish("two", &[("pool-secret", NEXT)]);
         let noticed = async {
-            while !believes(&secret, NEXT) {
+            while !accepts(&secret, NEXT) {
                 time::sleep(Duration::from_secs(1)).await;
             }
         };
-        // Of a paused clock: an hour of it is a moment.
+        // The clock is paused, so this hour takes no real time.
         time::timeout(Duration::from_hours(1), noticed)
             .await
             .unwrap();

@@ -1,18 +1,18 @@
-//! What asks this process to stop: Ctrl-C, SIGTERM, or the terminal going away.
+//! Shutdown signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that ask to stop, caught from the moment this is made.
+/// Handlers for the shutdown signals, active from creation.
 pub struct StopSignals([Signal; 3]);
 
 impl StopSignals {
-    /// Starts to catch them.
+    /// Installs the signal handlers.
     ///
     /// # Errors
     ///
-    /// If the system refuses a handler.
+    /// Fails if a handler cannot be installed.
     pub fn catch() -> io::Result<Self> {
         Ok(Self([
             signal(SignalKind::interrupt())?,
@@ -21,11 +21,11 @@ impl StopSignals {
         ]))
     }
 
-    /// Waits for the next one.
+    /// Waits for the next shutdown signal.
     ///
     /// # Cancellation
     ///
-    /// No signal is lost.
+    /// Cancel safe: no signal is lost.
     pub async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {
@@ -37,11 +37,11 @@ impl StopSignals {
     }
 }
 
-/// Completes at the first of them; they are caught from now on.
+/// Installs the signal handlers, and returns a future that completes on the first shutdown signal.
 ///
 /// # Errors
 ///
-/// If the system refuses a handler.
+/// Fails if a handler cannot be installed.
 pub fn stop() -> io::Result<impl Future<Output = ()>> {
     let mut signals = StopSignals::catch()?;
     Ok(async move { signals.next().await })
@@ -52,7 +52,7 @@ pub fn stop() -> io::Result<impl Future<Output = ()>> {
 ///
 /// # Errors
 ///
-/// If the system refuses a handler.
+/// Fails if a handler cannot be installed.
 pub fn stop_then_interrupt(
     interrupt: impl FnOnce() + Send + 'static,
 ) -> io::Result<impl Future<Output = ()>> {

@@ -1,51 +1,51 @@
-//! Traces: the spans of this process go to a collector of OpenTelemetry, by OTLP over HTTP.
+//! Exports spans to an OpenTelemetry collector with OTLP over HTTP.
 //!
-//! A thread of its own sends them from a bounded queue. While the collector is slow or away spans are
-//! dropped, and no request waits.
+//! A dedicated thread sends them from a bounded queue. If the collector is slow or unreachable,
+//! spans are dropped and no request is delayed.
 
 use clap::Args;
 use tracing_subscriber::{Layer, Registry};
 
-/// The flags that say where traces go.
+/// The flags that configure trace export.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TraceOptions {
-    /// A collector of OpenTelemetry that takes traces by OTLP over HTTP, usually at its port 4318
+    /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, usually on port 4318
     #[arg(long, env = "INFINICACHE_OTLP_ENDPOINT", value_name = "URL", value_parser = endpoint)]
     pub otlp_endpoint: Option<String>,
 
-    /// Which part of all traces is sent, from 0 to 1
+    /// Fraction of traces to export, from 0 to 1
     #[arg(long, env = "INFINICACHE_OTLP_SAMPLE_RATIO", default_value = "0.01", value_name = "RATIO", value_parser = ratio)]
     pub otlp_sample_ratio: f64,
 }
 
 fn endpoint(text: &str) -> Result<String, &'static str> {
     let host = text.strip_prefix("http://").filter(|rest| !rest.is_empty());
-    let host = host.ok_or("http://HOST:PORT expected")?;
+    let host = host.ok_or("expected http://HOST:PORT")?;
     let base = host.trim_end_matches('/').trim_end_matches("/v1/traces");
     Ok(format!("http://{base}/v1/traces"))
 }
 
 fn ratio(text: &str) -> Result<f64, &'static str> {
     let ratio = text.parse().ok().filter(|it| (0.0..=1.0).contains(it));
-    ratio.ok_or("a number from 0 to 1 expected")
+    ratio.ok_or("expected a number from 0 to 1")
 }
 
-/// Sends the spans that are left when it is dropped.
+/// A guard that flushes the remaining spans when it is dropped.
 #[derive(Debug)]
 pub struct TraceExporter {
     #[cfg(feature = "otlp")]
     provider: opentelemetry_sdk::trace::SdkTracerProvider,
 }
 
-/// What hands spans to an exporter.
+/// The layer that passes spans to the exporter.
 type TraceLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 #[cfg(not(feature = "otlp"))]
 pub(crate) fn export(_: &str, _: f64) -> anyhow::Result<(TraceLayer, TraceExporter)> {
-    anyhow::bail!("this build sends no traces: build it with --features otlp")
+    anyhow::bail!("this build does not support trace export: rebuild with --features otlp")
 }
 
-/// Begins to send that `ratio` of all traces to `url`.
+/// Starts exporting the fraction `ratio` of traces to `url`.
 #[cfg(feature = "otlp")]
 pub(crate) fn export(url: &str, ratio: f64) -> anyhow::Result<(TraceLayer, TraceExporter)> {
     use opentelemetry::{KeyValue, trace::TracerProvider};
@@ -75,7 +75,7 @@ pub(crate) fn export(url: &str, ratio: f64) -> anyhow::Result<(TraceLayer, Trace
         } else {
             Level::INFO
         };
-        // A connection lasts for days: each of its commands is a trace.
+        // Skip the connection span, which can last for days, so that each command is its own trace.
         it.target().starts_with("infinicache") && *it.level() <= finest && it.name() != "connection"
     });
     let layer = tracing_opentelemetry::layer()
@@ -89,7 +89,7 @@ pub(crate) fn export(url: &str, ratio: f64) -> anyhow::Result<(TraceLayer, Trace
 #[cfg(feature = "otlp")]
 impl Drop for TraceExporter {
     fn drop(&mut self) {
-        // A collector that is away does not keep the process.
+        // An unreachable collector must not block shutdown.
         let timeout = std::time::Duration::from_secs(2);
         let _ = self.provider.shutdown_with_timeout(timeout);
     }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collector_is_named_with_the_path_of_traces_or_without() {
+    fn endpoint_path_is_optional() {
         for named in ["http://c:4318", "http://c:4318/", "http://c:4318/v1/traces"] {
             assert_eq!(endpoint(named).unwrap(), "http://c:4318/v1/traces");
         }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_from_nothing_to_all() {
+    fn ratio_must_be_between_0_and_1() {
         assert_eq!(["0", "0.5", "1"].map(ratio), [Ok(0.0), Ok(0.5), Ok(1.0)]);
         assert!(["-1", "5", "NaN", ""].map(ratio).iter().all(Result::is_err));
     }

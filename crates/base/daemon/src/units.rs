@@ -1,6 +1,7 @@
-//! The grammar of sizes, durations and dates, for flags, variables, files and the `Cache` resource.
+//! Parses sizes, durations and dates in flags, variables, files and the `Cache` resource.
 //!
-//! `docs/configuration.md` describes it. Every spelling that a release accepted keeps its meaning.
+//! `docs/configuration.md` describes the syntax. Every form that a release accepted keeps its
+//! meaning.
 
 mod date;
 mod decimal;

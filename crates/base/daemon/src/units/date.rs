@@ -58,7 +58,7 @@ fn parse_offset(text: &str) -> Option<Duration> {
     ))
 }
 
-/// Writes a date from 1970 to 9999 in UTC, a form that every release reads.
+/// Formats a date from 1970 to 9999 in UTC, a form that every release can parse.
 pub fn format_date(date: SystemTime) -> String {
     humantime::format_rfc3339(date).to_string()
 }

@@ -1,6 +1,6 @@
 //! Decimal numbers, without the rounding errors of floating point.
 
-/// Digits after the point that are read. More could overflow when scaled.
+/// Maximum number of fractional digits. More could overflow when scaled.
 const MAX_FRACTION_DIGITS: usize = 18;
 
 /// A number without a sign, such as `12`, `1.5` or `.5`.
@@ -13,7 +13,7 @@ pub(super) struct Decimal {
 }
 
 impl Decimal {
-    /// Reads the number at the start of `text`. Returns it and the rest without leading white space.
+    /// Parses the number at the start of `text`. Returns it and the rest, with its start trimmed.
     pub(super) fn split(text: &str) -> Option<(Self, &str)> {
         let rest = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
         let number = &text[..text.len() - rest.len()];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{decimal::Decimal, error::ParseUnitError};
 
-/// The longest duration. Deadlines are computed by adding to a clock, which must not overflow.
+/// The maximum duration. Deadlines are computed by adding to a clock, which must not overflow.
 pub const MAX_DURATION: Duration = Duration::from_hours(100 * 366 * 24);
 
 /// Parses a duration such as `500ms`, `1.5h`, `1h30m` or `7 days`. A number alone is seconds.
@@ -18,7 +18,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseUnitError> {
     loop {
         let (number, after) = Decimal::split(rest).ok_or(ParseUnitError::Duration)?;
         let next = after.trim_start_matches(|it: char| it.is_ascii_alphabetic());
-        // Only as the whole text: the 30 of `1h30` is more likely minutes than seconds.
+        // A bare number must be the entire text: the 30 in `1h30` probably means minutes.
         let unit = if after.is_empty() && rest.len() == text.len() {
             "s"
         } else {
@@ -51,7 +51,7 @@ fn milliseconds(unit: &str) -> Option<u64> {
     })
 }
 
-/// Writes a duration in a form that every release reads: seconds, or milliseconds if necessary.
+/// Formats a duration in a form that every release can parse: seconds, or milliseconds if needed.
 pub fn format_duration(duration: Duration) -> String {
     match duration.subsec_nanos() {
         0 => format!("{}s", duration.as_secs()),

@@ -48,7 +48,7 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (number, unit) = Decimal::split(text.trim()).ok_or(ParseUnitError::Size)?;
         let scale = scale(unit)?;
-        // `1.5` lacks its unit, and `1.000` may mean a thousand.
+        // `1.5` is missing its unit, and `1.000` may mean a thousand.
         if scale == 1 && number.has_fraction() {
             return Err(ParseUnitError::Size);
         }
@@ -75,7 +75,7 @@ fn scale(unit: &str) -> Result<u64, ParseUnitError> {
     Ok(base.pow(index.ok_or(ParseUnitError::Size)? as u32 + 1))
 }
 
-/// Writes a form that every release reads.
+/// Formats the size in a form that every release can parse.
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
