@@ -172,6 +172,9 @@ impl Coder {
 mod tests {
     use super::*;
 
+    /// Keeps the test that overflows the process-wide cache from evicting another test's coder.
+    static CACHE_TEST: Mutex<()> = Mutex::new(());
+
     fn coder(code: &str) -> Coder {
         Coder::new(code.parse().unwrap())
     }
@@ -188,11 +191,14 @@ mod tests {
 
     #[test]
     fn coders_are_cached() {
-        assert!(Arc::ptr_eq(&coder("10+2").0, &coder("10+2").0));
+        let _guard = CACHE_TEST.lock();
+        // No other test uses this code: concurrent first uses can each create a coder.
+        assert!(Arc::ptr_eq(&coder("9+3").0, &coder("9+3").0));
     }
 
     #[test]
     fn encoding_works_beyond_cache_capacity() {
+        let _guard = CACHE_TEST.lock();
         for data in 1..=2 * KEPT {
             let mut parity = [0; 2];
             let units = vec![&b"xy"[..]; data];
