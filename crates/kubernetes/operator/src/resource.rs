@@ -120,7 +120,7 @@ use self::{
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     (
         "self.nodes.max >= self.code.data + self.code.parity",
-        "nodes.max: at least code.data + code.parity, for each chunk of a value is on a node of its own",
+        "nodes.max: must be at least code.data + code.parity, because each chunk needs its own node",
     ),
     (
         "!has(self.idle.hibernateAfter) || self.access.authentication == 'Password'",

@@ -13,11 +13,11 @@ use super::schema::rules;
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     (
         "self.authentication != 'None' || !has(self.passwordSecretRef)",
-        "access: a password cannot be both given and not asked for",
+        "access: passwordSecretRef cannot be set if authentication is None",
     ),
     (
         "!has(self.usersSecretRef) || !has(self.passwordSecretRef)",
-        "access: the users have passwords of their own, so none can be given beside them",
+        "access: usersSecretRef and passwordSecretRef are mutually exclusive",
     ),
 ])))]
 pub struct CacheAccess {
@@ -133,7 +133,7 @@ pub struct Tls {
 #[schemars(extend("x-kubernetes-validations" = rules(&[
     (
         "has(self.namespaceSelector) || has(self.podSelector) || has(self.ipBlock)",
-        "access.clients: each names pods, namespaces or both",
+        "access.clients: each entry requires a podSelector, a namespaceSelector or an ipBlock",
     ),
     (
         "!has(self.ipBlock) || !(has(self.namespaceSelector) || has(self.podSelector))",

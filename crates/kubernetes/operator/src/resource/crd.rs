@@ -21,11 +21,11 @@ pub fn definition() -> Value {
     schema["x-kubernetes-validations"] = rules(&[
         (
             "self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 40",
-            "metadata.name: a letter, then a-z, 0-9 and dashes, at most 40, for Services bear it",
+            "metadata.name: must be a DNS label of at most 40 characters that starts with a letter, because it names Services",
         ),
         (
             "!self.metadata.name.matches('-(node-[0-9]+|peers|proxy|pool)$')",
-            "metadata.name: must not end as the names of a cache's parts do (-node-N, -peers, -proxy, -pool)",
+            "metadata.name: must not end in a reserved suffix (-node-N, -peers, -proxy, -pool)",
         ),
     ]);
     definition

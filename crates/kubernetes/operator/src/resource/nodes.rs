@@ -10,7 +10,7 @@ use super::schema::{at_least, duration, memory, quantity, rules, size};
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
-    ("self.data + self.parity <= 255", "code: at most 255 chunks"),
+    ("self.data + self.parity <= 255", "code: data + parity must be at most 255"),
 ])))]
 pub struct Code {
     /// Number of data chunks, which is the number of chunks needed to read a value
@@ -47,7 +47,7 @@ impl Code {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(extend("x-kubernetes-validations" = rules(&[
-    ("self.min <= self.max", "nodes.min: at most nodes.max"),
+    ("self.min <= self.max", "nodes.min: must be at most nodes.max"),
 ])))]
 pub struct Nodes {
     /// Number of nodes that always have a pod. Values are spread over at least this many nodes, up

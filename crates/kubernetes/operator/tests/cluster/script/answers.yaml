@@ -164,12 +164,12 @@
 - what: too few nodes for a value
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.max: at least code.data + code.parity, for each chunk of a value is on a node of its own"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
     /reason: Invalid
 - what: more nodes at least than at most
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes: Invalid value: \"object\": nodes.min: at most nodes.max"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.nodes: Invalid value: \"object\": nodes.min: must be at most nodes.max"
     /reason: Invalid
 - what: more nodes than there may be
   status: 422
@@ -218,22 +218,22 @@
 - what: too many chunks
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.code: Invalid value: \"object\": code: at most 255 chunks"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.code: Invalid value: \"object\": code: data + parity must be at most 255"
     /reason: Invalid
 - what: a password that nobody asks for
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access: Invalid value: \"object\": access: a password cannot be both given and not asked for"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access: Invalid value: \"object\": access: passwordSecretRef cannot be set if authentication is None"
     /reason: Invalid
 - what: a password beside those of users
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access: Invalid value: \"object\": access: the users have passwords of their own, so none can be given beside them"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access: Invalid value: \"object\": access: usersSecretRef and passwordSecretRef are mutually exclusive"
     /reason: Invalid
 - what: clients that are nobody
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access.clients[0]: Invalid value: \"object\": access.clients: each names pods, namespaces or both"
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec.access.clients[0]: Invalid value: \"object\": access.clients: each entry requires a podSelector, a namespaceSelector or an ipBlock"
     /reason: Invalid
 - what: a hibernating cache without a password
   status: 422
@@ -243,22 +243,22 @@
 - what: a name that begins with a digit
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"9lives\" is invalid: <nil>: Invalid value: \"object\": metadata.name: a letter, then a-z, 0-9 and dashes, at most 40, for Services bear it"
+    /message: "Cache.infinicache.io \"9lives\" is invalid: <nil>: Invalid value: \"object\": metadata.name: must be a DNS label of at most 40 characters that starts with a letter, because it names Services"
     /reason: Invalid
 - what: a name with a dot
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"a.dot\" is invalid: <nil>: Invalid value: \"object\": metadata.name: a letter, then a-z, 0-9 and dashes, at most 40, for Services bear it"
+    /message: "Cache.infinicache.io \"a.dot\" is invalid: <nil>: Invalid value: \"object\": metadata.name: must be a DNS label of at most 40 characters that starts with a letter, because it names Services"
     /reason: Invalid
 - what: a name that is too long
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn\" is invalid: <nil>: Invalid value: \"object\": metadata.name: a letter, then a-z, 0-9 and dashes, at most 40, for Services bear it"
+    /message: "Cache.infinicache.io \"nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn\" is invalid: <nil>: Invalid value: \"object\": metadata.name: must be a DNS label of at most 40 characters that starts with a letter, because it names Services"
     /reason: Invalid
 - what: the name of a node
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media-node-3\" is invalid: <nil>: Invalid value: \"object\": metadata.name: must not end as the names of a cache's parts do (-node-N, -peers, -proxy, -pool)"
+    /message: "Cache.infinicache.io \"media-node-3\" is invalid: <nil>: Invalid value: \"object\": metadata.name: must not end in a reserved suffix (-node-N, -peers, -proxy, -pool)"
     /reason: Invalid
 - what: a spec that changes is a new generation
   status: 200
@@ -313,7 +313,7 @@
 - what: a cache is scaled to too few nodes
   status: 422
   tells:
-    /message: "Cache.infinicache.io \"media\" is invalid: spec: Invalid value: \"object\": nodes.max: at least code.data + code.parity, for each chunk of a value is on a node of its own"
+    /message: "Cache.infinicache.io \"media\" is invalid: spec: Invalid value: \"object\": nodes.max: must be at least code.data + code.parity, because each chunk needs its own node"
     /reason: Invalid
 - what: a Deployment is scaled
   status: 200
