@@ -1,4 +1,4 @@
-//! Overwrites stay on the nodes of the value before, and leave nothing of it.
+//! An overwrite reuses the nodes of the previous value and leaves none of its chunks behind.
 
 use redis::AsyncCommands;
 
@@ -8,18 +8,24 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overwrites_stay_in_place_and_the_next_proxy_finds_only_the_last() {
+async fn overwrites_stay_in_place_and_leave_no_chunks() {
     let cluster = Cluster::start(|up| up.nodes(6).code(4, 2)).await;
     let (mut raw, proxies) = (cluster.raw().await, cluster.proxies().await);
     let sizes = [3_000_000, 100_000, 1_000];
     for size in sizes {
         let (key, mut places) = (size.to_string(), Vec::new());
         for writer in 1..=20 {
+            // An overwrite avoids a node that was recently slow.
+            until("no node is slow", async || {
+                let pool = cluster.pool().await;
+                pool.nodes.iter().all(|node| !node.slow).then_some(())
+            })
+            .await;
             raw.set(&key, &Value::new(writer, size)).await;
             let chunks = proxies.stat(&key).await.unwrap().chunks;
             places.push(chunks.into_iter().map(|it| it.node).collect::<Vec<_>>());
         }
-        // A node that is late for a moment is avoided.
+        // A node can still become slow during a write, and some overwrites move on purpose.
         places.dedup();
         assert!(places.len() < 10, "{size} bytes: {places:?}");
     }

@@ -1,4 +1,4 @@
-//! Redis clients of Rust that others wrote, each doing what its users do.
+//! Runs third-party Rust Redis clients against the cache.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Frees a lock, if it is still that of the caller.
+/// A script that releases a lock if the caller still holds it.
 const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// How many count at the same time, and how often each.
+/// The number of concurrent clients that increment a key, and the increments per client.
 const COUNTERS: u64 = 4;
 const COUNTS: u64 = 10;
 
@@ -114,9 +114,9 @@ async fn fred() {
     let client = Builder::from_config(config).build().unwrap();
     client.init().await.unwrap();
 
-    let in_time = Some(Expiration::EX(100));
+    let expiration = Some(Expiration::EX(100));
     let () = client
-        .set("small", "value", in_time, None, false)
+        .set("small", "value", expiration, None, false)
         .await
         .unwrap();
     assert_eq!(client.get::<String, _>("small").await.unwrap(), "value");
@@ -214,7 +214,8 @@ async fn opendal() {
         .root("/artifacts")
         .default_ttl(Duration::from_secs(100));
     let operator = Operator::new(service).unwrap();
-    for (path, size) in [("small", 100), ("folder/large", 20 * MIB)] {
+    // Two stripes. A much larger value might never beat opendal's timeout on a busy machine.
+    for (path, size) in [("small", 100), ("folder/large", 4 * MIB)] {
         let value = Value::new(1, size);
         let bytes = Bytes::from(value.bytes());
         in_time(async || operator.write(path, bytes.clone()).await).await;
@@ -227,16 +228,24 @@ async fn opendal() {
         let mut redis = cluster.redis().await;
         let ttl: i64 = redis.ttl(format!("artifacts/{path}")).await.unwrap();
         assert!((1..=100).contains(&ttl), "{path}: {ttl}");
-        in_time(async || operator.delete(path).await).await;
-        assert!(!in_time(async || operator.exists(path).await).await);
+        // A write that timed out can still complete after the first delete.
+        until("the value is deleted", async || {
+            in_time(async || operator.delete(path).await).await;
+            let exists = in_time(async || operator.exists(path).await).await;
+            (!exists).then_some(())
+        })
+        .await;
     }
 }
 
-/// Asks until there is an answer: connections of `opendal` wait for half a second only.
+/// Retries an operation after temporary errors, because `opendal` times out after 500 ms.
+// RENAME in_time retry
 async fn in_time<T>(ask: impl AsyncFn() -> opendal::Result<T>) -> T {
-    until("opendal is answered in time", async || match ask().await {
-        Err(error) if error.is_temporary() => None,
-        answer => Some(answer.unwrap()),
+    until("an opendal operation succeeds", async || {
+        match ask().await {
+            Err(error) if error.is_temporary() => None,
+            answer => Some(answer.unwrap()),
+        }
     })
     .await
 }

@@ -1,26 +1,28 @@
-//! Wakes whose answers are held open: the session of a node ends, its chunks stay.
+//! Tests wakes that are held open. A node keeps its chunks when its session ends.
 
 use std::time::{Duration, Instant};
 
 use tokio::time;
 
 use crate::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, Node, until},
+    stored::holders,
     values::Value,
 };
 
-/// For how long values are read while sessions end and begin.
-const READING: Duration = Duration::from_secs(3);
+/// How long to read values while sessions end and restart.
+const READING: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
+async fn session_renewal_is_invisible_to_clients() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_HOLD_WAKES", true)
             .env("INFINICACHE_BILLING_CYCLE", "200ms")
             .env("INFINICACHE_SESSION_GUARD", "20ms")
             .env("INFINICACHE_SESSION_EXTENSION", "300ms")
             .env("INFINICACHE_SESSION_MAXIMUM", "1s")
-            .idle_window("2s")
+            // Shorter than `READING`, so nodes that no read reaches must be kept awake.
+            .idle_window("6s")
     })
     .await;
     let client = cluster.client().await;
@@ -29,14 +31,15 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
         let key = format!("key-{number}");
         client.put(&key, value.bytes()).await.unwrap();
     }
-    let before = cluster.awake().await;
+    // A slow wake can leave an extra node awake, which holds nothing and is stopped.
+    let before = holders(&cluster, "key-2").await;
 
     let began = Instant::now();
     while began.elapsed() < READING {
         for (number, value) in values.iter().enumerate() {
             value.assert_is(&client.get(&format!("key-{number}")).await.unwrap());
         }
-        // Now and then long enough for every session to end meanwhile.
+        // Long enough for every session to end.
         time::sleep(Duration::from_millis(400)).await;
     }
 
@@ -48,14 +51,14 @@ async fn sessions_that_end_are_followed_by_others_and_no_client_notices() {
     );
     assert!(ended >= before.len() as f64, "{ended} sessions ended");
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
-    // It is the same processes all along: they hold what they held.
+    // The nodes were never restarted, so they still hold their chunks.
     for node in before {
         assert_eq!(cluster.node(&node.name).await.pids, node.pids);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
+async fn held_wake_keeps_the_node_running() {
     let cluster = Cluster::start(|up| {
         up.env("INFINICACHE_HOLD_WAKES", true)
             .env("INFINICACHE_BILLING_CYCLE", "3s")
@@ -64,6 +67,7 @@ async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
     })
     .await;
     let client = cluster.client().await;
+    let began = Instant::now();
     client
         .put("key", Value::new(1, 5_000).bytes())
         .await
@@ -71,12 +75,19 @@ async fn a_process_is_busy_for_as_long_as_its_wake_is_held() {
     let awake = cluster.awake().await;
     assert!(client.delete("key").await.unwrap());
 
-    // Several idle windows later the platform still has requests under way.
-    time::sleep(Duration::from_millis(1_200)).await;
-    for node in &awake {
-        assert_eq!(cluster.node(&node.name).await.pids, node.pids);
-    }
-    until("all nodes go once their sessions are over", async || {
+    // The sessions began after `began` and last 3 s, which is ten idle windows.
+    until("the first node is stopped", async || {
+        let nodes = cluster.nodes().await;
+        let is_running = |before: &Node| nodes.iter().any(|now| now.pids == before.pids);
+        (!awake.iter().all(is_running)).then_some(())
+    })
+    .await;
+    let elapsed = began.elapsed();
+    assert!(
+        elapsed >= Duration::from_secs(2),
+        "stopped after {elapsed:?}"
+    );
+    until("all nodes stop after their sessions end", async || {
         let nodes = cluster.nodes().await;
         nodes.iter().all(|node| node.pids.is_empty()).then_some(())
     })

@@ -1,4 +1,6 @@
-//! A pool is too small for what it holds, for good or for a while.
+//! Tests pools that have too few nodes for their code, permanently or temporarily.
+
+use std::net::SocketAddr;
 
 use redis::{AsyncCommands, SetExpiry, SetOptions};
 use tokio::{
@@ -9,11 +11,21 @@ use tokio::{
 
 use crate::{
     cluster::{Cluster, Node, SECRET, until},
+    processes::ports,
     values::Value,
 };
 
-/// Passes connections on until it is dropped.
-async fn detour(listener: TcpListener, to: std::net::SocketAddr) {
+/// The usual lease of a proxy, which outlasts a stall of a busy machine.
+const LEASE: (&str, &str) = ("INFINICACHE_LEASE", "5s");
+
+/// Returns an address that no other process takes while nothing listens on it.
+fn reserved_address() -> SocketAddr {
+    let [port] = ports();
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+/// Forwards connections to `to` until it is dropped.
+async fn detour(listener: TcpListener, to: SocketAddr) {
     let mut passed = JoinSet::new();
     loop {
         let (mut from, _) = listener.accept().await.unwrap();
@@ -25,15 +37,15 @@ async fn detour(listener: TcpListener, to: std::net::SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code() {
+async fn values_are_reencoded_when_a_node_is_gone() {
     let cluster = Cluster::start(|up| up.nodes(6).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let way = listener.local_addr().unwrap();
+    let address = reserved_address();
+    let listener = TcpListener::bind(address).await.unwrap();
     let detour = tokio::spawn(detour(listener, activator));
     let url = |number| format!("node-{number}=http://{activator}/node-{number}");
     let mut urls: Vec<String> = (0..5).map(url).collect();
-    urls.push(format!("node-5=http://{way}/node-5"));
+    urls.push(format!("node-5=http://{address}/node-5"));
     let urls = urls.join(",");
     let env = [
         ("INFINICACHE_NODES", urls.as_str()),
@@ -42,6 +54,7 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
         ("INFINICACHE_PREDECESSOR", "none"),
         ("INFINICACHE_NODE_LOST_AFTER", "3s"),
         ("INFINICACHE_REENCODE_AFTER", "3s"),
+        LEASE,
     ];
     let proxy = cluster.another_proxy(&env).await;
     let mut redis = proxy.redis().await;
@@ -60,11 +73,12 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
     let _ = detour.await;
     let gone: Node = cluster.node("node-5").await;
     gone.kill();
-    until("every object is written anew", async || {
+    until("every object is re-encoded", async || {
         let metrics = proxy.metrics().await;
         let reencoded = metrics.total("infinicache_proxy_reencoded_objects_total");
         let degraded = metrics.total("infinicache_proxy_objects_degraded");
-        (reencoded >= values.len() as f64 && degraded == 0.0).then_some(())
+        let backlog = metrics.total("infinicache_proxy_repair_backlog_bytes");
+        (reencoded >= values.len() as f64 && degraded == 0.0 && backlog == 0.0).then_some(())
     })
     .await;
     for (number, value) in values.iter().enumerate() {
@@ -76,25 +90,23 @@ async fn what_there_are_too_few_nodes_for_is_written_anew_with_a_narrower_code()
     }
     let metrics = proxy.metrics().await;
     assert_eq!(metrics.total("infinicache_proxy_objects_lost_total"), 0.0);
-    assert_eq!(metrics.total("infinicache_proxy_repair_backlog_bytes"), 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later() {
+async fn missing_parity_is_added_when_a_node_appears() {
     let cluster = Cluster::start(|up| up.nodes(3).env("INFINICACHE_SECRET", SECRET)).await;
     let activator = cluster.activator();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let way = listener.local_addr().unwrap();
-    // The third node cannot be woken yet.
-    drop(listener);
+    // Nothing listens there yet, so the third node cannot be woken.
+    let address = reserved_address();
     let urls = format!(
-        "node-0=http://{activator}/node-0,node-1=http://{activator}/node-1,node-2=http://{way}/node-2"
+        "node-0=http://{activator}/node-0,node-1=http://{activator}/node-1,node-2=http://{address}/node-2"
     );
     let env = [
         ("INFINICACHE_NODES", urls.as_str()),
         ("INFINICACHE_DATA", "1"),
         ("INFINICACHE_PARITY", "2"),
         ("INFINICACHE_PREDECESSOR", "none"),
+        LEASE,
     ];
     let proxy = cluster.another_proxy(&env).await;
     let mut redis = proxy.redis().await;
@@ -107,9 +119,9 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
     })
     .await;
 
-    let detour = tokio::spawn(detour(TcpListener::bind(way).await.unwrap(), activator));
-    until("it has all its parity", async || {
-        // The new version is current before it is counted.
+    let detour = tokio::spawn(detour(TcpListener::bind(address).await.unwrap(), activator));
+    until("the value has full parity", async || {
+        // The re-encoded value becomes current before it is counted.
         let is_counted = total("infinicache_proxy_reencoded_objects_total").await > 0.0;
         (is_counted && total("infinicache_proxy_objects_degraded").await == 0.0).then_some(())
     })
@@ -121,7 +133,11 @@ async fn what_was_written_while_there_were_too_few_nodes_gets_its_parity_later()
     for name in ["node-0", "node-1"] {
         cluster.node(name).await.kill();
     }
-    let found: Vec<u8> = redis.get("key").await.unwrap();
-    value.assert_is(&found);
+    // A majority was killed, so the lease may lapse until those nodes are replaced.
+    let found = until("the proxy serves the read", async || {
+        redis.get::<_, Option<Vec<u8>>>("key").await.ok()
+    })
+    .await;
+    value.assert_is(&found.expect("the third node has a copy"));
     detour.abort();
 }
