@@ -38,7 +38,7 @@
 //! let reconstruction = coder.reconstruction(&[1, 2], &[0])?;
 //! reconstruction.run(&[b"last", &parity], &mut [&mut lost]);
 //! assert_eq!(&lost, b"ever");
-//! # Ok::<(), crate::CodeError>(())
+//! # Ok::<(), infinicache_erasure::CodeError>(())
 //! ```
 
 #![deny(unsafe_code)]

@@ -226,7 +226,7 @@ hit ratio        0.93
                 "name": "disk", "nodes": { "defined": 6, "awake": 6 }, "used": "1Gi", "capacity": "6Gi",
             }],
         } });
-        infinicache_operator::desired::merge::merge(&mut document, &more);
+        json_patch::merge(&mut document, &more);
         let mut cache: Cache = serde_json::from_value(document).unwrap();
         let conditions = &mut cache.status.as_mut().unwrap().conditions;
         let mut lost = conditions[0].clone();
