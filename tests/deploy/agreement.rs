@@ -21,15 +21,13 @@ fn proxy(all: &[Value]) -> &Value {
 }
 
 /// Returns the value of one of the proxy's environment variables.
-// RENAME of_proxy proxy_variable
-fn of_proxy<'a>(all: &'a [Value], name: &str) -> &'a str {
+fn proxy_variable<'a>(all: &'a [Value], name: &str) -> &'a str {
     let value = &one(all, "ConfigMap", "infinicache")["data"][name];
     value.as_str().unwrap_or_else(|| panic!("{name}"))
 }
 
 /// Returns the value of one of a node's environment variables.
-// RENAME of_node node_variable
-fn of_node<'a>(all: &'a [Value], name: &str) -> &'a str {
+fn node_variable<'a>(all: &'a [Value], name: &str) -> &'a str {
     let variables = node(all)["spec"]["containers"][0]["env"]
         .as_array()
         .unwrap();

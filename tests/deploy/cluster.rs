@@ -51,8 +51,7 @@ impl Cluster {
     }
 }
 
-// RENAME said_by checked_output
-fn said_by(output: &Output, should_succeed: bool) -> String {
+fn checked_output(output: &Output, should_succeed: bool) -> String {
     let said = outside::said(output);
     assert_eq!(output.status.success(), should_succeed, "{said}");
     said

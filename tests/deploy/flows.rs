@@ -197,8 +197,7 @@ fn table() -> Vec<(String, String, Vec<Port>)> {
 }
 
 /// Returns the flows that the table lists, expanded to all parties with each role.
-// RENAME told documented
-fn told(parties: &[Party]) -> BTreeSet<Flow> {
+fn documented(parties: &[Party]) -> BTreeSet<Flow> {
     let mut flows = BTreeSet::new();
     for (from, to, ports) in table() {
         let with = |role: &str| -> Vec<&Party> {

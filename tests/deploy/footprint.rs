@@ -47,8 +47,7 @@ impl Amount {
 }
 
 /// Returns the sum of the requests of a pod's containers.
-// RENAME of_pod pod_requests
-fn of_pod(spec: &Value) -> Amount {
+fn pod_requests(spec: &Value) -> Amount {
     let containers = spec["containers"].as_array().unwrap();
     containers.iter().fold(Amount::default(), |sum, container| {
         let requests = &container["resources"]["requests"];
@@ -57,8 +56,7 @@ fn of_pod(spec: &Value) -> Amount {
 }
 
 /// Returns the requests of a node's pod, including Knative's sidecar.
-// RENAME of_node node_requests
-fn of_node(service: &Value) -> Amount {
+fn node_requests(service: &Value) -> Amount {
     let template = &service["spec"]["template"];
     let sidecar = |what: &str| {
         &template["metadata"]["annotations"]

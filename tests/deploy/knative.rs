@@ -36,8 +36,7 @@ const LABELS: Shape = Map(&Text);
 const CPU: Shape = Spelt("an amount of CPU", |text| millicores(text).is_some());
 const MEMORY: Shape = Spelt("an amount of memory", |text| bytes(text).is_some());
 
-// RENAME whole is_integer_in
-fn whole(text: &str, low: i64, high: i64) -> bool {
+fn is_integer_in(text: &str, low: i64, high: i64) -> bool {
     text.parse()
         .is_ok_and(|number: i64| (low..=high).contains(&number))
 }
@@ -150,8 +149,7 @@ const TEMPLATE: Shape = Fields(&[
 
 /// Returns one line for each part of `service` that Knative would reject or that would not work as
 /// intended.
-// RENAME complaints violations
-pub(crate) fn complaints(service: &Value) -> Vec<String> {
+pub(crate) fn violations(service: &Value) -> Vec<String> {
     let mut complaints = SERVICE.complaints("", service);
     let template = &service["spec"]["template"];
     let spec = &template["spec"];

@@ -58,8 +58,7 @@ fn settings() -> OperatorSettings {
 }
 
 /// Returns the objects that the operator generates for `cache`, except for its nodes.
-// RENAME around objects_except_nodes
-fn around(cache: &Cache) -> Vec<Value> {
+fn objects_except_nodes(cache: &Cache) -> Vec<Value> {
     let settings = settings();
     let desired = Desired::new(cache, &settings).unwrap();
     let fresh = Fresh::draw().unwrap();

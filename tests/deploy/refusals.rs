@@ -178,8 +178,7 @@ pub(crate) fn validated(documents: &[Value], version: &str, name: &str) -> (bool
 }
 
 /// Returns the documents that are not Knative Services.
-// RENAME of_kubernetes without_knative
-fn of_kubernetes(overlay: &[Value]) -> Vec<Value> {
+fn without_knative(overlay: &[Value]) -> Vec<Value> {
     let is_native = |document: &&Value| document["apiVersion"] != "serving.knative.dev/v1";
     overlay.iter().filter(is_native).cloned().collect()
 }

@@ -12,14 +12,11 @@ pub(crate) enum Shape {
     /// One of these strings.
     OneOf(&'static [&'static str]),
     /// A string that satisfies a predicate, with a description of what is expected.
-    // RENAME Spelt Matching
-    Spelt(&'static str, fn(&str) -> bool),
+    Matching(&'static str, fn(&str) -> bool),
     /// An integer within these inclusive bounds.
-    // RENAME Whole Integer
-    Whole(i64, i64),
+    Integer(i64, i64),
     /// `true` or `false`.
-    // RENAME Truth Boolean
-    Truth,
+    Boolean,
     /// Exactly this boolean.
     Only(bool),
     /// A list with a minimum length, a maximum length and a schema for its items.
@@ -41,8 +38,7 @@ pub(crate) enum Need {
 
 impl Shape {
     /// Returns one line for each violation in `value`, which is located at `path`.
-    // RENAME complaints violations
-    pub(crate) fn complaints(&self, path: &str, value: &Value) -> Vec<String> {
+    pub(crate) fn violations(&self, path: &str, value: &Value) -> Vec<String> {
         let is_valid = match (self, value) {
             (Self::Text, Value::String(text)) => !text.is_empty(),
             (Self::OneOf(texts), Value::String(text)) => texts.contains(&text.as_str()),

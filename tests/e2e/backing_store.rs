@@ -32,8 +32,7 @@ fn parking(up: Options, store: impl ToString) -> Options {
 }
 
 /// Returns the value of the metric `infinicache_proxy_{name}`.
-// RENAME figure proxy_metric
-pub(crate) async fn figure(cluster: &Cluster, name: &str) -> usize {
+pub(crate) async fn proxy_metric(cluster: &Cluster, name: &str) -> usize {
     cluster
         .metrics()
         .await
@@ -41,8 +40,7 @@ pub(crate) async fn figure(cluster: &Cluster, name: &str) -> usize {
 }
 
 /// Waits until the metric `infinicache_proxy_{name}` equals `expected`.
-// RENAME until_figure until_proxy_metric
-pub(crate) async fn until_figure(cluster: &Cluster, name: &str, expected: usize) {
+pub(crate) async fn until_proxy_metric(cluster: &Cluster, name: &str, expected: usize) {
     until(name, async || {
         (figure(cluster, name).await == expected).then_some(())
     })
@@ -50,8 +48,7 @@ pub(crate) async fn until_figure(cluster: &Cluster, name: &str, expected: usize)
 }
 
 /// Repeats `command` until the first line of its reply is `expected`.
-// RENAME until_answer until_reply
-async fn until_answer(raw: &mut Raw, command: &str, expected: &str) {
+async fn until_reply(raw: &mut Raw, command: &str, expected: &str) {
     until(command, async || {
         (raw.ask(command).await == expected).then_some(())
     })

@@ -26,8 +26,7 @@ fn with_policies(up: Options, scratch: &Scratch, policies: &str) -> Options {
 }
 
 /// Returns the node that holds a value's first chunk, and the value's code.
-// RENAME place placement
-async fn place(cluster: &Cluster, key: &str) -> (String, String) {
+async fn placement(cluster: &Cluster, key: &str) -> (String, String) {
     let stat = cluster.proxies().await.stat(key).await.unwrap();
     (
         stat.chunks[0].node.clone().unwrap_or_default(),

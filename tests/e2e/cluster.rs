@@ -53,15 +53,13 @@ pub(crate) use run::{Replica, SECRET};
 pub(crate) const PATIENCE: Duration = DEADLINE.saturating_mul(2);
 
 /// How often [`until`] checks its condition.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A running cache. Dropping it stops all its processes.
 pub(crate) struct Cluster {
     up: Child,
     /// Kept open so that `up` can keep writing to it.
-    // RENAME _said _stdout
-    _said: BufReader<ChildStdout>,
+    _stdout: BufReader<ChildStdout>,
     /// The file that all processes log to.
     log: PathBuf,
     redis: SocketAddr,
@@ -214,8 +212,7 @@ impl Cluster {
     }
 
     /// Sets the faults that the activator injects for a node. `faults` is a `/faults` document.
-    // RENAME harm set_faults
-    pub(crate) async fn harm(&self, node: &str, faults: &Json) {
+    pub(crate) async fn set_faults(&self, node: &str, faults: &Json) {
         self.post(&format!("/faults/{node}"), faults.to_string())
             .await;
     }
@@ -266,16 +263,14 @@ impl Cluster {
     }
 
     /// Fetches a JSON page from the activator.
-    // RENAME told activator_page
-    async fn told(&self, path: &str) -> Json {
+    async fn activator_page(&self, path: &str) -> Json {
         let (_, body) = http::get(self.activator, path, PATIENCE).await.unwrap();
         serde_json::from_slice(&body).unwrap()
     }
 
     /// Waits until each key has all its chunks on distinct active nodes, and no object is
     /// degraded. Missing keys are skipped.
-    // RENAME until_whole until_fully_redundant
-    pub(crate) async fn until_whole(&self, keys: impl IntoIterator<Item = &str>) {
+    pub(crate) async fn until_fully_redundant(&self, keys: impl IntoIterator<Item = &str>) {
         for key in keys {
             until(
                 &format!("all chunks of {key} are on active nodes"),

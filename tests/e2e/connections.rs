@@ -16,8 +16,7 @@ use crate::{
 const TOO_MANY: &str = "-ERR max number of clients reached";
 
 /// Connects `count` clients and sends `PING` on each. Returns the clients and their replies.
-// RENAME crowd connect_many
-async fn crowd(cluster: &Cluster, count: usize) -> (Vec<Raw>, Vec<String>) {
+async fn connect_many(cluster: &Cluster, count: usize) -> (Vec<Raw>, Vec<String>) {
     let (mut clients, mut replies) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let mut client = cluster.raw().await;

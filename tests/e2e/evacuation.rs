@@ -105,8 +105,7 @@ async fn nodes_replaced_together_hand_over_to_successors() {
 
 /// Sends SIGTERM to `count` nodes concurrently, without any coordination with the proxy, and
 /// checks that nothing is lost.
-// RENAME terminate_at_once terminate_concurrently
-async fn terminate_at_once(count: usize) {
+async fn terminate_concurrently(count: usize) {
     let cluster = Cluster::start(|up| up).await;
     let mut stored = Stored::new(&cluster, 20).await;
     let mut nodes = cluster.awake().await;

@@ -17,8 +17,7 @@ async fn fill(redis: &mut MultiplexedConnection, count: usize) {
     }
 }
 
-// RENAME figure proxy_metric
-async fn figure(cluster: &Cluster, name: &str) -> f64 {
+async fn proxy_metric(cluster: &Cluster, name: &str) -> f64 {
     cluster
         .metrics()
         .await

@@ -34,8 +34,7 @@ async fn old_value(cluster: &Cluster) -> Value {
 }
 
 /// Waits until the write is aborted and its chunks are freed, and checks that `old` is intact.
-// RENAME until_given_up until_aborted
-async fn until_given_up(cluster: &Cluster, old: &Value) {
+async fn until_aborted(cluster: &Cluster, old: &Value) {
     until("the write is aborted", async || {
         let metrics = cluster.metrics().await;
         let open = metrics.total("infinicache_proxy_open_writes");

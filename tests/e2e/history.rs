@@ -58,8 +58,7 @@ pub(crate) enum Outcome {
     /// The write, delete or TTL change was applied.
     Done,
     /// The key was missing, or the condition of the write did not hold.
-    // RENAME Not NotApplied
-    Not,
+    NotApplied,
     /// The value that was read, or a description of how its bytes are wrong.
     Read(Result<Value, String>),
     /// The operation was not applied, and never will be.
@@ -99,8 +98,7 @@ impl History {
     }
 
     /// Records an operation that started at `invoked` and has just completed.
-    // RENAME note record
-    pub(crate) fn note(&self, key: &str, operation: Operation, invoked: Time, outcome: Outcome) {
+    pub(crate) fn record(&self, key: &str, operation: Operation, invoked: Time, outcome: Outcome) {
         let event = Event {
             key: key.to_owned(),
             operation,

@@ -39,8 +39,7 @@ async fn assert_nothing_lost(platform: &Platform) {
 }
 
 /// Waits until the proxy has served `more` further commands.
-// RENAME until_answered until_served
-async fn until_answered(platform: &Platform, more: f64) {
+async fn until_served(platform: &Platform, more: f64) {
     let commands = async || {
         let metrics = platform.metrics().await;
         metrics.total("infinicache_proxy_commands_total")
@@ -283,8 +282,7 @@ async fn replacing_proxy_and_all_nodes_loses_nothing() {
 }
 
 /// Runs `infinicache doctor`. Returns whether it succeeded, and the findings that are not good.
-// RENAME examined run_doctor
-async fn examined(platform: &Platform) -> (bool, Vec<String>) {
+async fn run_doctor(platform: &Platform) -> (bool, Vec<String>) {
     let output = Command::new(crate::outside::infinicache())
         .args(["doctor", "--json"])
         .env("KUBECONFIG", platform.api.kubeconfig())
@@ -304,8 +302,7 @@ async fn examined(platform: &Platform) -> (bool, Vec<String>) {
 }
 
 /// Adds the objects that an administrator would install: Knative, Kourier and the Secret.
-// RENAME administered install_prerequisites
-fn administered(platform: &Platform) {
+fn install_prerequisites(platform: &Platform) {
     let about = |kind: &str, version: &str, namespace: &str, name: &str| {
         json!({
             "apiVersion": version,

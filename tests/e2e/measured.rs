@@ -240,8 +240,7 @@ fn place(workload: &Json, axis: &str) -> u64 {
 }
 
 /// Returns the bytes of memory that the first target uses per byte of value.
-// RENAME stretch memory_overhead
-fn stretch(workload: &Json) -> f64 {
+fn memory_overhead(workload: &Json) -> f64 {
     let used = workload["memory"][0]["used"].as_f64().unwrap();
     used / workload["bytes"].as_f64().unwrap()
 }

@@ -61,8 +61,7 @@ impl Minio {
     }
 
     /// Adds this server's endpoint and credentials to a cache's options.
-    // RENAME admit configure
-    pub(crate) fn admit(&self, up: Options) -> Options {
+    pub(crate) fn configure(&self, up: Options) -> Options {
         up.env("AWS_ENDPOINT", format!("http://127.0.0.1:{}", self.port))
             .env("AWS_ACCESS_KEY_ID", USER)
             .env("AWS_SECRET_ACCESS_KEY", PASSWORD)

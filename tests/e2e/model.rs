@@ -43,8 +43,7 @@ struct Entry {
 }
 
 /// A node that was killed or frozen.
-// RENAME Hurt FailedNode
-struct Hurt {
+struct FailedNode {
     node: Node,
     /// The node's instance at the time of the failure.
     instance: InstanceId,
@@ -57,8 +56,7 @@ struct Test {
     client: Client,
     random: Random,
     entries: HashMap<String, Entry>,
-    // RENAME hurt failed
-    hurt: Vec<Hurt>,
+    failed: Vec<Hurt>,
     /// The number of misses that no delete or expiry explains.
     missed: u32,
     last: Value,

@@ -27,10 +27,8 @@ use crate::{
     values::Value,
 };
 
-// RENAME SHORT SMALL
-const SHORT: u64 = 100_000;
-// RENAME LONG LARGE
-const LONG: u64 = 10 << 20;
+const SMALL: u64 = 100_000;
+const LARGE: u64 = 10 << 20;
 
 /// The state of a web server. It serves the values of `writer`, or 404 if `writer` is 0.
 #[derive(Default)]
@@ -41,8 +39,7 @@ struct Site {
     gate: RwLock<()>,
 }
 
-// RENAME answer respond
-async fn answer(
+async fn respond(
     State(site): State<Arc<Site>>,
     Path(name): Path<String>,
     headers: HeaderMap,
@@ -87,8 +84,7 @@ async fn answer(
 
 /// Starts a site and a cache that fills `web/*` from it. Also returns the directory of the
 /// `policies` file.
-// RENAME before_site start_with_site
-async fn before_site() -> (Cluster, Arc<Site>, Scratch) {
+async fn start_with_site() -> (Cluster, Arc<Site>, Scratch) {
     let site = Arc::new(Site {
         writer: 1.into(),
         ..Site::default()

@@ -170,8 +170,7 @@ async fn ccache() {
 }
 
 /// Returns the path of `program` if pip installed it. Other builds may lack Redis support.
-// RENAME of_pip pip_program
-fn of_pip(program: &str) -> Option<PathBuf> {
+fn pip_program(program: &str) -> Option<PathBuf> {
     let scripts = "import sysconfig; print(sysconfig.get_path('scripts'))";
     let asked = Command::new("python3").args(["-c", scripts]).output();
     let scripts = String::from_utf8(asked.ok()?.stdout).ok()?;

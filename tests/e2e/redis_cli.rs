@@ -135,15 +135,13 @@ impl Terminal {
         Self { child, output }
     }
 
-    // RENAME types type_keys
-    async fn types(&mut self, keys: &str) {
+    async fn type_keys(&mut self, keys: &str) {
         let keyboard = self.child.stdin.as_mut().unwrap();
         keyboard.write_all(keys.as_bytes()).await.unwrap();
     }
 
     /// Waits until the program prints `text`.
-    // RENAME sees wait_for
-    async fn sees(&mut self, text: &str) {
+    async fn wait_for(&mut self, text: &str) {
         let screen = self.child.stdout.as_mut().unwrap();
         let seeing = async {
             loop {

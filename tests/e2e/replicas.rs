@@ -20,8 +20,7 @@ use crate::{
 };
 
 /// Starts a cache with three proxies.
-// RENAME three start_three_proxies
-async fn three() -> Cluster {
+async fn start_three_proxies() -> Cluster {
     // A failover can take longer than the default 10 s on a busy machine.
     Cluster::start(|up| up.proxies(3).env("INFINICACHE_FAILOVER_WAIT", "100s")).await
 }

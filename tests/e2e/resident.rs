@@ -15,8 +15,7 @@ const MIB: u64 = 1 << 20;
 const CAPACITY: u64 = 160 * MIB;
 
 /// Resident memory allowed on top of 110 % of the accounted bytes, for code and threads.
-// RENAME BESIDES OVERHEAD
-const BESIDES: u64 = 40 * MIB;
+const OVERHEAD: u64 = 40 * MIB;
 
 /// The number of value bytes at which a pipeline is sent.
 const BATCH: usize = 4 * MIB as usize;
@@ -25,8 +24,7 @@ const BATCH: usize = 4 * MIB as usize;
 ///
 /// Small values share pages, medium ones end within a page, and large ones are split into units of
 /// the maximum size.
-// RENAME SORTS SIZE_RANGES
-const SORTS: [(u64, u64); 5] = [
+const SIZE_RANGES: [(u64, u64); 5] = [
     (1000, 1000),
     (1000, 30_000),
     (100_000, 100_000),

@@ -15,8 +15,7 @@ async fn removed(cluster: &Cluster, reason: &str) -> u32 {
 }
 
 /// Stores a value. Returns `false` on `OOM`, and panics on any other error.
-// RENAME stored try_set
-async fn stored(redis: &mut MultiplexedConnection, key: &str, value: &Value) -> bool {
+async fn try_set(redis: &mut MultiplexedConnection, key: &str, value: &Value) -> bool {
     match redis.set::<_, _, ()>(key, value.bytes()).await {
         Ok(()) => true,
         Err(error) => {

@@ -239,8 +239,7 @@ async fn opendal() {
 }
 
 /// Retries an operation after temporary errors, because `opendal` times out after 500 ms.
-// RENAME in_time retry
-async fn in_time<T>(ask: impl AsyncFn() -> opendal::Result<T>) -> T {
+async fn retry<T>(ask: impl AsyncFn() -> opendal::Result<T>) -> T {
     until("an opendal operation succeeds", async || {
         match ask().await {
             Err(error) if error.is_temporary() => None,

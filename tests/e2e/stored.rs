@@ -126,8 +126,7 @@ impl Stored {
 }
 
 /// A background task that reads values in a loop.
-// RENAME KeptReading BackgroundReader
-pub(crate) struct KeptReading {
+pub(crate) struct BackgroundReader {
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }

@@ -31,8 +31,7 @@ pub(crate) struct Traffic {
 }
 
 /// The number of requests that must be exceeded before the load stops.
-// RENAME ENOUGH MIN_REQUESTS
-const ENOUGH: u64 = 100;
+const MIN_REQUESTS: u64 = 100;
 
 /// The results of the clients' requests.
 #[derive(Debug, Default)]
@@ -131,8 +130,7 @@ async fn read(redis: &mut MultiplexedConnection, key: &str, value: &Value, tally
 }
 
 impl Tally {
-    // RENAME note record
-    fn note(&mut self, began: time::Instant, key: &str, error: Option<redis::RedisError>) {
+    fn record(&mut self, began: time::Instant, key: &str, error: Option<redis::RedisError>) {
         self.requests += 1;
         self.slowest = self.slowest.max(began.elapsed());
         self.failed

@@ -100,8 +100,7 @@ impl Value {
     }
 
     /// Returns the value that `bytes` are, or a description of the mismatch.
-    // RENAME tell identify
-    pub(crate) fn tell(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn identify(bytes: &[u8]) -> Result<Self, String> {
         let Some((head, _)) = bytes.split_first_chunk::<{ HEAD as usize }>() else {
             return Err(format!("{} bytes, too short to identify", bytes.len()));
         };

@@ -85,23 +85,20 @@ impl Wire {
     }
 
     /// Sets the fault of all nodes, replacing any per-node faults.
-    // RENAME harm_all inject_all
-    pub(crate) fn harm_all(&self, fault: Fault) {
+    pub(crate) fn inject_all(&self, fault: Fault) {
         let nodes = BTreeMap::new();
         self.faults.send_replace(FaultTable { all: fault, nodes });
     }
 
     /// Sets the fault of one node.
-    // RENAME harm inject
-    pub(crate) fn harm(&self, node: &str, fault: Fault) {
+    pub(crate) fn inject(&self, node: &str, fault: Fault) {
         self.faults.send_modify(|faults| {
             faults.nodes.insert(node.to_owned(), fault);
         });
     }
 
     /// Returns how many times a fault has affected traffic.
-    // RENAME harmed injected
-    pub(crate) fn harmed(&self) -> u64 {
+    pub(crate) fn injected(&self) -> u64 {
         self.injections.load(Relaxed)
     }
 

@@ -23,8 +23,7 @@ pub(crate) fn run(command: &mut Command) -> Output {
 }
 
 /// Returns a program's stdout followed by its stderr.
-// RENAME said output_text
-pub(crate) fn said(output: &Output) -> String {
+pub(crate) fn output_text(output: &Output) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     text(&output.stdout) + &text(&output.stderr)
 }

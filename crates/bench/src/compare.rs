@@ -145,7 +145,7 @@ pub(crate) mod tests {
     /// Returns a one-second round with `count` GETs of 1 KiB that took `micros` each.
     pub(crate) fn round(target: usize, count: u64, micros: u64) -> Round {
         let mut tally = Tally::default();
-        (0..count).for_each(|_| tally.answer(RequestOutcome::Hit(1024), micros * 1000));
+        (0..count).for_each(|_| tally.record(RequestOutcome::Hit(1024), micros * 1000));
         Round {
             target,
             took: Duration::from_secs(1),

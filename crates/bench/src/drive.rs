@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::{
     link::Link,
-    popularity::Draw,
+    popularity::KeySampler,
     random::Random,
     request::{Failure, Operation, Request, RequestOutcome},
     schedule::Schedule,
@@ -24,14 +24,13 @@ use crate::{
 };
 
 /// Number of results that a user buffers before adding them to the shared tally.
-// RENAME NOTES BUFFERED_RESULTS
-const NOTES: usize = 512;
+const BUFFERED_RESULTS: usize = 512;
 
 /// State shared by all users during one run of a workload.
 #[derive(Debug)]
 pub struct Run {
     workload: Workload,
-    draw: Draw,
+    draw: KeySampler,
     /// Sequence number of the run, which gives each run a different random stream.
     number: u64,
     began: Instant,
@@ -44,7 +43,7 @@ impl Run {
     /// Starts a run now.
     pub fn begin(workload: Workload, number: u64) -> Self {
         Self {
-            draw: workload.popularity.of(workload.key_count()),
+            draw: workload.popularity.sampler(workload.key_count()),
             workload,
             number,
             began: Instant::now(),
@@ -72,7 +71,7 @@ impl Run {
             requests: Vec::new(),
             since: Vec::new(),
         };
-        match (self.workload.due(), ticks) {
+        match (self.workload.scheduled_requests(), ticks) {
             (Some(due), Some(ticks)) => user.open_loop(link, due, ticks).await,
             _ => user.closed_loop(link).await,
         }
@@ -98,7 +97,7 @@ struct User<'a> {
 impl User<'_> {
     async fn closed_loop(&mut self, link: &mut Link) {
         let run = self.run;
-        let mut results = Notes::new(&run.tally);
+        let mut results = ResultBuffer::new(&run.tally);
         loop {
             let now = run.began.elapsed();
             if now >= run.workload.duration {
@@ -125,7 +124,7 @@ impl User<'_> {
             ..
         } = run.workload;
         let mut schedule = Schedule::new(rate.unwrap_or(1.0), due, self.number, connections);
-        let mut results = Notes::new(&run.tally);
+        let mut results = ResultBuffer::new(&run.tally);
         while let Some(due) = schedule.next_due() {
             let now = run.began.elapsed();
             if now < due {
@@ -133,7 +132,7 @@ impl User<'_> {
                 continue;
             }
             if now >= duration + timeout {
-                results.unstarted += schedule.left();
+                results.unstarted += schedule.remaining();
                 break;
             }
             self.clear();
@@ -166,7 +165,7 @@ impl User<'_> {
         self.since.push(since);
     }
 
-    async fn exchange(&self, link: &mut Link, results: &mut Notes<'_>) {
+    async fn exchange(&self, link: &mut Link, results: &mut ResultBuffer<'_>) {
         let began = self.run.began;
         link.exchange(&self.requests, |index, outcome| {
             let took = began.elapsed().saturating_sub(self.since[index]);
@@ -177,8 +176,7 @@ impl User<'_> {
 }
 
 /// One user's results that have not been added to the shared tally yet.
-// RENAME Notes ResultBuffer
-pub(crate) struct Notes<'a> {
+pub(crate) struct ResultBuffer<'a> {
     tally: &'a Mutex<Tally>,
     answers: Vec<(RequestOutcome, u64)>,
     failures: Vec<Failure>,
@@ -186,11 +184,11 @@ pub(crate) struct Notes<'a> {
     unstarted: u64,
 }
 
-impl<'a> Notes<'a> {
+impl<'a> ResultBuffer<'a> {
     pub(crate) fn new(tally: &'a Mutex<Tally>) -> Self {
         Self {
             tally,
-            answers: Vec::with_capacity(NOTES),
+            answers: Vec::with_capacity(BUFFERED_RESULTS),
             failures: Vec::new(),
             verified: 0,
             unstarted: 0,
@@ -212,16 +210,15 @@ impl<'a> Notes<'a> {
             Ok(outcome) => self.answers.push((outcome, took.as_nanos() as u64)),
             Err(failure) => self.failures.push(failure),
         }
-        if self.answers.len() + self.failures.len() >= NOTES {
-            self.count();
+        if self.answers.len() + self.failures.len() >= BUFFERED_RESULTS {
+            self.flush();
         }
     }
 
-    // RENAME count flush
-    fn count(&mut self) {
+    fn flush(&mut self) {
         let mut tally = self.tally.lock();
         for (outcome, nanos) in self.answers.drain(..) {
-            tally.answer(outcome, nanos);
+            tally.record(outcome, nanos);
         }
         for failure in self.failures.drain(..) {
             tally.fail(&failure, 1);
@@ -231,8 +228,8 @@ impl<'a> Notes<'a> {
     }
 }
 
-impl Drop for Notes<'_> {
+impl Drop for ResultBuffer<'_> {
     fn drop(&mut self) {
-        self.count();
+        self.flush();
     }
 }

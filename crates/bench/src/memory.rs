@@ -22,8 +22,7 @@ impl Memory {
     /// # Errors
     ///
     /// Fails if the target does not reply in time or rejects `INFO`.
-    // RENAME of query
-    pub async fn of(target: &Target, timeout: Duration) -> Result<Self, Failure> {
+    pub async fn query(target: &Target, timeout: Duration) -> Result<Self, Failure> {
         let address = match target {
             Target::Redis(address) => address,
             Target::Infinicache(addresses) => addresses.first().ok_or(Failure::Protocol)?,
@@ -33,11 +32,10 @@ impl Memory {
             connection.info("memory").await
         };
         let info = time::timeout(timeout, asking).await;
-        Ok(Self::read(&info.map_err(|_| Failure::TimedOut)??))
+        Ok(Self::parse(&info.map_err(|_| Failure::TimedOut)??))
     }
 
-    // RENAME read parse
-    fn read(info: &str) -> Self {
+    fn parse(info: &str) -> Self {
         let number = |wanted: &str| {
             let lines = info.lines().filter_map(|line| line.split_once(':'));
             let mut values = lines.filter_map(|(name, value)| (name == wanted).then_some(value));
@@ -62,7 +60,7 @@ mod tests {
             used: Some(1024),
             resident: Some(4096),
         };
-        assert_eq!(Memory::read(info), memory);
-        assert_eq!(Memory::read("used_memory:x\r\n:\r\n"), Memory::default());
+        assert_eq!(Memory::parse(info), memory);
+        assert_eq!(Memory::parse("used_memory:x\r\n:\r\n"), Memory::default());
     }
 }

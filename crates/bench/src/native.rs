@@ -97,7 +97,7 @@ async fn get(
     Ok(match check {
         _ if seen != size => Err(Failure::WrongLength),
         _ if request.size.is_some_and(|expected| expected != size) => Err(Failure::WrongLength),
-        Some(check) if !check.is_whole() => Err(Failure::WrongBytes),
+        Some(check) if !check.is_valid() => Err(Failure::WrongBytes),
         _ => Ok(RequestOutcome::Hit(size)),
     })
 }

@@ -10,12 +10,11 @@ use crate::{
     tally::Tally,
     target::Target,
     value::Pattern,
-    workload::{OutOfBounds, Workload, within},
+    workload::{OutOfBounds, Workload, check_range},
 };
 
 /// Maximum number of workloads in a plan.
-// RENAME WORKLOADS MAX_WORKLOADS
-const WORKLOADS: u64 = 100;
+const MAX_WORKLOADS: u64 = 100;
 
 /// A benchmark plan.
 #[derive(Clone, Debug)]
@@ -58,8 +57,7 @@ pub struct Measured {
     /// The results of each target in each round, in the order measured.
     pub rounds: Vec<Round>,
     /// For each target, the results of setting the keys beforehand and deleting them afterwards.
-    // RENAME around setup_and_cleanup
-    pub around: Vec<Tally>,
+    pub setup_and_cleanup: Vec<Tally>,
     /// Each target's reported memory use after the keys were set.
     pub memory: Vec<Memory>,
     /// The comparison of the targets, if there are two.
@@ -87,7 +85,7 @@ impl Measured {
             .rounds
             .iter()
             .map(|round| &round.tally)
-            .chain(&self.around);
+            .chain(&self.setup_and_cleanup);
         tallies.map(Tally::failures).sum()
     }
 }
@@ -99,16 +97,16 @@ impl Plan {
     ///
     /// Returns the first limit that is violated.
     pub fn check(&self) -> Result<(), OutOfBounds> {
-        within(
+        check_range(
             "the number of workloads",
             self.workloads.len() as u64,
             1,
-            WORKLOADS,
+            MAX_WORKLOADS,
         )?;
-        within("the number of rounds", self.rounds, 1, 1_000)?;
-        within("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
-        within("the prefix length", self.prefix.len(), 1, 200)?;
-        within(
+        check_range("the number of rounds", self.rounds, 1, 1_000)?;
+        check_range("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
+        check_range("the prefix length", self.prefix.len(), 1, 200)?;
+        check_range(
             "the warm-up in seconds",
             self.warm_up.as_secs_f64(),
             0.0,
@@ -191,7 +189,7 @@ impl Plan {
             workload: workload.clone(),
             ratios: compare(&rounds),
             rounds,
-            around: fills,
+            setup_and_cleanup: fills,
             memory,
         })
     }

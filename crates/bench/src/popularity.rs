@@ -14,8 +14,7 @@ pub enum Popularity {
 }
 
 /// The default Zipf exponent, close to that of most measured cache workloads.
-// RENAME USUAL DEFAULT_EXPONENT
-const USUAL: f64 = 0.99;
+const DEFAULT_EXPONENT: f64 = 0.99;
 
 impl FromStr for Popularity {
     type Err = String;
@@ -23,7 +22,7 @@ impl FromStr for Popularity {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once(':').unwrap_or((text, "")) {
             ("uniform", "") => Ok(Self::Uniform),
-            ("zipf", "") => Ok(Self::Zipf(USUAL)),
+            ("zipf", "") => Ok(Self::Zipf(DEFAULT_EXPONENT)),
             ("zipf", exponent) => match exponent.parse() {
                 Ok(exponent) if (0.01..=10.0).contains(&exponent) => Ok(Self::Zipf(exponent)),
                 _ => Err("expected an exponent between 0.01 and 10".into()),
@@ -44,26 +43,24 @@ impl fmt::Display for Popularity {
 
 impl Popularity {
     /// Returns a sampler over the keys `0..keys`. Key 0 is the most popular.
-    // RENAME of sampler
-    pub fn of(self, keys: u64) -> Draw {
+    pub fn sampler(self, keys: u64) -> KeySampler {
         match self {
-            Self::Uniform => Draw::Uniform(keys),
-            Self::Zipf(exponent) => Draw::Zipf(Zipf::new(keys, exponent)),
+            Self::Uniform => KeySampler::Uniform(keys),
+            Self::Zipf(exponent) => KeySampler::Zipf(Zipf::new(keys, exponent)),
         }
     }
 }
 
 /// A sampler of key numbers.
 #[derive(Clone, Debug)]
-// RENAME Draw KeySampler
-pub enum Draw {
+pub enum KeySampler {
     /// Uniform over this many keys.
     Uniform(u64),
     /// Zipf-distributed by rank.
     Zipf(Zipf),
 }
 
-impl Draw {
+impl KeySampler {
     /// Draws a key number.
     pub fn draw(&self, random: &mut Random) -> u64 {
         match self {
@@ -151,7 +148,7 @@ mod tests {
     fn frequencies_follow_zipf() {
         const DRAWS: u32 = 200_000;
         for exponent in [0.5, 0.99, 1.0, 1.5, 3.0] {
-            let draw = Popularity::Zipf(exponent).of(100);
+            let draw = Popularity::Zipf(exponent).sampler(100);
             let mut random = Random::new(1, 2);
             let mut counts = [0_u32; 100];
             for _ in 0..DRAWS {
@@ -180,7 +177,7 @@ mod tests {
                 Popularity::Zipf(0.01),
                 Popularity::Zipf(10.0),
             ] {
-                let draw = popularity.of(keys);
+                let draw = popularity.sampler(keys);
                 assert!(
                     (0..1000).all(|_| draw.draw(&mut random) < keys),
                     "{popularity} {keys}"
@@ -194,7 +191,7 @@ mod tests {
         for text in ["uniform", "zipf:0.99", "zipf:1.5"] {
             assert_eq!(text.parse::<Popularity>().unwrap().to_string(), text);
         }
-        assert_eq!("zipf".parse(), Ok(Popularity::Zipf(USUAL)));
+        assert_eq!("zipf".parse(), Ok(Popularity::Zipf(DEFAULT_EXPONENT)));
         for text in [
             "", "zipf:0", "zipf:NaN", "zipf:inf", "zipf:-1", "zipf:11", "normal",
         ] {

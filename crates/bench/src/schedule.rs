@@ -43,8 +43,7 @@ impl Schedule {
     }
 
     /// Returns the number of remaining requests.
-    // RENAME left remaining
-    pub fn left(&self) -> u64 {
+    pub fn remaining(&self) -> u64 {
         self.end
             .saturating_sub(self.next)
             .div_ceil(self.connections)
@@ -62,13 +61,13 @@ mod tests {
         let mut due = Vec::new();
         for connection in 0..4 {
             let mut schedule = Schedule::new(1000.0, 10, connection, 4);
-            let left = schedule.left();
+            let left = schedule.remaining();
             let before = due.len();
             while let Some(at) = schedule.take(Duration::MAX) {
                 due.push(at);
             }
             assert_eq!((due.len() - before) as u64, left);
-            assert_eq!(schedule.left(), 0);
+            assert_eq!(schedule.remaining(), 0);
         }
         due.sort_unstable();
         assert_eq!(due, (0..10).map(|n| MILLISECOND * n).collect::<Vec<_>>());

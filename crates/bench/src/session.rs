@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    drive::{Notes, Run},
+    drive::{ResultBuffer, Run},
     keys::Keys,
     link::{Link, SharedTarget},
     memory::Memory,
@@ -29,8 +29,7 @@ use crate::{
 const BATCH: (usize, u64) = (64, 1 << 20);
 
 /// A user stops filling or deleting after this many consecutive batches fail entirely.
-// RENAME GIVE_UP MAX_FAILED_BATCHES
-const GIVE_UP: u32 = 8;
+const MAX_FAILED_BATCHES: u32 = 8;
 
 /// An error that makes a target unusable.
 #[derive(Debug, thiserror::Error)]
@@ -109,13 +108,13 @@ impl TargetSession {
     pub fn measure(&mut self, workload: &Workload) -> Result<(Duration, Tally), SessionError> {
         self.runs += 1;
         let run = Arc::new(Run::begin(workload.clone(), self.runs));
-        let due = workload.rate.zip(workload.due());
+        let due = workload.rate.zip(workload.scheduled_requests());
         let users = self.links.len() as u64;
         let ticker = due.map(|(rate, due)| Ticker::start(run.began(), rate, due, users));
         let (_ticker, ticks) = ticker.transpose()?.unzip();
         let mut ticks = ticks.map(Vec::into_iter);
         let shared = run.clone();
-        let took = self.all(move |mut link, user| {
+        let took = self.run_users(move |mut link, user| {
             let run = shared.clone();
             let ticks = ticks.as_mut().and_then(Iterator::next);
             async move {
@@ -143,7 +142,7 @@ impl TargetSession {
     /// Returns the memory use that the target reports.
     pub fn memory(&self, target: &Target, timeout: Duration) -> Memory {
         // Not every server supports this, and the benchmark does not depend on it.
-        let asked = self.runtime.block_on(Memory::of(target, timeout));
+        let asked = self.runtime.block_on(Memory::query(target, timeout));
         asked.unwrap_or_default()
     }
 
@@ -165,7 +164,7 @@ impl TargetSession {
         let users = self.links.len();
         let tally = Arc::new(Mutex::new(Tally::default()));
         let (shared, size_of) = (tally.clone(), Arc::new(size_of));
-        self.all(move |mut link, user| {
+        self.run_users(move |mut link, user| {
             let (tally, size_of) = (shared.clone(), size_of.clone());
             let request = move |key| Request {
                 operation,
@@ -185,8 +184,7 @@ impl TargetSession {
     }
 
     /// Runs `work` for all users concurrently. Returns the elapsed time.
-    // RENAME all run_users
-    pub(crate) fn all<Work: Future<Output = Link> + Send + 'static>(
+    pub(crate) fn run_users<Work: Future<Output = Link> + Send + 'static>(
         &mut self,
         mut work: impl FnMut(Link, u64) -> Work,
     ) -> Result<Duration, SessionError> {
@@ -213,10 +211,10 @@ async fn in_batches(
     requests: impl Iterator<Item = Request> + Send,
     tally: &Mutex<Tally>,
 ) {
-    let mut results = Notes::new(tally);
+    let mut results = ResultBuffer::new(tally);
     let mut requests = requests.peekable();
     let mut failed = 0;
-    while requests.peek().is_some() && failed < GIVE_UP {
+    while requests.peek().is_some() && failed < MAX_FAILED_BATCHES {
         let mut bytes = 0;
         let mut batch = Vec::new();
         while batch.len() < BATCH.0 && bytes < BATCH.1 {

@@ -7,15 +7,13 @@ use hdrhistogram::Histogram;
 use crate::request::{Failure, RequestOutcome};
 
 /// The highest latency recorded, in nanoseconds: one hour. Higher ones are clamped.
-// RENAME LONGEST MAX_LATENCY
-const LONGEST: u64 = 3_600_000_000_000;
+const MAX_LATENCY: u64 = 3_600_000_000_000;
 
 /// Significant digits of the latency histograms.
 const DIGITS: u8 = 3;
 
 /// Maximum number of distinct failure reasons. Further ones count as "other".
-// RENAME FAILURES MAX_FAILURE_REASONS
-const FAILURES: usize = 32;
+const MAX_FAILURE_REASONS: usize = 32;
 
 /// A kind of request, each with its own latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,7 +54,7 @@ pub struct Answered {
 
 impl Default for Answered {
     fn default() -> Self {
-        let latency = Histogram::new_with_bounds(1, LONGEST, DIGITS);
+        let latency = Histogram::new_with_bounds(1, MAX_LATENCY, DIGITS);
         Self {
             bytes: 0,
             latency: latency.expect("the histogram bounds are valid"),
@@ -79,8 +77,7 @@ pub struct Tally {
 
 impl Tally {
     /// Records a successful request that took `nanos` nanoseconds.
-    // RENAME answer record
-    pub fn answer(&mut self, outcome: RequestOutcome, nanos: u64) {
+    pub fn record(&mut self, outcome: RequestOutcome, nanos: u64) {
         let (kind, bytes) = match outcome {
             RequestOutcome::Hit(bytes) => (RequestKind::Get, bytes),
             RequestOutcome::Miss => (RequestKind::Miss, 0),
@@ -99,7 +96,7 @@ impl Tally {
 
     fn fail_as(&mut self, reason: String, count: u64) {
         let is_known = self.failed.contains_key(&reason);
-        let reason = if is_known || self.failed.len() < FAILURES {
+        let reason = if is_known || self.failed.len() < MAX_FAILURE_REASONS {
             reason
         } else {
             "other".into()
@@ -174,7 +171,7 @@ mod tests {
                 for (number, bytes, nanos) in events {
                     match number % 5 {
                         4 => tally.fail(&Failure::Refused(format!("{}", number % 3)), 2),
-                        _ => tally.answer(outcome(*number, *bytes), *nanos),
+                        _ => tally.record(outcome(*number, *bytes), *nanos),
                     }
                 }
                 tally.verified = events.len() as u64;
@@ -202,15 +199,15 @@ mod tests {
             tally.fail(&Failure::Refused(number.to_string()), 3);
         }
         assert_eq!(tally.failures(), 300);
-        assert!(tally.failed.len() <= FAILURES + 1);
+        assert!(tally.failed.len() <= MAX_FAILURE_REASONS + 1);
     }
 
     #[test]
     fn extreme_latencies_are_clamped() {
         let mut tally = Tally::default();
-        tally.answer(RequestOutcome::Miss, u64::MAX);
-        tally.answer(RequestOutcome::Miss, 0);
+        tally.record(RequestOutcome::Miss, u64::MAX);
+        tally.record(RequestOutcome::Miss, 0);
         assert_eq!(tally.count(RequestKind::Miss), 2);
-        assert!(tally.answered[&RequestKind::Miss].latency.max() >= LONGEST);
+        assert!(tally.answered[&RequestKind::Miss].latency.max() >= MAX_LATENCY);
     }
 }

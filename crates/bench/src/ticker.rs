@@ -19,8 +19,7 @@ use tokio::sync::Notify;
 use crate::schedule::Schedule;
 
 /// Longest sleep, which bounds how long the thread takes to notice that it should stop.
-// RENAME NAP MAX_SLEEP
-const NAP: Duration = Duration::from_millis(20);
+const MAX_SLEEP: Duration = Duration::from_millis(20);
 
 /// One user's wakeup signal.
 #[derive(Debug)]
@@ -65,7 +64,7 @@ impl Ticker {
                 }
                 let now = began.elapsed();
                 if now < due {
-                    thread::sleep((due - now).min(NAP));
+                    thread::sleep((due - now).min(MAX_SLEEP));
                     continue;
                 }
                 while schedule.take(now).is_some() {

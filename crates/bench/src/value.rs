@@ -65,7 +65,7 @@ impl Pattern {
             seen: 0,
             head: [0; WORD],
             start: None,
-            is_sound: size as usize + PERIOD <= self.0.len(),
+            is_match: size as usize + PERIOD <= self.0.len(),
         }
     }
 }
@@ -86,17 +86,16 @@ pub struct Check<'a> {
     /// The first bytes, collected until they identify the version.
     head: [u8; WORD],
     start: Option<usize>,
-    // RENAME is_sound is_match
-    is_sound: bool,
+    is_match: bool,
 }
 
 impl Check<'_> {
     /// Verifies the next piece of the value.
     pub fn feed(&mut self, mut piece: &[u8]) {
         if self.seen + piece.len() as u64 > self.size {
-            self.is_sound = false;
+            self.is_match = false;
         }
-        if !self.is_sound {
+        if !self.is_match {
             return;
         }
         if self.start.is_none() {
@@ -112,18 +111,17 @@ impl Check<'_> {
             self.start = self.version_of(&self.head[..enough]);
         }
         let Some(start) = self.start else {
-            self.is_sound = false;
+            self.is_match = false;
             return;
         };
         let place = start + self.seen as usize;
-        self.is_sound = self.pattern[place..place + piece.len()] == *piece;
+        self.is_match = self.pattern[place..place + piece.len()] == *piece;
         self.seen += piece.len() as u64;
     }
 
     /// Returns whether the value was complete and correct for its key.
-    // RENAME is_whole is_valid
-    pub fn is_whole(&self) -> bool {
-        self.is_sound && self.seen == self.size
+    pub fn is_valid(&self) -> bool {
+        self.is_match && self.seen == self.size
     }
 
     fn version_of(&self, head: &[u8]) -> Option<usize> {
@@ -142,7 +140,7 @@ mod tests {
     fn is_value(pattern: &Pattern, key: u64, value: &[u8], pieces: usize) -> bool {
         let mut check = pattern.check(key, value.len() as u64);
         value.chunks(pieces).for_each(|piece| check.feed(piece));
-        check.is_whole()
+        check.is_valid()
     }
 
     proptest! {
@@ -197,11 +195,11 @@ mod tests {
         for length in [0, 7, 999] {
             let mut check = pattern.check(1, 1000);
             check.feed(&value[..length]);
-            assert!(!check.is_whole(), "{length}");
+            assert!(!check.is_valid(), "{length}");
         }
         let mut check = pattern.check(1, 999);
         check.feed(&value);
-        assert!(!check.is_whole());
+        assert!(!check.is_valid());
         assert!(!is_value(&pattern, 2, &value, 1000));
         // Larger than anything that was ever stored.
         assert!(!is_value(&pattern, 1, &vec![0; 2000], 1000));

@@ -84,8 +84,7 @@ pub struct OutOfBounds {
 }
 
 /// Checks that `value` is in `least..=most`. NaN is out of range.
-// RENAME within check_range
-pub(crate) fn within<T: PartialOrd + Display>(
+pub(crate) fn check_range<T: PartialOrd + Display>(
     what: &'static str,
     value: T,
     least: T,
@@ -109,17 +108,17 @@ impl Workload {
     ///
     /// Returns the first limit that is violated.
     pub fn check(&self) -> Result<(), OutOfBounds> {
-        within("the value size", self.largest(), 0, LARGEST)?;
-        within("the number of keys", self.key_count(), 1, 100_000_000)?;
-        within("the number of connections", self.connections, 1, 10_000)?;
-        within("the pipeline depth", self.pipeline, 1, 1_000)?;
-        within("the rate", self.rate.unwrap_or(1.0), 0.001, 10_000_000.0)?;
+        check_range("the value size", self.largest(), 0, LARGEST)?;
+        check_range("the number of keys", self.key_count(), 1, 100_000_000)?;
+        check_range("the number of connections", self.connections, 1, 10_000)?;
+        check_range("the pipeline depth", self.pipeline, 1, 1_000)?;
+        check_range("the rate", self.rate.unwrap_or(1.0), 0.001, 10_000_000.0)?;
         let requests = self.requests.unwrap_or(1);
-        within("the number of requests", requests, 1, 10_000_000_000)?;
+        check_range("the number of requests", requests, 1, 10_000_000_000)?;
         let seconds = self.duration.as_secs_f64();
-        within("the duration in seconds", seconds, 0.001, 86_400.0)?;
-        within("the verified fraction", self.verified, 0.0, 1.0)?;
-        within(
+        check_range("the duration in seconds", seconds, 0.001, 86_400.0)?;
+        check_range("the verified fraction", self.verified, 0.0, 1.0)?;
+        check_range(
             "the timeout in seconds",
             self.timeout.as_secs_f64(),
             0.001,
@@ -146,8 +145,7 @@ impl Workload {
     }
 
     /// Returns the number of scheduled requests, or `None` if the workload has no fixed rate.
-    // RENAME due scheduled_requests
-    pub fn due(&self) -> Option<u64> {
+    pub fn scheduled_requests(&self) -> Option<u64> {
         let due = (self.rate? * self.duration.as_secs_f64()).ceil() as u64;
         Some(due.min(self.requests.unwrap_or(u64::MAX)))
     }
@@ -164,8 +162,7 @@ impl Workload {
     }
 
     /// Returns the workload's position on `axis`, or `None` if it has no single value there.
-    // RENAME place position
-    pub fn place(&self, axis: Axis) -> Option<u64> {
+    pub fn position(&self, axis: Axis) -> Option<u64> {
         match axis {
             Axis::Size => {
                 let mut sizes = self.sizes.choices();
@@ -180,8 +177,7 @@ impl Workload {
     }
 
     /// Returns a one-line description that omits the parameter of `axis`.
-    // RENAME besides describe_without
-    pub fn besides(&self, axis: Axis) -> String {
+    pub fn describe_without(&self, axis: Axis) -> String {
         // If the number of keys is not specified, it varies with the size.
         let follows = |part| part == Axis::Keys && axis == Axis::Size && self.keys.is_none();
         let stays = |part: &Option<Axis>| !part.is_some_and(|it| it == axis || follows(it));
@@ -308,9 +304,9 @@ pub(crate) mod tests {
             requests,
             ..small()
         };
-        assert_eq!(workload(None).due(), Some(50));
-        assert_eq!(workload(Some(7)).due(), Some(7));
-        assert_eq!(small().due(), None);
+        assert_eq!(workload(None).scheduled_requests(), Some(50));
+        assert_eq!(workload(Some(7)).scheduled_requests(), Some(7));
+        assert_eq!(small().scheduled_requests(), None);
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub async fn serve(
         timing: config.timing,
     });
     let router = Router::new()
-        .route("/", routing::get(status_page::show))
+        .route("/", routing::get(status_page::serve_status))
         .fallback(forward::forward)
         .with_state(Arc::clone(&activator))
         .merge(extra_routes);

@@ -41,7 +41,7 @@ use tracing::warn;
 
 use infinicache_daemon::signals::StopSignals;
 
-use crate::{activator, exit::Ending};
+use crate::{activator, exit::ExitReason};
 use hibernation::Hibernation;
 use last_good::LastGoodFiles;
 use proxy::ProxyProcess;
@@ -49,8 +49,7 @@ use replicas::Replicas;
 use store_claim::StoreClaim;
 
 /// The timeout for a proxy to become ready. It has to wake nodes, possibly on a busy machine.
-// RENAME READY READY_TIMEOUT
-const READY: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a cache until SIGINT or SIGTERM.
 ///
@@ -103,7 +102,7 @@ pub async fn run(plan: Plan) -> Result<()> {
     ));
 
     let serving = async {
-        try_join_all(proxies.iter_mut().map(|it| it.start(READY))).await?;
+        try_join_all(proxies.iter_mut().map(|it| it.start(READY_TIMEOUT))).await?;
         greeting::print(&plan, &replicas.all, address)?;
         if let Some(hibernation) = &hibernation {
             return hibernation.run(&mut proxies, &claim).await;
@@ -122,7 +121,7 @@ pub async fn run(plan: Plan) -> Result<()> {
         () = signals.next() => Ok(()),
     };
     if let Err(error) = &served
-        && let Some(Ending::StoreTaken(_)) = error.downcast_ref()
+        && let Some(ExitReason::StoreTaken(_)) = error.downcast_ref()
     {
         // Skip the graceful shutdown: the store belongs to the other cache now.
         join_all(proxies.iter_mut().map(|it| it.stop(Duration::ZERO))).await;

@@ -11,7 +11,7 @@ use clap::Args;
 use infinicache_client::{Client, ClientOptions};
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::Budget;
-use infinicache_remote::{Address, Login, ParseAddressError, Proxy, ProxyOptions, ProxySet};
+use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::Secret;
 use tokio::{
@@ -20,7 +20,7 @@ use tokio::{
     time,
 };
 
-use crate::exit::Ending;
+use crate::exit::ExitReason;
 
 /// Buffer memory for values in transit, in bytes. It holds several stripes of any common code, so
 /// that two can always be in flight.
@@ -69,7 +69,7 @@ pub struct Servers {
         env = "INFINICACHE_TIMEOUT",
         default_value = "60s",
         value_name = "TIME",
-        value_parser = time_span
+        value_parser = positive_duration
     )]
     timeout: Duration,
 
@@ -126,7 +126,7 @@ impl Servers {
     ///
     /// As for [`Self::run`].
     pub fn inspect(&self, operation: impl AsyncFnOnce(&ProxySet) -> Result<()>) -> Result<()> {
-        run(self.proxies(), operation, ProxySet::told)
+        run(self.proxies(), operation, ProxySet::flush)
     }
 
     async fn connect(&self, budget: usize) -> Result<Client> {
@@ -167,7 +167,11 @@ impl Servers {
     pub fn pool(
         &self,
         secret: Option<Secret>,
-    ) -> Result<(Address, Proxy, impl Fn(Address) -> Proxy + use<>)> {
+    ) -> Result<(
+        Address,
+        LeaderClient,
+        impl Fn(Address) -> LeaderClient + use<>,
+    )> {
         let [address] = &self.addresses[..] else {
             bail!(
                 "a front serves a single cache, but --server has {} addresses",
@@ -176,7 +180,7 @@ impl Servers {
         };
         ensure!(
             self.addresses().all(|address| address.database() == 0),
-            Ending::Invalid(
+            ExitReason::Invalid(
                 "a front serves all databases: its clients choose one with SELECT".into()
             )
         );
@@ -186,13 +190,13 @@ impl Servers {
             None
         };
         let options = ProxyOptions {
-            longest_pause: FRONT_PAUSE,
+            max_backoff: FRONT_PAUSE,
             ..self.proxy_options()?
         };
         let budget = Budget::new(FRONT_BUDGET);
-        let probe = Proxy::new(address.clone(), &options, tls.as_ref(), budget.clone());
+        let probe = LeaderClient::new(address.clone(), &options, tls.as_ref(), budget.clone());
         let options = ProxyOptions { secret, ..options };
-        let reach = move |at| Proxy::new(at, &options, tls.as_ref(), budget.clone());
+        let reach = move |at| LeaderClient::new(at, &options, tls.as_ref(), budget.clone());
         Ok((address.clone().with_database(0), probe, reach))
     }
 
@@ -261,7 +265,7 @@ fn run<T>(
 }
 
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that waits for either.
-fn stop() -> io::Result<impl Future<Output = Ending>> {
+fn stop() -> io::Result<impl Future<Output = ExitReason>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
@@ -269,7 +273,7 @@ fn stop() -> io::Result<impl Future<Output = Ending>> {
             _ = interrupt.recv() => SignalKind::interrupt(),
             _ = terminate.recv() => SignalKind::terminate(),
         };
-        Ending::Signal(kind.as_raw_value() as u8)
+        ExitReason::Signal(kind.as_raw_value() as u8)
     })
 }
 
@@ -284,8 +288,7 @@ fn address(text: &str) -> Result<Address, String> {
 }
 
 /// Parses a duration that must be greater than zero.
-// RENAME time_span positive_duration
-pub fn time_span(text: &str) -> Result<Duration, String> {
+pub fn positive_duration(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Ok(Duration::ZERO) => Err("must be greater than 0".into()),
         Ok(time) => Ok(time),
@@ -348,8 +351,8 @@ mod tests {
 
     #[test]
     fn zero_duration_is_rejected() {
-        assert_eq!(time_span("10m"), Ok(Duration::from_mins(10)));
-        assert!(time_span("0s").is_err());
-        assert!(time_span("soon").is_err());
+        assert_eq!(positive_duration("10m"), Ok(Duration::from_mins(10)));
+        assert!(positive_duration("0s").is_err());
+        assert!(positive_duration("soon").is_err());
     }
 }

@@ -96,7 +96,7 @@ fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
         .open(&temporary)?;
     if let Some(existing) = existing {
         // Not every file system supports permissions.
-        let _ = file.set_permissions(present.permissions());
+        let _ = file.set_permissions(existing.permissions());
     }
     Ok((file, Some((temporary, target))))
 }

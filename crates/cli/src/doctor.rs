@@ -20,7 +20,7 @@ mod wake;
 
 pub use caches::{CacheFacts, check_caches, examine_caches};
 pub use checks::check;
-pub use examine::{Place, examine};
-pub use facts::{Facts, Seen, Unseen, WakeSeen};
+pub use examine::{ExamineOptions, examine};
+pub use facts::{Facts, FetchError, Fetched, WakeOutcome};
 pub use finding::{Finding, Level};
-pub use summary::sum_up;
+pub use summary::merge_findings;

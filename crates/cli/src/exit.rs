@@ -33,8 +33,7 @@ pub fn help(examples: &str) -> String {
 
 /// An outcome other than success that has its own exit status.
 #[derive(Debug, thiserror::Error)]
-// RENAME Ending ExitReason
-pub enum Ending {
+pub enum ExitReason {
     /// The key does not exist.
     #[error("no such key")]
     NoSuchKey,
@@ -43,12 +42,10 @@ pub enum Ending {
     NotRecursive,
     /// The key exists, but `--nx` was given.
     #[error("the key already exists")]
-    // RENAME Present KeyExists
-    Present,
+    KeyExists,
     /// The key does not exist, but `--xx` was given.
     #[error("the key does not exist")]
-    // RENAME Absent KeyMissing
-    Absent,
+    KeyMissing,
     /// The reader closed the output pipe.
     #[error("the output was closed")]
     OutputClosed,
@@ -77,10 +74,10 @@ pub enum Ending {
     },
 }
 
-impl Ending {
+impl ExitReason {
     fn status(&self) -> u8 {
         match self {
-            Self::NoSuchKey | Self::NotRecursive | Self::Present | Self::Absent => 3,
+            Self::NoSuchKey | Self::NotRecursive | Self::KeyExists | Self::KeyMissing => 3,
             // Shells report death by a signal as 128 plus its number. SIGPIPE is 13.
             Self::OutputClosed => 128 + 13,
             Self::Signal(number) => 128 + number,
@@ -91,8 +88,7 @@ impl Ending {
     }
 
     /// Returns whether no message is needed, because the user caused this or has already seen one.
-    // RENAME is_known is_quiet
-    fn is_known(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         matches!(self, Self::OutputClosed | Self::Signal(_) | Self::Usage)
     }
 }
@@ -101,9 +97,9 @@ impl Ending {
 pub fn report(error: &anyhow::Error) -> ExitCode {
     let is_quiet = error
         .chain()
-        .any(|cause| cause.downcast_ref().is_some_and(Ending::is_known));
+        .any(|cause| cause.downcast_ref().is_some_and(ExitReason::is_quiet));
     if !is_quiet {
-        say(format_args!("{error:#}"));
+        notice(format_args!("{error:#}"));
     }
     ExitCode::from(status(error))
 }
@@ -118,14 +114,13 @@ pub fn usage(outcome: &clap::Error) -> anyhow::Result<()> {
     let printed = outcome.print();
     if outcome.use_stderr() {
         // The usage error takes precedence over a failure to print it.
-        return Err(Ending::Usage.into());
+        return Err(ExitReason::Usage.into());
     }
-    printed.map_err(|error| unwritten("standard output", error))
+    printed.map_err(|error| write_error("standard output", error))
 }
 
 /// Writes a line to standard error, ignoring write errors.
-// RENAME say notice
-pub fn say(line: impl std::fmt::Display) {
+pub fn notice(line: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "infinicache: {line}");
 }
 
@@ -137,7 +132,7 @@ pub fn say(line: impl std::fmt::Display) {
 pub fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-    written.map_err(|error| unwritten("standard output", error))
+    written.map_err(|error| write_error("standard output", error))
 }
 
 /// Like [`print()`], but on another thread, so that Ctrl-C still works while a pager is not reading.
@@ -151,10 +146,9 @@ pub async fn print_async(text: String) -> anyhow::Result<()> {
 
 /// Converts a failed write to `place` into the command's error. A broken pipe becomes
 /// [`ExitReason::OutputClosed`], which exits without a message.
-// RENAME unwritten write_error
-pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Error {
+pub fn write_error(place: impl std::fmt::Display, error: io::Error) -> anyhow::Error {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Ending::OutputClosed.into(),
+        io::ErrorKind::BrokenPipe => ExitReason::OutputClosed.into(),
         _ => anyhow::Error::new(error).context(format!("cannot write to {place}")),
     }
 }
@@ -162,7 +156,7 @@ pub fn unwritten(place: impl std::fmt::Display, error: io::Error) -> anyhow::Err
 /// Returns the exit status for the first recognized cause of `error`, or 1.
 pub fn status(error: &anyhow::Error) -> u8 {
     let of_cause = |cause: &(dyn Error + 'static)| {
-        let ending = cause.downcast_ref().map(Ending::status);
+        let ending = cause.downcast_ref().map(ExitReason::status);
         let of_client = || cause.downcast_ref().map(status_of_client);
         let of_proxy = || cause.downcast_ref().map(status_of_proxy);
         let of_bench = || cause.downcast_ref().map(status_of_bench);
@@ -181,7 +175,7 @@ fn status_of_client(error: &ClientError) -> u8 {
         ErrorKind::NoRoom | ErrorKind::InvalidInput | ErrorKind::Unauthorized => REFUSED,
         _ if error.is_retryable() => 6,
         // A stalled input or output may recover.
-        ErrorKind::Io if is_late(error) => 6,
+        ErrorKind::Io if is_io_timeout(error) => 6,
         _ => 1,
     }
 }
@@ -208,8 +202,7 @@ fn status_of_bench(failure: &BenchFailure) -> u8 {
     }
 }
 
-// RENAME is_late is_io_timeout
-fn is_late(error: &ClientError) -> bool {
+fn is_io_timeout(error: &ClientError) -> bool {
     let source = error.source().and_then(|it| it.downcast_ref::<io::Error>());
     source.is_some_and(|source| source.kind() == io::ErrorKind::TimedOut)
 }
@@ -239,22 +232,22 @@ mod tests {
     #[test]
     fn status_reflects_the_cause() {
         assert_eq!(status(&anyhow!("whatever")), 1);
-        assert_eq!(status_of(Ending::Present), 3);
+        assert_eq!(status_of(ExitReason::KeyExists), 3);
         let none: Result<infinicache_client::Version, _> = "none".parse();
         assert_eq!(status_of(none.unwrap_err()), 5);
         assert_eq!(status_of(ProxyError::Miss), 3);
         assert_eq!(status_of(ProxyError::Refused("no".into())), 5);
         assert_eq!(status_of(ProxyError::Unreachable("nobody".into())), 6);
-        assert_eq!(status_of(Ending::Signal(2)), 130);
-        assert_eq!(status_of(Ending::Usage), 2);
+        assert_eq!(status_of(ExitReason::Signal(2)), 130);
+        assert_eq!(status_of(ExitReason::Usage), 2);
     }
 
     #[test]
     fn broken_pipe_is_quiet_but_full_disk_is_not() {
-        let left = unwritten("x", io::ErrorKind::BrokenPipe.into());
+        let left = write_error("x", io::ErrorKind::BrokenPipe.into());
         assert_eq!(status(&left), 141);
-        assert!(left.downcast_ref::<Ending>().unwrap().is_known());
-        let full = unwritten("x", io::ErrorKind::StorageFull.into());
+        assert!(left.downcast_ref::<ExitReason>().unwrap().is_quiet());
+        let full = write_error("x", io::ErrorKind::StorageFull.into());
         assert_eq!(status(&full), 1);
         assert!(format!("{full:#}").starts_with("cannot write to x: "));
     }

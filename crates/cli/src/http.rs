@@ -13,8 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time};
 
 /// The maximum size in bytes of a response body that [`get`] reads.
-// RENAME MAX_ANSWER MAX_RESPONSE_BYTES
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The error of a failed HTTP request.
 #[derive(Debug, thiserror::Error)]
@@ -27,12 +26,10 @@ pub enum HttpError {
     Broken(#[from] hyper::Error),
     /// The response body was truncated or too large.
     #[error("cannot read the response body")]
-    // RENAME Answer ResponseBody
-    Answer(#[source] Box<dyn Error + Send + Sync>),
+    ResponseBody(#[source] Box<dyn Error + Send + Sync>),
     /// The request timed out.
     #[error("no response within {0:?}")]
-    // RENAME Late TimedOut
-    Late(Duration),
+    TimedOut(Duration),
 }
 
 /// Opens a TCP connection with `TCP_NODELAY` set.
@@ -84,13 +81,13 @@ pub async fn get(
             .expect("callers pass a valid path");
         let response = exchange(connect(address).await?, request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER)
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
             .collect()
             .await
-            .map_err(HttpError::Answer)?;
+            .map_err(HttpError::ResponseBody)?;
         Ok((status, body.to_bytes()))
     };
     time::timeout(deadline, get)
         .await
-        .map_err(|_| HttpError::Late(deadline))?
+        .map_err(|_| HttpError::TimedOut(deadline))?
 }

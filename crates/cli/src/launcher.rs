@@ -19,8 +19,7 @@ use crate::leash;
 
 /// On Linux, the file that this process was started from, even if a rebuild has replaced it since.
 /// Starting children from it prevents a mix of two builds.
-// RENAME RUNNING SELF_EXE
-const RUNNING: &str = "/proc/self/exe";
+const SELF_EXE: &str = "/proc/self/exe";
 
 /// Returns a path from which this program can be started again.
 ///
@@ -29,7 +28,7 @@ const RUNNING: &str = "/proc/self/exe";
 /// If the path of the executable cannot be determined.
 pub fn this_program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
-        return Ok(RUNNING.into());
+        return Ok(SELF_EXE.into());
     }
     env::current_exe()
 }
@@ -39,7 +38,7 @@ pub fn command(program: &Path) -> process::Command {
     use std::os::unix::process::CommandExt;
 
     let mut command = process::Command::new(program);
-    if program == RUNNING {
+    if program == SELF_EXE {
         command.arg0(our_name());
     }
     command
@@ -47,8 +46,7 @@ pub fn command(program: &Path) -> process::Command {
 
 /// Sets the process name to that of the program. A process started from [`this_program`] is
 /// otherwise called `exe` in `ps` and `pkill`.
-// RENAME take_name set_process_name
-pub fn take_name() {
+pub fn set_process_name() {
     if let Some(name) = Path::new(&our_name()).file_name()
         && cfg!(target_os = "linux")
     {

@@ -25,8 +25,7 @@ pub fn parent() -> (&'static str, String) {
 /// # Errors
 ///
 /// If the variable is invalid, the parent has already exited, or the system call fails.
-// RENAME put_on die_with_parent
-pub fn put_on() -> Result<()> {
+pub fn die_with_parent() -> Result<()> {
     let Some(parent) = env::var_os(PARENT) else {
         return Ok(());
     };

@@ -30,13 +30,12 @@ const BLOCKS_AHEAD: usize = 2;
 const PIECES_WAITING: usize = 16;
 
 /// An asynchronous reader that reads a file in blocks on its own thread.
-// RENAME Intake FileReader
-pub struct Intake {
+pub struct FileReader {
     blocks: mpsc::Receiver<io::Result<Bytes>>,
     current: Bytes,
 }
 
-impl Intake {
+impl FileReader {
     /// Starts reading `file` at its current position.
     ///
     /// With a `snapshot`, the last read fails if the file has changed since the snapshot was taken,
@@ -45,14 +44,15 @@ impl Intake {
     /// # Errors
     ///
     /// If the thread cannot be spawned.
-    pub fn new(file: File, snapshot: Option<Whole>) -> io::Result<Self> {
+    pub fn new(file: File, snapshot: Option<FileSnapshot>) -> io::Result<Self> {
         let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
         let read = move || {
             let mut total = 0;
             loop {
                 let block = read_block(&file).and_then(|block| {
                     total += block.len() as u64;
-                    let check = |snapshot: Whole| snapshot.check(&file, total, block.is_empty());
+                    let check =
+                        |snapshot: FileSnapshot| snapshot.check(&file, total, block.is_empty());
                     snapshot.map_or(Ok(()), check)?;
                     Ok(block)
                 });
@@ -72,14 +72,13 @@ impl Intake {
 
 /// The length and modification time of a regular file, used to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Whole FileSnapshot
-pub struct Whole {
+pub struct FileSnapshot {
     /// Its length in bytes.
     pub length: u64,
     modified: SystemTime,
 }
 
-impl Whole {
+impl FileSnapshot {
     /// Takes a snapshot of `file`. Returns `None` if its length is unknown, as for a pipe or for a
     /// file in `/proc` that claims to be empty.
     ///
@@ -116,7 +115,7 @@ fn read_block(file: &File) -> io::Result<Bytes> {
     }
 }
 
-impl AsyncRead for Intake {
+impl AsyncRead for FileReader {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -136,13 +135,12 @@ impl AsyncRead for Intake {
 }
 
 /// An asynchronous writer that writes to a file on its own thread.
-// RENAME Outlet FileWriter
-pub struct Outlet {
+pub struct FileWriter {
     pieces: mpsc::Sender<Bytes>,
     written: oneshot::Receiver<io::Result<()>>,
 }
 
-impl Outlet {
+impl FileWriter {
     /// Starts writing to `file` at its current position.
     ///
     /// # Errors
@@ -196,8 +194,8 @@ mod tests {
     #[tokio::test]
     async fn data_round_trips_through_a_pipe() {
         let (reader, writer) = pipe().unwrap();
-        let mut outlet = Outlet::new(OwnedFd::from(writer).into()).unwrap();
-        let mut intake = Intake::new(OwnedFd::from(reader).into(), None).unwrap();
+        let mut outlet = FileWriter::new(OwnedFd::from(writer).into()).unwrap();
+        let mut intake = FileReader::new(OwnedFd::from(reader).into(), None).unwrap();
         let pieces: Vec<Bytes> = (1..100u8)
             .map(|i| vec![i; usize::from(i) * 1000].into())
             .collect();
@@ -217,7 +215,7 @@ mod tests {
     async fn write_to_closed_pipe_fails() {
         let (reader, writer) = pipe().unwrap();
         drop(reader);
-        let mut outlet = Outlet::new(OwnedFd::from(writer).into()).unwrap();
+        let mut outlet = FileWriter::new(OwnedFd::from(writer).into()).unwrap();
         while outlet.write(Bytes::from_static(b"to nobody")).await {}
         let error = outlet.finish().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
@@ -233,9 +231,9 @@ mod tests {
         let mut writer = File::options().append(true).open(&path).unwrap();
         // File timestamps are coarse, so make sure that a change is visible.
         writer.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        let snapshot = Whole::of(&file).unwrap();
+        let snapshot = FileSnapshot::of(&file).unwrap();
         std::fs::remove_file(&path).unwrap();
-        let mut intake = Intake::new(file, snapshot).unwrap();
+        let mut intake = FileReader::new(file, snapshot).unwrap();
         let mut read = vec![0; BLOCK];
         intake.read_exact(&mut read).await?;
         change(&mut writer);
@@ -265,7 +263,7 @@ mod tests {
 
     #[tokio::test]
     async fn read_error_is_returned() {
-        let mut intake = Intake::new(File::open("/").unwrap(), None).unwrap();
+        let mut intake = FileReader::new(File::open("/").unwrap(), None).unwrap();
         let error = intake.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
     }

@@ -18,8 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{exit, human};
 
 /// The delay before the bar appears, so that quick transfers show none.
-// RENAME MOMENT SHOW_AFTER
-const MOMENT: Duration = Duration::from_millis(400);
+const SHOW_AFTER: Duration = Duration::from_millis(400);
 
 /// The interval at which the bar is redrawn even without progress.
 const TICK: Duration = Duration::from_millis(200);
@@ -52,7 +51,7 @@ impl Progress {
         let appear = {
             let bar = bar.clone();
             async move {
-                time::sleep(MOMENT).await;
+                time::sleep(SHOW_AFTER).await;
                 bar.set_draw_target(ProgressDrawTarget::stderr());
                 bar.enable_steady_tick(TICK);
             }
@@ -84,14 +83,12 @@ impl Progress {
     }
 
     /// Writes a line to standard error without garbling the bar.
-    // RENAME say notice
-    pub fn say(&self, line: impl Display) {
-        self.bar.suspend(|| exit::say(line));
+    pub fn notice(&self, line: impl Display) {
+        self.bar.suspend(|| exit::notice(line));
     }
 
     /// Wraps `reader` so that reading from it advances the progress.
-    // RENAME of wrap_reader
-    pub fn of<R>(&self, reader: R) -> Counted<'_, R> {
+    pub fn wrap_reader<R>(&self, reader: R) -> Counted<'_, R> {
         Counted {
             reader,
             progress: self,
@@ -103,7 +100,7 @@ impl Progress {
         let seen = self.appearing.take();
         self.bar.finish_and_clear();
         if seen.is_some() {
-            exit::say(summary(
+            exit::notice(summary(
                 &self.bar.message(),
                 self.bar.position(),
                 self.begun.elapsed(),
@@ -175,7 +172,7 @@ mod tests {
         let progress = Progress::new(String::new(), None, true);
         let mut read = Vec::new();
         progress
-            .of(&[7; 100][..])
+            .wrap_reader(&[7; 100][..])
             .read_to_end(&mut read)
             .await
             .unwrap();

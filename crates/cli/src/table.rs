@@ -2,8 +2,7 @@
 
 /// The alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Side Align
-pub enum Side {
+pub enum Align {
     /// Left-aligned, for words.
     Left,
     /// Right-aligned, for numbers.
@@ -11,7 +10,7 @@ pub enum Side {
 }
 
 /// Formats `rows` below the column titles. Each column is as wide as its widest cell.
-pub fn table<const N: usize>(columns: [(&str, Side); N], rows: &[[String; N]]) -> String {
+pub fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String; N]]) -> String {
     let titles = columns.map(|(title, _)| title.to_owned());
     let lines = || std::iter::once(&titles).chain(rows);
     let width = |column: usize| lines().map(|line| line[column].chars().count()).max();
@@ -23,8 +22,8 @@ pub fn table<const N: usize>(columns: [(&str, Side); N], rows: &[[String; N]]) -
                 .zip(columns)
                 .zip(widths)
                 .map(|((cell, (_, side)), width)| match side {
-                    Side::Left => format!("{cell:<width$}"),
-                    Side::Right => format!("{cell:>width$}"),
+                    Align::Left => format!("{cell:<width$}"),
+                    Align::Right => format!("{cell:>width$}"),
                 });
         text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
         text.push('\n');
@@ -41,9 +40,9 @@ mod tests {
         let row = |name: &str, used: &str, state: &str| [name.into(), used.into(), state.into()];
         let text = table(
             [
-                ("node", Side::Left),
-                ("used", Side::Right),
-                ("state", Side::Left),
+                ("node", Align::Left),
+                ("used", Align::Right),
+                ("state", Align::Left),
             ],
             &[row("n", "12 MiB", "active"), row("größer", "0 B", "")],
         );

@@ -19,8 +19,7 @@ const READY: Duration = Duration::from_secs(60);
 const STOPPED: Duration = Duration::from_secs(20);
 
 /// The interval between checks while waiting for startup or shutdown.
-// RENAME PAUSE POLL_INTERVAL
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A local cache that stops when this is dropped, or when the thread that started it exits.
 #[derive(Debug)]
@@ -74,7 +73,7 @@ impl TemporaryCache {
             if let Ok((StatusCode::OK, _)) = response {
                 return Ok(());
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         bail!("the cache was not ready within {READY:?}")
     }
@@ -89,7 +88,7 @@ impl Drop for TemporaryCache {
             if !matches!(self.process.try_wait(), Ok(None)) {
                 return;
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         let _ = self.process.kill();
         let _ = self.process.wait();

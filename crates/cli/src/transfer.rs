@@ -7,10 +7,10 @@ use clap::Args;
 use infinicache_client::{Client, Download, ErrorKind, PutOptions};
 
 use crate::{
-    connect::time_span,
+    connect::positive_duration,
     exit,
     key::Key,
-    pipe::{Intake, Outlet, Whole},
+    pipe::{FileReader, FileSnapshot, FileWriter},
     progress::Progress,
 };
 
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Args, Clone, Copy, Debug)]
 pub struct UploadOptions {
     /// Time to live, such as 90s, 10m or 2h; no expiry by default
-    #[arg(long, value_name = "TIME", value_parser = time_span)]
+    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub ttl: Option<Duration>,
 
     /// Store only if the key does not exist; in a directory, skip the files that do
@@ -56,11 +56,11 @@ pub async fn send(
     client: &Client,
     key: &Key,
     file: File,
-    snapshot: Option<Whole>,
+    snapshot: Option<FileSnapshot>,
     options: UploadOptions,
     progress: &Progress,
 ) -> Result<bool> {
-    let reader = progress.of(Intake::new(file, snapshot)?);
+    let reader = progress.wrap_reader(FileReader::new(file, snapshot)?);
     let options = options.for_client(snapshot.map(|snapshot| snapshot.length));
     match client.put_reader(key, reader, options).await {
         Ok(_) => Ok(true),
@@ -82,7 +82,7 @@ pub async fn receive(
     name: impl Display,
     progress: &Progress,
 ) -> Result<()> {
-    let mut writer = Outlet::new(file)?;
+    let mut writer = FileWriter::new(file)?;
     while let Some(piece) = download.try_next().await? {
         let length = piece.len();
         if !writer.write(piece).await {
@@ -93,5 +93,5 @@ pub async fn receive(
     writer
         .finish()
         .await
-        .map_err(|error| exit::unwritten(name, error))
+        .map_err(|error| exit::write_error(name, error))
 }

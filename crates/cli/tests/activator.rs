@@ -12,7 +12,7 @@ use infinicache::{http, launcher::Launcher};
 use processes::{DEADLINE, is_running, kill, until_gone};
 use rustix::process::Signal;
 use serde_json::Value;
-use stand_in::{NEVER, Stage, launcher, next, test_function};
+use stand_in::{NEVER, TestActivator, launcher, next, test_function};
 use tokio::{io::AsyncWriteExt, time};
 use tokio_util::io::ReaderStream;
 
@@ -29,7 +29,7 @@ fn is_asleep(node: &Value) -> bool {
 
 #[tokio::test]
 async fn nothing_runs_before_first_request() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     let nodes = stage.status().await;
     assert_eq!(nodes[0]["name"], "a");
     assert_eq!(nodes[1]["name"], "b");
@@ -39,8 +39,8 @@ async fn nothing_runs_before_first_request() {
 
 #[tokio::test]
 async fn request_starts_node_and_is_forwarded_intact() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
-    let seen = stage.ask("/a/wake?now").await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
+    let seen = stage.post_json("/a/wake?now").await;
     assert_eq!(seen["service"], "a");
     assert_eq!(seen["method"], "POST");
     assert_eq!(seen["uri"], "/wake?now");
@@ -56,7 +56,7 @@ async fn request_starts_node_and_is_forwarded_intact() {
 
 #[tokio::test]
 async fn unknown_node_returns_404() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     for path in ["/c/wake", "/", "//wake"] {
         let (status, _) = stage.post(path).await;
         let known = path == "/";
@@ -72,7 +72,7 @@ async fn unknown_node_returns_404() {
 
 #[tokio::test]
 async fn concurrent_requests_start_one_process() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     let (first, second, third) =
         tokio::join!(stage.pid("/a/1"), stage.pid("/a/2"), stage.pid("/a/3"));
     assert_eq!(first, second);
@@ -83,7 +83,7 @@ async fn concurrent_requests_start_one_process() {
 
 #[tokio::test]
 async fn bodies_are_streamed_both_ways() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     let (mut write, read) = tokio::io::duplex(64);
     let request = Request::post("/a/mirror")
         .body(Body::from_stream(ReaderStream::new(read)))
@@ -98,7 +98,7 @@ async fn bodies_are_streamed_both_ways() {
 
 #[tokio::test]
 async fn idle_process_stops_and_restarts_on_demand() {
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
     .await;
@@ -111,7 +111,7 @@ async fn idle_process_stops_and_restarts_on_demand() {
 
 #[tokio::test]
 async fn request_in_flight_keeps_process_alive() {
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
     .await;
@@ -138,7 +138,7 @@ async fn request_in_flight_keeps_process_alive() {
 
 #[tokio::test]
 async fn killed_process_is_replaced_on_next_request() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     let first = stage.pid("/a/wake").await;
     kill(first, Signal::KILL);
     until_gone(first).await;
@@ -149,7 +149,7 @@ async fn killed_process_is_replaced_on_next_request() {
 
 #[tokio::test]
 async fn leaving_process_overlaps_with_successor() {
-    let stage = Stage::new(launcher("stubborn"), |timing| {
+    let stage = TestActivator::new(launcher("stubborn"), |timing| {
         timing.idle_window = Duration::from_millis(50);
     })
     .await;
@@ -170,7 +170,7 @@ async fn leaving_process_overlaps_with_successor() {
 
 #[tokio::test]
 async fn drained_process_runs_until_sigterm() {
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
         timing.term_delay = NEVER;
     })
@@ -187,7 +187,7 @@ async fn drained_process_runs_until_sigterm() {
 
 #[tokio::test]
 async fn external_sigterm_leads_to_replacement() {
-    let stage = Stage::new(launcher("slow"), |_| {}).await;
+    let stage = TestActivator::new(launcher("slow"), |_| {}).await;
     let first = stage.pid("/a/wake").await;
     let address = stage.status().await[0]["processes"][0]["address"].take();
     let address = address.as_str().unwrap().parse().unwrap();
@@ -221,7 +221,7 @@ async fn external_sigterm_leads_to_replacement() {
 
 #[tokio::test]
 async fn nodes_can_be_replaced_singly_or_together() {
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.term_delay = Duration::from_millis(50);
     })
     .await;
@@ -242,20 +242,20 @@ async fn nodes_can_be_replaced_singly_or_together() {
 
 #[tokio::test]
 async fn start_faults_apply_until_cleared() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
-    stage.harm("a", r#"{"start": "fails"}"#).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
+    stage.set_faults("a", r#"{"start": "fails"}"#).await;
     assert_eq!(stage.post("/a/wake").await.0, StatusCode::BAD_GATEWAY);
-    stage.harm("a", "{}").await;
+    stage.set_faults("a", "{}").await;
     stage.pid("/a/wake").await;
     stage.stop().await;
 
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.start = Duration::from_millis(500);
     })
     .await;
-    stage.harm("a", r#"{"start": "hangs"}"#).await;
+    stage.set_faults("a", r#"{"start": "hangs"}"#).await;
     assert_eq!(stage.post("/a/wake").await.0, StatusCode::GATEWAY_TIMEOUT);
-    stage.harm("a", "{}").await;
+    stage.set_faults("a", "{}").await;
     // On a busy machine, a normal start can miss the short timeout too.
     let started = async { while stage.post("/a/wake").await.0 != StatusCode::OK {} };
     time::timeout(DEADLINE, started).await.unwrap();
@@ -264,29 +264,31 @@ async fn start_faults_apply_until_cleared() {
 
 #[tokio::test]
 async fn wake_faults_do_not_reach_the_node() {
-    let stage = Stage::new(launcher("polite"), |_| {}).await;
+    let stage = TestActivator::new(launcher("polite"), |_| {}).await;
     for (how, status) in [
         ("refused", StatusCode::INTERNAL_SERVER_ERROR),
         ("garbage", StatusCode::OK),
         ("swallowed", StatusCode::OK),
     ] {
-        stage.harm("a", &format!(r#"{{"wakes": "{how}"}}"#)).await;
+        stage
+            .set_faults("a", &format!(r#"{{"wakes": "{how}"}}"#))
+            .await;
         let request = Request::post("/a/wake").body(Body::empty()).unwrap();
         assert_eq!(stage.send(request).await.status(), status, "{how}");
     }
-    stage.harm("a", r#"{"wakes": "hanging"}"#).await;
+    stage.set_faults("a", r#"{"wakes": "hanging"}"#).await;
     let request = Request::post("/a/wake").body(Body::empty()).unwrap();
     let hanging = time::timeout(Duration::from_millis(100), stage.send(request));
     assert!(hanging.await.is_err());
     assert_eq!(stage.status().await[0]["started"], 0);
-    stage.harm("a", "{}").await;
+    stage.set_faults("a", "{}").await;
     stage.pid("/a/wake").await;
     stage.stop().await;
 }
 
 #[tokio::test]
 async fn stopped_process_is_killed_after_grace() {
-    let stage = Stage::new(launcher("polite"), |timing| {
+    let stage = TestActivator::new(launcher("polite"), |timing| {
         timing.idle_window = Duration::from_millis(50);
         timing.grace = Duration::from_millis(50);
     })
@@ -300,7 +302,7 @@ async fn stopped_process_is_killed_after_grace() {
 
 #[tokio::test]
 async fn exit_during_startup_returns_502() {
-    let stage = Stage::new(launcher("broken"), |_| {}).await;
+    let stage = TestActivator::new(launcher("broken"), |_| {}).await;
     let (status, text) = stage.post("/a/wake").await;
     assert_eq!(status, StatusCode::BAD_GATEWAY);
     assert!(text.contains("exit status: 3"), "{text}");
@@ -313,7 +315,7 @@ async fn missing_program_returns_502() {
         program: "/nowhere/infinicache".into(),
         ..launcher("polite")
     };
-    let stage = Stage::new(launcher, |_| {}).await;
+    let stage = TestActivator::new(launcher, |_| {}).await;
     let (status, text) = stage.post("/a/wake").await;
     assert_eq!(status, StatusCode::BAD_GATEWAY);
     assert!(text.contains("No such file"), "{text}");
@@ -322,7 +324,7 @@ async fn missing_program_returns_502() {
 
 #[tokio::test]
 async fn start_timeout_returns_504_and_kills_process() {
-    let stage = Stage::new(launcher("mute"), |timing| {
+    let stage = TestActivator::new(launcher("mute"), |timing| {
         timing.start = Duration::from_millis(100);
     })
     .await;
@@ -335,7 +337,7 @@ async fn start_timeout_returns_504_and_kills_process() {
 
 #[tokio::test]
 async fn shutdown_stops_all_processes() {
-    let stage = Stage::new(launcher("stubborn"), |_| {}).await;
+    let stage = TestActivator::new(launcher("stubborn"), |_| {}).await;
     let (a, b) = tokio::join!(stage.pid("/a/wake"), stage.pid("/b/wake"));
     kill(b, Signal::STOP);
     stage.stop().await;
@@ -351,7 +353,7 @@ async fn host() {
     let Ok(report) = std::env::var(REPORT) else {
         return;
     };
-    let stage = Stage::new(launcher("stubborn"), |_| {}).await;
+    let stage = TestActivator::new(launcher("stubborn"), |_| {}).await;
     let (a, b) = tokio::join!(stage.pid("/a/wake"), stage.pid("/b/wake"));
     fs::write(format!("{report}.part"), format!("{a} {b}")).unwrap();
     fs::rename(format!("{report}.part"), report).unwrap();

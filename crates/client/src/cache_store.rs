@@ -22,7 +22,7 @@ use object_store::{
 
 use self::{
     copy::copy,
-    error::{failed, generic, without_attributes},
+    error::{generic, reject_attributes, store_error},
     object::{object_meta, put_result},
     upload::CacheUpload,
 };
@@ -34,8 +34,7 @@ use crate::{
 };
 
 /// Maximum number of concurrent requests when deleting objects or fetching their metadata.
-// RENAME AT_ONCE CONCURRENCY
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// An [`ObjectStore`] backed by the cache, for DataFusion, `parquet` and other users of that trait.
 ///
@@ -112,8 +111,7 @@ impl fmt::Display for CacheStore {
 }
 
 /// Returns the metadata of the object at `location`, or `None` if it no longer exists.
-// RENAME look stat_object
-async fn look(client: Client, location: Path) -> Result<Option<ObjectMeta>> {
+async fn stat_object(client: Client, location: Path) -> Result<Option<ObjectMeta>> {
     match client.stat(location.as_ref()).await {
         Ok(metadata) => Ok(Some(object_meta(location, &metadata))),
         Err(error) if error.is_miss() => Ok(None),
@@ -129,7 +127,7 @@ impl ObjectStore for CacheStore {
         payload: PutPayload,
         options: StorePutOptions,
     ) -> Result<PutResult> {
-        without_attributes(&options.attributes)?;
+        reject_attributes(&options.attributes)?;
         let put = match &options.mode {
             PutMode::Overwrite => self.options,
             PutMode::Create => self.options.if_absent(),
@@ -139,7 +137,7 @@ impl ObjectStore for CacheStore {
                 // An ETag that the cache did not issue cannot match any value.
                 let stale =
                     |_| Error::new(ErrorKind::PreconditionFailed, "ETag is not a valid version");
-                let version = version.map_err(|error| failed(location, stale(error)))?;
+                let version = version.map_err(|error| store_error(location, stale(error)))?;
                 self.options.if_version(version)
             }
         };
@@ -157,7 +155,7 @@ impl ObjectStore for CacheStore {
                     source: error.into(),
                 })
             }
-            Err(error) => Err(failed(location, error)),
+            Err(error) => Err(store_error(location, error)),
         }
     }
 
@@ -166,7 +164,7 @@ impl ObjectStore for CacheStore {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        without_attributes(&options.attributes)?;
+        reject_attributes(&options.attributes)?;
         let upload = CacheUpload::begin(self.client.clone(), location.clone(), self.options);
         Ok(Box::new(upload))
     }
@@ -192,7 +190,7 @@ impl ObjectStore for CacheStore {
             .client
             .open_part(location.as_ref().as_bytes(), range)
             .await;
-        let download = opened.map_err(|error| failed(location, error))?;
+        let download = opened.map_err(|error| store_error(location, error))?;
         let metadata = download.metadata();
         wanted(metadata)?;
         Ok(GetResult {
@@ -214,18 +212,18 @@ impl ObjectStore for CacheStore {
             async move {
                 let location = location?;
                 let deleted = client.delete(location.as_ref()).await;
-                deleted.map_err(|error| failed(&location, error))?;
+                deleted.map_err(|error| store_error(&location, error))?;
                 Ok(location)
             }
         };
-        locations.map(delete).buffered(AT_ONCE).boxed()
+        locations.map(delete).buffered(CONCURRENCY).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let client = self.client.clone();
         let paths = self.paths(prefix.unwrap_or(&Path::ROOT));
-        let objects = paths.map_ok(move |path| look(client.clone(), path));
-        let objects = objects.try_buffer_unordered(AT_ONCE);
+        let objects = paths.map_ok(move |path| stat_object(client.clone(), path));
+        let objects = objects.try_buffer_unordered(CONCURRENCY);
         objects.try_filter_map(|found| ready(Ok(found))).boxed()
     }
 
@@ -244,8 +242,8 @@ impl ObjectStore for CacheStore {
                 here.insert(path);
             }
         }
-        let look = |path| look(self.client.clone(), path);
-        let objects = stream::iter(here).map(look).buffered(AT_ONCE);
+        let look = |path| stat_object(self.client.clone(), path);
+        let objects = stream::iter(here).map(look).buffered(CONCURRENCY);
         Ok(ListResult {
             common_prefixes: common_prefixes.into_iter().collect(),
             objects: objects
@@ -268,7 +266,7 @@ impl ObjectStore for CacheStore {
                     source: error.into(),
                 })
             }
-            copied => copied.map_err(|error| failed(from, error)),
+            copied => copied.map_err(|error| store_error(from, error)),
         }
     }
 }

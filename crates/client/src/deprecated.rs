@@ -30,7 +30,7 @@ use crate::{
 
 pub use infinicache_engine::{
     Budget, Code, Condition, Expiry, Holders, Incident, Mux, MuxLink, NodeLink, Pool, Reader,
-    Source, Stream, Terms, Upload, ask_at_once, upload,
+    Source, Stream, Upload, WriteOptions, ask_at_once, upload,
 };
 pub use infinicache_remote::ChunkStat;
 
@@ -80,7 +80,7 @@ impl Client {
         for proxy in self.proxies().all() {
             match proxy.fetch_status().await {
                 Ok(status) => return Ok((*status).clone()),
-                Err(error) => failure = Error::of(error),
+                Err(error) => failure = Error::from_engine(error),
             }
         }
         Err(failure)
@@ -90,7 +90,7 @@ impl Client {
     #[deprecated(note = "use `infinicache pool --json`")]
     pub async fn pools(&self) -> Vec<(String, Result<PoolStatus, Error>)> {
         let pools = self.proxies().pools().await.into_iter();
-        let pools = pools.map(|(address, pool)| (address, pool.map_err(Error::of)));
+        let pools = pools.map(|(address, pool)| (address, pool.map_err(Error::from_engine)));
         pools.collect()
     }
 
@@ -175,13 +175,13 @@ impl Error {
 
     /// Matches the error for a write that the proxy aborted.
     #[deprecated(note = "use `kind()` or `is_retryable()`")]
-    pub const NoWrite: Self = Self::WRITE_GIVEN_UP;
+    pub const NoWrite: Self = Self::WRITE_ABORTED;
 }
 
 /// Creates an error of the kind [`ErrorKind::Io`].
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::of(EngineError::Io(error))
+        Self::from_engine(EngineError::Io(error))
     }
 }
 
@@ -189,7 +189,7 @@ impl From<io::Error> for Error {
 #[doc(hidden)]
 impl From<EngineError> for Error {
     fn from(error: EngineError) -> Self {
-        Self::of(error)
+        Self::from_engine(error)
     }
 }
 
@@ -264,7 +264,7 @@ pub mod health {
 
         /// Records that a unit of `member` arrived after `latency`.
         pub fn answered(&self, member: MemberId, latency: Duration) {
-            self.0.answered(0, member, latency, clock::now());
+            self.0.record_reply(0, member, latency, clock::now());
         }
     }
 
@@ -299,7 +299,7 @@ pub mod place {
 #[deprecated(note = "use `infinicache_engine::pool`")]
 pub mod pool {
     pub use infinicache_engine::{
-        CommitOutcome as Commit, Condition, Expiry, Holders, Incident, Pool, Terms,
+        CommitOutcome as Commit, Condition, Expiry, Holders, Incident, Pool, WriteOptions,
     };
 }
 

@@ -15,7 +15,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use infinicache_engine::{Error as EngineError, Reader};
-use infinicache_remote::{LocatedValue, Proxy};
+use infinicache_remote::{LeaderClient, LocatedValue};
 use tokio::{
     io::{AsyncBufRead, AsyncRead, ReadBuf},
     time,
@@ -46,14 +46,14 @@ pub struct DownloadPieces {
 impl Download {
     /// Starts a download. Waits for the first stripe, so that an unreadable value fails here.
     pub(crate) async fn begin(
-        proxy: Proxy,
+        proxy: LeaderClient,
         found: LocatedValue,
         metadata: Metadata,
         range: Range<u64>,
         deadline: Duration,
     ) -> Result<Self, EngineError> {
         let start = range.start.min(metadata.size);
-        let mut reading = StripeReading {
+        let mut reading = StripeStream {
             reader: Reader::new(proxy, found, range),
             pieces: VecDeque::new(),
             deadline,
@@ -64,7 +64,7 @@ impl Download {
             metadata,
             range: start..end,
             pieces: DownloadPieces {
-                stream: stream::try_unfold(reading, StripeReading::next).boxed(),
+                stream: stream::try_unfold(reading, StripeStream::next).boxed(),
                 rest: Bytes::new(),
             },
         })
@@ -108,7 +108,8 @@ impl Download {
     /// Returns the errors of [`try_next`](Self::try_next), or [`NoRoom`](crate::ErrorKind::NoRoom)
     /// if the buffer cannot be allocated.
     pub async fn bytes(mut self) -> Result<Bytes, Error> {
-        let mut value = buffer(self.range.end - self.range.start).map_err(Error::of)?;
+        let mut value =
+            try_allocate(self.range.end - self.range.start).map_err(Error::from_engine)?;
         while let Some(piece) = self.try_next().await? {
             value.extend_from_slice(&piece);
         }
@@ -117,8 +118,7 @@ impl Download {
 }
 
 /// Allocates a buffer for `length` bytes. Returns an error instead of aborting if that fails.
-// RENAME buffer try_allocate
-pub(crate) fn buffer(length: u64) -> Result<Vec<u8>, EngineError> {
+pub(crate) fn try_allocate(length: u64) -> Result<Vec<u8>, EngineError> {
     let mut buffer = Vec::new();
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     let failed = |_| EngineError::OutOfMemory(format!("failed to allocate {length} bytes"));
@@ -127,17 +127,16 @@ pub(crate) fn buffer(length: u64) -> Result<Vec<u8>, EngineError> {
 }
 
 /// A stripe reader and the pieces of the current stripe that have not been returned yet.
-// RENAME StripeReading StripeStream
-struct StripeReading {
-    reader: Reader<Proxy>,
+struct StripeStream {
+    reader: Reader<LeaderClient>,
     pieces: VecDeque<Bytes>,
     deadline: Duration,
 }
 
-impl StripeReading {
+impl StripeStream {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
         if self.pieces.is_empty() {
-            self.fill().await.map_err(Error::of)?;
+            self.fill().await.map_err(Error::from_engine)?;
         }
         Ok(self.pieces.pop_front().map(|piece| (piece, self)))
     }

@@ -79,8 +79,7 @@ impl Error {
     /// The only error of the kind [`ErrorKind::NotFound`].
     pub(crate) const NOT_FOUND: Self = Self::constant(ErrorKind::NotFound, "no such key");
 
-    // RENAME WRITE_GIVEN_UP WRITE_ABORTED
-    pub(crate) const WRITE_GIVEN_UP: Self = Self::constant(ErrorKind::Unreachable, "write aborted");
+    pub(crate) const WRITE_ABORTED: Self = Self::constant(ErrorKind::Unreachable, "write aborted");
 
     /// Returns the category of this error.
     pub fn kind(&self) -> ErrorKind {
@@ -133,12 +132,11 @@ impl Error {
     }
 
     /// Converts the error of an operation that changed nothing.
-    // RENAME of from_engine
-    pub(crate) fn of(error: EngineError) -> Self {
+    pub(crate) fn from_engine(error: EngineError) -> Self {
         let (kind, text) = (kind(&error), error.to_string());
         let source = match error {
             EngineError::Miss => return Self::NOT_FOUND,
-            EngineError::NoWrite => return Self::WRITE_GIVEN_UP,
+            EngineError::NoWrite => return Self::WRITE_ABORTED,
             EngineError::Io(source) | EngineError::Connection { source, .. } => Some(Cause(source)),
             _ => None,
         };
@@ -149,25 +147,23 @@ impl Error {
     }
 
     /// Converts the error of a mutating request, which the proxy may have received.
-    // RENAME of_change from_mutation
-    pub(crate) fn of_change(error: EngineError) -> Self {
+    pub(crate) fn from_mutation(error: EngineError) -> Self {
         match error {
             EngineError::TimedOut(_) | EngineError::Connection { is_sent: true, .. } => {
-                Self::of(error).in_doubt()
+                Self::from_engine(error).in_doubt()
             }
-            _ => Self::of(error),
+            _ => Self::from_engine(error),
         }
     }
 
     /// Converts the error of a commit. A commit may take several attempts, and a newer leader may
     /// recover the value from an incomplete one, so even `Unreachable` leaves the outcome unknown.
-    // RENAME of_commit from_commit
-    pub(crate) fn of_commit(error: EngineError) -> Self {
+    pub(crate) fn from_commit(error: EngineError) -> Self {
         match error {
             EngineError::Unreachable(_) | EngineError::Connection { .. } => {
-                Self::of(error).in_doubt()
+                Self::from_engine(error).in_doubt()
             }
-            _ => Self::of_change(error),
+            _ => Self::from_mutation(error),
         }
     }
 
@@ -260,11 +256,14 @@ mod tests {
 
     #[test]
     fn outcome_is_unknown_only_if_request_was_sent() {
-        assert_eq!(Error::of(broken(true)).kind(), ErrorKind::Unreachable);
-        let unsent = Error::of_change(broken(false));
+        assert_eq!(
+            Error::from_engine(broken(true)).kind(),
+            ErrorKind::Unreachable
+        );
+        let unsent = Error::from_mutation(broken(false));
         assert_eq!(unsent.kind(), ErrorKind::Unreachable);
         for error in [broken(true), EngineError::TimedOut("no answer".into())] {
-            let error = Error::of_change(error);
+            let error = Error::from_mutation(error);
             assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
             assert!(error.is_retryable());
         }
@@ -272,7 +271,7 @@ mod tests {
 
     #[test]
     fn io_error_is_the_source() {
-        let error = Error::of(broken(false));
+        let error = Error::from_engine(broken(false));
         assert_eq!(error.to_string(), "unreachable: cache:6378");
         let source = error.source().and_then(|it| it.downcast_ref::<io::Error>());
         assert_eq!(source.unwrap().kind(), io::ErrorKind::ConnectionReset);
@@ -280,7 +279,7 @@ mod tests {
 
     #[test]
     fn auth_errors_map_to_unauthorized() {
-        let refused = |text: &str| Error::of(EngineError::Refused(text.into())).kind();
+        let refused = |text: &str| Error::from_engine(EngineError::Refused(text.into())).kind();
         assert_eq!(refused("NOAUTH log in"), ErrorKind::Unauthorized);
         assert_eq!(refused("NOPERM not yours"), ErrorKind::Unauthorized);
         assert_eq!(refused("syntax error"), ErrorKind::InvalidInput);

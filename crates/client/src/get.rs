@@ -15,21 +15,20 @@ use infinicache_engine::{
     read::{fetch, reserve, stripe_memory},
 };
 use infinicache_host::clock;
-use infinicache_remote::{LocatedValue, Proxy};
+use infinicache_remote::{LeaderClient, LocatedValue};
 use infinicache_wire::control::Located;
 use tokio::time;
 
 use crate::{
-    download::{Download, buffer},
+    download::{Download, try_allocate},
     error::{Error, ErrorKind},
-    handle::{Client, no_value},
+    handle::{Client, not_found},
     metadata::Metadata,
 };
 
 /// Minimum length of a unit that is returned without copying. A smaller one may share a larger
 /// receive buffer, which it would keep alive.
-// RENAME WORTH_KEEPING ZERO_COPY_THRESHOLD
-const WORTH_KEEPING: usize = infinicache_wire::decode::LARGE_PAYLOAD;
+const ZERO_COPY_THRESHOLD: usize = infinicache_wire::decode::LARGE_PAYLOAD;
 
 impl Client {
     /// Returns the value of `key`.
@@ -77,8 +76,8 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let (proxy, range) = (self.proxy(key.as_ref()), half_open(&range));
         let deadline = self.deadline();
-        let read = |found| whole(proxy, found, range.clone(), deadline);
-        located(proxy, key.as_ref(), deadline, read).await
+        let read = |found| read_to_bytes(proxy, found, range.clone(), deadline);
+        locate_and_read(proxy, key.as_ref(), deadline, read).await
     }
 
     /// Opens the value of `key` for streaming. Returns once the first bytes have arrived.
@@ -124,11 +123,11 @@ impl Client {
     ) -> Result<Download, Error> {
         let (proxy, deadline) = (self.proxy(key), self.deadline());
         let open = |found| {
-            let metadata = Metadata::of(&found);
+            let metadata = Metadata::from_located(&found);
             let range = range(&metadata);
             Download::begin(proxy.clone(), found, metadata, range, deadline)
         };
-        located(proxy, key, deadline, open).await
+        locate_and_read(proxy, key, deadline, open).await
     }
 }
 
@@ -147,16 +146,14 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
-// RENAME is_where_it_was is_same_location
-fn is_where_it_was(before: &Located, now: &Located) -> bool {
+fn is_same_location(before: &Located, now: &Located) -> bool {
     (before.write, &before.members) == (now.write, &now.members)
 }
 
 /// Locates the value of `key` and calls `read` on it. If the value is replaced in between, retries
 /// any number of times until `deadline`.
-// RENAME located locate_and_read
-async fn located<T, Reading>(
-    proxy: &Proxy,
+async fn locate_and_read<T, Reading>(
+    proxy: &LeaderClient,
     key: &[u8],
     deadline: Duration,
     read: impl Fn(LocatedValue) -> Reading,
@@ -167,15 +164,15 @@ where
     let mut retry = ReadRetry::until(clock::now() + deadline);
     let mut before: Option<(Located, EngineError)> = None;
     loop {
-        let found = proxy.locate(key).await.map_err(Error::of)?;
-        let found = found.ok_or_else(no_value)?;
+        let found = proxy.locate(key).await.map_err(Error::from_engine)?;
+        let found = found.ok_or_else(not_found)?;
         let located = found.located().clone();
         if let Some((tried, lost)) = before.take() {
             // An unchanged location means that chunks are missing, and the proxy may not have
             // noticed yet. A different one means that the value was replaced or moved.
-            if is_where_it_was(&tried, &located) {
-                let waited = retry.wait(ReadError::Unsettled(lost)).await;
-                waited.map_err(Error::of)?;
+            if is_same_location(&tried, &located) {
+                let waited = retry.wait(ReadError::Transient(lost)).await;
+                waited.map_err(Error::from_engine)?;
             } else {
                 let waited = retry.wait(ReadError::Replaced(lost)).await;
                 waited.map_err(|_| contended())?;
@@ -184,7 +181,7 @@ where
         match read(found).await {
             Ok(value) => return Ok(value),
             Err(lost @ EngineError::Lost { .. }) => before = Some((located, lost)),
-            Err(error) => retry.wait(error.into()).await.map_err(Error::of)?,
+            Err(error) => retry.wait(error.into()).await.map_err(Error::from_engine)?,
         }
     }
 }
@@ -195,9 +192,8 @@ fn contended() -> Error {
 }
 
 /// Reads a range into a newly allocated buffer.
-// RENAME whole read_to_bytes
-async fn whole(
-    proxy: &Proxy,
+async fn read_to_bytes(
+    proxy: &LeaderClient,
     found: LocatedValue,
     range: Range<u64>,
     deadline: Duration,
@@ -205,10 +201,10 @@ async fn whole(
     let geometry = found.geometry();
     let is_one_unit = geometry.size() > 0 && geometry.unit_len(0, 0) as u64 == geometry.size();
     if is_one_unit && range.start == 0 && range.end >= geometry.size() {
-        return one_unit(proxy, &found).await;
+        return read_single_unit(proxy, &found).await;
     }
     let mut reader = Reader::new(proxy.clone(), found, range);
-    let mut value = buffer(reader.remaining())?;
+    let mut value = try_allocate(reader.remaining())?;
     let timed_out = |_| EngineError::TimedOut("no data received from the nodes".into());
     while let Some(pieces) = time::timeout(deadline, reader.next())
         .await
@@ -221,15 +217,17 @@ async fn whole(
 }
 
 /// Reads a value that consists of a single unit. A large unit is not copied.
-// RENAME one_unit read_single_unit
-async fn one_unit(proxy: &Proxy, found: &LocatedValue) -> Result<Bytes, EngineError> {
+async fn read_single_unit(
+    proxy: &LeaderClient,
+    found: &LocatedValue,
+) -> Result<Bytes, EngineError> {
     let mut memory = reserve(proxy.budget(), stripe_memory(&found.geometry())).await?;
     // The caller may keep the value indefinitely, so attach an empty reservation to it.
     let empty = memory.split(0);
     let units = fetch(proxy, found, 0, &[0], empty).await?;
     let unit = units.into_iter().next().unwrap_or_default();
     Ok(match unit.len() {
-        WORTH_KEEPING.. => unit,
+        ZERO_COPY_THRESHOLD.. => unit,
         _ => BytesMut::from(&unit[..]).freeze(),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use infinicache_remote::{Address, Proxy, ProxySet};
+use infinicache_remote::{Address, LeaderClient, ProxySet};
 
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -63,8 +63,8 @@ impl Client {
     pub async fn stat(&self, key: impl AsRef<[u8]>) -> Result<Metadata, Error> {
         let key = key.as_ref();
         let proxy = self.proxy(key);
-        let found = proxy.peek(key).await.map_err(Error::of)?;
-        let found = found.ok_or_else(no_value)?;
+        let found = proxy.peek(key).await.map_err(Error::from_engine)?;
+        let found = found.ok_or_else(not_found)?;
         Ok(Metadata::with_chunks(&found, proxy.chunks(&found).await))
     }
 
@@ -76,7 +76,7 @@ impl Client {
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().exists(key).await;
-        answer.map_err(Error::of)
+        answer.map_err(Error::from_engine)
     }
 
     /// Deletes `key`. Returns whether it existed.
@@ -119,7 +119,7 @@ impl Client {
     pub async fn expire(&self, key: impl AsRef<[u8]>, after: Duration) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().expire(key, after).await;
-        answer.map_err(Error::of_change)
+        answer.map_err(Error::from_mutation)
     }
 
     /// Removes the time to live of `key`. Returns whether it had one.
@@ -130,7 +130,7 @@ impl Client {
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = key.as_ref();
         let answer = self.proxy(key).control().persist(key).await;
-        answer.map_err(Error::of_change)
+        answer.map_err(Error::from_mutation)
     }
 
     /// Waits until the proxies have been notified of all finished reads and aborted writes.
@@ -139,7 +139,7 @@ impl Client {
     /// Otherwise the proxies hold the associated resources until they detect that it has exited.
     /// Unlike Redis's `FLUSHDB`, this does not delete any keys.
     pub async fn flush(&self) {
-        self.proxies.told().await;
+        self.proxies.flush().await;
     }
 
     /// Returns the number of bytes currently buffered by all operations.
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Returns the proxy that owns `key`.
-    pub(crate) fn proxy(&self, key: &[u8]) -> &Proxy {
+    pub(crate) fn proxy(&self, key: &[u8]) -> &LeaderClient {
         self.proxies.owner(key)
     }
 
@@ -162,8 +162,7 @@ impl Client {
 }
 
 /// Returns the error for a key that does not exist.
-// RENAME no_value not_found
-pub(crate) fn no_value() -> Error {
+pub(crate) fn not_found() -> Error {
     Error::NOT_FOUND
 }
 
@@ -178,11 +177,13 @@ impl ClientOptions {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
         let addresses = addresses.into_iter().map(|text| text.as_ref().try_into());
-        let addresses: Vec<Address> = addresses.collect::<Result<_, _>>().map_err(Error::of)?;
+        let addresses: Vec<Address> = addresses
+            .collect::<Result<_, _>>()
+            .map_err(Error::from_engine)?;
         let deadline = self.proxy.deadline;
         let connecting = ProxySet::connect(addresses, self.proxy, self.authorities, self.budget);
         Ok(Client {
-            proxies: connecting.await.map_err(Error::of)?,
+            proxies: connecting.await.map_err(Error::from_engine)?,
             deadline,
         })
     }

@@ -13,11 +13,11 @@ use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use infinicache_remote::{Proxy, ProxySet};
+use infinicache_remote::{LeaderClient, ProxySet};
 
 use crate::{
     error::Error,
-    handle::{Client, no_value},
+    handle::{Client, not_found},
     metadata::Metadata,
 };
 
@@ -48,7 +48,7 @@ impl Client {
             for batch in keys.chunks(BATCH) {
                 let keys: Vec<Bytes> = batch.iter().map(|(_, key)| key.clone()).collect();
                 let answer = proxy.control().delete(keys).await;
-                deleted += answer.map_err(Error::of_change)?;
+                deleted += answer.map_err(Error::from_mutation)?;
             }
         }
         Ok(deleted)
@@ -81,11 +81,11 @@ impl Client {
         for (proxy, keys) in self.by_proxy(keys) {
             for batch in keys.chunks(BATCH) {
                 let (positions, keys): (Vec<usize>, Vec<Bytes>) = batch.iter().cloned().unzip();
-                let replies = proxy.peek_many(keys).await.map_err(Error::of)?;
+                let replies = proxy.peek_many(keys).await.map_err(Error::from_engine)?;
                 for (position, reply) in positions.into_iter().zip(replies) {
-                    let found = reply.map_err(Error::of);
-                    let found = found.and_then(|found| found.ok_or_else(no_value));
-                    results.push((position, found.map(|found| Metadata::of(&found))));
+                    let found = reply.map_err(Error::from_engine);
+                    let found = found.and_then(|found| found.ok_or_else(not_found));
+                    results.push((position, found.map(|found| Metadata::from_located(&found))));
                 }
             }
         }
@@ -97,7 +97,7 @@ impl Client {
     fn by_proxy<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
-    ) -> Vec<(&Proxy, Vec<(usize, Bytes)>)> {
+    ) -> Vec<(&LeaderClient, Vec<(usize, Bytes)>)> {
         let mut groups = BTreeMap::new();
         for (position, key) in keys.into_iter().enumerate() {
             let proxy = self.proxy(key.as_ref());
@@ -127,14 +127,14 @@ impl Client {
     /// # Ok::<_, infinicache_client::Error>(()) }).unwrap();
     /// ```
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> KeyStream {
-        let scan = Walk {
+        let scan = KeyScan {
             proxies: self.proxies().clone(),
             index: 0,
             cursor: 0,
             prefix: Bytes::copy_from_slice(prefix.as_ref()),
             found: Vec::new().into_iter(),
         };
-        KeyStream(stream::try_unfold(scan, Walk::next).boxed())
+        KeyStream(stream::try_unfold(scan, KeyScan::next).boxed())
     }
 }
 
@@ -167,8 +167,7 @@ impl fmt::Debug for KeyStream {
 }
 
 /// The state of a scan that visits each proxy in turn.
-// RENAME Walk KeyScan
-struct Walk {
+struct KeyScan {
     proxies: ProxySet,
     /// Index of the proxy being scanned.
     index: usize,
@@ -178,7 +177,7 @@ struct Walk {
     found: vec::IntoIter<Bytes>,
 }
 
-impl Walk {
+impl KeyScan {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
         loop {
             if let Some(key) = self.found.next() {
@@ -188,7 +187,7 @@ impl Walk {
                 return Ok(None);
             };
             let scanned = proxy.control().scan(&self.prefix, self.cursor).await;
-            let (found, next) = scanned.map_err(Error::of)?;
+            let (found, next) = scanned.map_err(Error::from_engine)?;
             (self.found, self.cursor) = (found.into_iter(), next);
             self.index += usize::from(next == 0);
         }

@@ -37,8 +37,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    // RENAME of from_located
-    pub(crate) fn of(found: &LocatedValue) -> Self {
+    pub(crate) fn from_located(found: &LocatedValue) -> Self {
         Self::with_chunks(found, Vec::new())
     }
 

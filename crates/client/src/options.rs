@@ -2,15 +2,14 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use infinicache_engine::{Condition, Expiry, Terms};
+use infinicache_engine::{Condition, Expiry, WriteOptions};
 use infinicache_remote::{Login, ProxyOptions};
 
 use crate::metadata::Version;
 
 /// Maximum time to live in milliseconds. Leaves headroom because Redis stores the expiry time as a
 /// signed Unix timestamp.
-// RENAME LONGEST_TTL MAX_TTL_MS
-const LONGEST_TTL: u64 = i64::MAX as u64 / 2;
+const MAX_TTL_MS: u64 = i64::MAX as u64 / 2;
 
 /// Options for connecting a [`Client`](crate::Client).
 ///
@@ -145,13 +144,13 @@ impl PutOptions {
     /// Stores the value only if the key does not exist.
     #[must_use]
     pub fn if_absent(self) -> Self {
-        self.only(Some(Condition::Absent), None)
+        self.with_condition(Some(Condition::Absent), None)
     }
 
     /// Stores the value only if the key already exists.
     #[must_use]
     pub fn if_present(self) -> Self {
-        self.only(Some(Condition::Present), None)
+        self.with_condition(Some(Condition::Present), None)
     }
 
     /// Stores the value only if the key's current value has this version (compare-and-set).
@@ -160,7 +159,7 @@ impl PutOptions {
     /// fails, read the value again before retrying.
     #[must_use]
     pub fn if_version(self, version: Version) -> Self {
-        self.only(None, Some(version))
+        self.with_condition(None, Some(version))
     }
 
     /// Declares the size in bytes of a value that comes from a reader or stream.
@@ -173,21 +172,19 @@ impl PutOptions {
         self
     }
 
-    // RENAME only with_condition
-    fn only(mut self, condition: Option<Condition>, replaces: Option<Version>) -> Self {
+    fn with_condition(mut self, condition: Option<Condition>, replaces: Option<Version>) -> Self {
         (self.condition, self.replaces) = (condition, replaces);
         self
     }
 
     /// Returns the write options for the commit.
-    // RENAME terms write_options
-    pub(crate) fn terms(&self) -> Terms {
+    pub(crate) fn write_options(&self) -> WriteOptions {
         let expiry = match self.ttl {
-            Some(ttl) => Expiry::After(ttl.as_millis().clamp(1, LONGEST_TTL.into()) as u64),
+            Some(ttl) => Expiry::After(ttl.as_millis().clamp(1, MAX_TTL_MS.into()) as u64),
             None if self.keep_ttl => Expiry::Keep,
             None => Expiry::Never,
         };
-        Terms {
+        WriteOptions {
             condition: self.condition,
             replaces: self.replaces.map(Version::to_wire),
             expiry,
@@ -203,13 +200,13 @@ mod tests {
     #[test]
     fn ttl_is_clamped_and_overrides_keep_ttl() {
         let options = PutOptions::default().keep_ttl();
-        assert_eq!(options.terms().expiry, Expiry::Keep);
+        assert_eq!(options.write_options().expiry, Expiry::Keep);
         for (ttl, millis) in [
             (Duration::from_secs(60), 60_000),
             (Duration::ZERO, 1),
-            (Duration::MAX, LONGEST_TTL),
+            (Duration::MAX, MAX_TTL_MS),
         ] {
-            let terms = options.ttl(ttl).terms();
+            let terms = options.ttl(ttl).write_options();
             assert_eq!(terms.expiry, Expiry::After(millis));
         }
     }

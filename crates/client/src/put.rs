@@ -12,7 +12,7 @@ use crate::{
     handle::Client,
     metadata::Version,
     options::PutOptions,
-    value_source::{Stapled, Watched},
+    value_source::{StreamSource, TimeoutReader},
 };
 
 impl Client {
@@ -99,7 +99,7 @@ impl Client {
         reader: impl AsyncRead + Unpin + Send,
         options: PutOptions,
     ) -> Result<Version, Error> {
-        let source = infinicache_engine::Stream(Watched::new(reader, self.deadline()));
+        let source = infinicache_engine::Stream(TimeoutReader::new(reader, self.deadline()));
         self.store(key.as_ref(), source, options).await
     }
 
@@ -132,7 +132,7 @@ impl Client {
         B: Into<Bytes>,
         E: Into<Box<dyn error::Error + Send + Sync>>,
     {
-        let source = Stapled::new(stream, self.deadline());
+        let source = StreamSource::new(stream, self.deadline());
         self.store(key.as_ref(), source, options).await
     }
 
@@ -142,14 +142,14 @@ impl Client {
         source: impl Source,
         options: PutOptions,
     ) -> Result<Version, Error> {
-        let (proxy, terms) = (self.proxy(key), options.terms());
-        let sent = if terms.are_blind() {
+        let (proxy, terms) = (self.proxy(key), options.write_options());
+        let sent = if terms.is_blind() {
             overwrite(proxy, key, options.size, source).await
         } else {
             upload(proxy, key, options.size, source).await
         };
-        let committed = sent.map_err(Error::of)?.commit(&terms).await;
-        match committed.map_err(Error::of_commit)? {
+        let committed = sent.map_err(Error::from_engine)?.commit(&terms).await;
+        match committed.map_err(Error::from_commit)? {
             CommitOutcome::Stored { version, .. } => Ok(Version::from_wire(version)),
             CommitOutcome::ConditionFailed { .. } => {
                 let text = "the put's condition was not met";

@@ -17,21 +17,19 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
-// RENAME stalls timed_out
-fn stalls() -> io::Error {
+fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the source")
 }
 
 /// A reader that fails if it produces no data for longer than `deadline`.
-// RENAME Watched TimeoutReader
-pub(crate) struct Watched<R> {
+pub(crate) struct TimeoutReader<R> {
     reader: R,
     deadline: Duration,
     /// The idle timer, reset after each read.
     stalled: Pin<Box<Sleep>>,
 }
 
-impl<R> Watched<R> {
+impl<R> TimeoutReader<R> {
     pub(crate) fn new(reader: R, deadline: Duration) -> Self {
         let stalled = Box::pin(time::sleep(deadline));
         Self {
@@ -42,7 +40,7 @@ impl<R> Watched<R> {
     }
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Watched<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for TimeoutReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -54,19 +52,18 @@ impl<R: AsyncRead + Unpin> AsyncRead for Watched<R> {
             return Poll::Ready(read);
         }
         ready!(self.stalled.as_mut().poll(context));
-        Poll::Ready(Err(stalls()))
+        Poll::Ready(Err(timed_out()))
     }
 }
 
 /// A [`Source`] over a stream of pieces of any length. Each must arrive within `deadline`.
-// RENAME Stapled StreamSource
-pub(crate) struct Stapled<S> {
+pub(crate) struct StreamSource<S> {
     stream: Pin<Box<S>>,
     pieces: Pieces,
     deadline: Duration,
 }
 
-impl<S> Stapled<S> {
+impl<S> StreamSource<S> {
     pub(crate) fn new(stream: S, deadline: Duration) -> Self {
         Self {
             stream: Box::pin(stream),
@@ -76,7 +73,7 @@ impl<S> Stapled<S> {
     }
 }
 
-impl<S, B, E> Source for Stapled<S>
+impl<S, B, E> Source for StreamSource<S>
 where
     S: Stream<Item = Result<B, E>> + Send,
     B: Into<Bytes>,
@@ -85,7 +82,7 @@ where
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         while self.pieces.len() < length {
             let next = time::timeout(self.deadline, self.stream.try_next()).await;
-            let Some(piece) = next.map_err(|_| stalls())?.map_err(io::Error::other)? else {
+            let Some(piece) = next.map_err(|_| timed_out())?.map_err(io::Error::other)? else {
                 break;
             };
             self.pieces.extend([piece.into()]);
@@ -106,7 +103,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reader_times_out_only_when_idle() {
         let (reader, mut writer) = tokio::io::duplex(16);
-        let mut source = infinicache_engine::Stream(Watched::new(reader, DEADLINE));
+        let mut source = infinicache_engine::Stream(TimeoutReader::new(reader, DEADLINE));
         let writing = tokio::spawn(async move {
             for _ in 0..5 {
                 time::sleep(DEADLINE - Duration::from_secs(1)).await;
@@ -124,7 +121,7 @@ mod tests {
     async fn stream_is_rechunked_and_times_out_when_idle() {
         let pieces = ["ab", "", "cde"].map(Ok::<_, io::Error>);
         let stream = futures_util::StreamExt::chain(stream::iter(pieces), stream::pending());
-        let mut source = Stapled::new(stream, DEADLINE);
+        let mut source = StreamSource::new(stream, DEADLINE);
         assert_eq!(source.read(4).await.unwrap(), "abcd");
         let stalled = source.read(2).await.unwrap_err();
         assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);

@@ -11,8 +11,8 @@ use futures_util::future::join_all;
 use infinicache_client::{Client, ClientOptions, Error, ErrorKind, PutOptions};
 use infinicache_engine::retry_pauses;
 use infinicache_remote::{ProxyOptions, ProxySet};
-use proxy::{FakeProxy, LEASES};
-use support::{FakePool, Mood, stripe, value};
+use proxy::{FakeProxy, LEASE_OFFSET};
+use support::{Behavior, FakePool, stripe, value};
 use tokio::{
     io::AsyncWriteExt,
     time::{Instant, timeout},
@@ -263,10 +263,10 @@ async fn read_releases_its_lease() {
     client.get("small").await.unwrap();
     client.put("large", value(3 * stripe(4))).await.unwrap();
     client.get("large").await.unwrap();
-    proxy.receives("IC.RELEASE", 1).await;
+    proxy.wait_for_command("IC.RELEASE", 1).await;
     drop(client.open("large").await.unwrap());
-    proxy.receives("IC.RELEASE", 2).await;
-    let lease = LEASES + proxy.pool().found("large").unwrap().write.sequence;
+    proxy.wait_for_command("IC.RELEASE", 2).await;
+    let lease = LEASE_OFFSET + proxy.pool().found("large").unwrap().write.sequence;
     assert_eq!(
         proxy.received("IC.RELEASE"),
         vec![format!("IC.RELEASE {lease}"); 2]
@@ -278,7 +278,7 @@ async fn cancel_a_request(client: &Client, proxy: &FakeProxy) {
     proxy.silence("EXISTS");
     tokio::select! {
         answer = client.exists("other") => panic!("{answer:?}"),
-        () = proxy.receives("EXISTS", 1) => {}
+        () = proxy.wait_for_command("EXISTS", 1) => {}
     }
     // The next request opens a new connection.
     assert!(!client.exists("other").await.unwrap());
@@ -302,7 +302,7 @@ async fn put_survives_cancelled_request_on_its_connection() {
             .write_all(&value[stripe(4)..2 * stripe(4)])
             .await
             .unwrap();
-        proxy.receives("IC.OPEN", 1).await;
+        proxy.wait_for_command("IC.OPEN", 1).await;
         cancel_a_request(&client, &proxy).await;
         writer.write_all(&value[2 * stripe(4)..]).await.unwrap();
         drop(writer);
@@ -310,7 +310,7 @@ async fn put_survives_cancelled_request_on_its_connection() {
     let (stored, ()) = tokio::join!(put, between);
     stored.unwrap();
     assert_eq!(client.get("key").await.unwrap(), value);
-    proxy.is_left(1).await;
+    proxy.wait_for_closed(1).await;
 }
 
 #[tokio::test]
@@ -319,10 +319,10 @@ async fn download_keeps_its_lease_connection_open() {
     client.put("key", value(3 * stripe(4))).await.unwrap();
     let download = client.open("key").await.unwrap();
     cancel_a_request(&client, &proxy).await;
-    assert_eq!(proxy.left(), 0);
+    assert_eq!(proxy.closed_connections(), 0);
     drop(download);
-    proxy.is_left(1).await;
-    proxy.receives("IC.RELEASE", 1).await;
+    proxy.wait_for_closed(1).await;
+    proxy.wait_for_command("IC.RELEASE", 1).await;
 }
 
 #[tokio::test]
@@ -343,7 +343,7 @@ async fn error_replies_map_to_error_kinds() {
     assert_eq!(kind(client.delete("key").await), ErrorKind::InvalidInput);
     proxy.refuse("DEL", "NOPERM no");
     assert_eq!(kind(client.delete("key").await), ErrorKind::Unauthorized);
-    proxy.receives("IC.ABORT", 1).await;
+    proxy.wait_for_command("IC.ABORT", 1).await;
 }
 
 #[tokio::test]
@@ -352,7 +352,7 @@ async fn dropped_put_is_aborted() {
     let (reader, _writer) = tokio::io::duplex(1024);
     let putting = client.put_reader("key", reader, PutOptions::default().size(1 << 20));
     assert!(timeout(Duration::from_millis(50), putting).await.is_err());
-    proxy.receives("IC.ABORT", 1).await;
+    proxy.wait_for_command("IC.ABORT", 1).await;
     proxy.pool().assert_empty();
 }
 
@@ -375,7 +375,7 @@ async fn stalled_source_fails_the_put() {
 #[tokio::test]
 async fn node_failing_during_write_is_replaced() {
     let (client, proxy) = start().await;
-    proxy.pool().nodes()[2].set_after(2, Mood::Full);
+    proxy.pool().nodes()[2].set_after(2, Behavior::Full);
     let value = value(5 * stripe(4) + 77);
     client.put("key", value.clone()).await.unwrap();
     proxy

@@ -18,16 +18,14 @@ use infinicache_wire::{
 };
 
 /// Maximum number of earlier leases tracked separately. Only competing candidates exceed it.
-// RENAME MOST_EARLIER MAX_EARLIER_LEASES
-const MOST_EARLIER: usize = 8;
+const MAX_EARLIER_LEASES: usize = 8;
 
 /// The membership view, clock and leases that a node keeps on behalf of proxies.
 #[derive(Debug, Default)]
 pub struct Acceptor {
     view: Option<MembershipView>,
     /// The latest time reported by a leader, in Unix milliseconds, and when it was received.
-    // RENAME told leader_time
-    told: Option<(u64, Instant)>,
+    leader_time: Option<(u64, Instant)>,
     /// The lease of the proxy that the node follows.
     current: Option<Lease>,
     /// Leases of previous proxies that may not have expired, ordered by epoch.
@@ -46,8 +44,7 @@ struct Lease {
 
 impl Acceptor {
     /// Grants a lease of `length` to the proxy with `epoch`, which has just welcomed the node.
-    // RENAME welcomed on_welcome
-    pub fn welcomed(&mut self, epoch: u64, length: Duration, now: Instant) {
+    pub fn on_welcome(&mut self, epoch: u64, length: Duration, now: Instant) {
         let before = self.current.take();
         let is_same = |it: &Lease| it.epoch == epoch;
         let leads = before.filter(is_same).is_some_and(|it| it.leads);
@@ -62,7 +59,7 @@ impl Acceptor {
         self.earlier.retain(|it| now < it.until);
         self.earlier
             .extend(before.filter(|it| !is_same(it) && now < it.until));
-        if self.earlier.len() > MOST_EARLIER {
+        if self.earlier.len() > MAX_EARLIER_LEASES {
             let first = self.earlier.remove(0);
             // Merge into the later epoch. That is the safe choice if a proxy waives one epoch's
             // leases.
@@ -77,10 +74,9 @@ impl Acceptor {
     }
 
     /// Records a ping's time and renews the lease. The sender relies on it once the node replies.
-    // RENAME pinged on_ping
-    pub fn pinged(&mut self, now_ms: u64, lease: LeaseOffer, now: Instant) {
-        if self.told.is_none_or(|(before, _)| now_ms >= before) {
-            self.told = Some((now_ms, now));
+    pub fn on_ping(&mut self, now_ms: u64, lease: LeaseOffer, now: Instant) {
+        if self.leader_time.is_none_or(|(before, _)| now_ms >= before) {
+            self.leader_time = Some((now_ms, now));
         }
         if let Some(current) = &mut self.current {
             current.length = Duration::from_millis(lease.ms.into());
@@ -126,7 +122,7 @@ impl Acceptor {
         let leases = self.earlier.iter().filter(|it| now < it.until);
         PromiseInfo {
             view: self.view.clone(),
-            told_ms: self.told.map_or(0, time),
+            told_ms: self.leader_time.map_or(0, time),
             leases: leases
                 .map(|it| GrantedLease {
                     epoch: it.epoch,
@@ -188,8 +184,8 @@ mod tests {
     #[test]
     fn leader_time_never_decreases() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
-        acceptor.pinged(7, LEADS, now);
-        acceptor.pinged(5, LEADS, now);
+        acceptor.on_ping(7, LEADS, now);
+        acceptor.on_ping(5, LEADS, now);
         assert_eq!(acceptor.promise(now).told_ms, 7);
     }
 
@@ -197,7 +193,7 @@ mod tests {
     fn leader_time_advances_without_a_proxy() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
         assert_eq!(acceptor.promise(now).told_ms, 0);
-        acceptor.pinged(7, LEADS, now);
+        acceptor.on_ping(7, LEADS, now);
         let later = now + Duration::from_secs(3);
         assert_eq!(acceptor.promise(later).told_ms, 3_007);
     }
@@ -207,25 +203,25 @@ mod tests {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(acceptor.may_follow(0, 7, at(0)), "no lease was granted yet");
-        acceptor.welcomed(7, LENGTH, at(0));
+        acceptor.on_welcome(7, LENGTH, at(0));
         assert!(
             acceptor.may_follow(7, 8, at(0)),
             "the holder is only a candidate"
         );
-        acceptor.pinged(1, LEADS, at(1));
+        acceptor.on_ping(1, LEADS, at(1));
         assert!(!acceptor.may_follow(7, 8, at(5)) && !acceptor.may_follow(7, 6, at(5)));
         assert!(
             acceptor.may_follow(7, 7, at(5)),
             "the leader's own wakes are accepted"
         );
         assert!(acceptor.may_follow(7, 8, at(6)), "the lease has expired");
-        acceptor.pinged(1, LEADS, at(7));
+        acceptor.on_ping(1, LEADS, at(7));
         acceptor.renew(at(9));
         assert!(
             !acceptor.may_follow(7, 8, at(13)),
             "any request renews the lease"
         );
-        acceptor.welcomed(8, LENGTH, at(14));
+        acceptor.on_welcome(8, LENGTH, at(14));
         assert!(
             acceptor.may_follow(8, 9, at(14)),
             "the new holder is only a candidate"
@@ -235,21 +231,21 @@ mod tests {
     #[test]
     fn stepping_down_releases_the_lease() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
-        acceptor.welcomed(7, LENGTH, now);
-        acceptor.pinged(1, LEADS, now);
+        acceptor.on_welcome(7, LENGTH, now);
+        acceptor.on_ping(1, LEADS, now);
         assert!(!acceptor.may_follow(7, 8, now));
-        acceptor.pinged(1, LeaseOffer::default(), now);
+        acceptor.on_ping(1, LeaseOffer::default(), now);
         acceptor.renew(now);
         assert!(acceptor.may_follow(7, 8, now));
-        acceptor.welcomed(8, LENGTH, now);
+        acceptor.on_welcome(8, LENGTH, now);
         assert_eq!(acceptor.promise(now).leases, []);
     }
 
     #[test]
     fn candidate_with_higher_epoch_is_followed() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
-        acceptor.welcomed(7, LENGTH, now);
-        acceptor.pinged(1, CANDIDATE, now);
+        acceptor.on_welcome(7, LENGTH, now);
+        acceptor.on_ping(1, CANDIDATE, now);
         assert!(acceptor.may_follow(7, 8, now));
         assert!(!acceptor.may_follow(7, 6, now));
     }
@@ -263,18 +259,18 @@ mod tests {
     fn promise_reports_remaining_earlier_leases() {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        acceptor.welcomed(1, LENGTH, at(0));
+        acceptor.on_welcome(1, LENGTH, at(0));
         let ms = 20_000;
-        acceptor.pinged(1, LeaseOffer { ms, ..CANDIDATE }, at(1));
+        acceptor.on_ping(1, LeaseOffer { ms, ..CANDIDATE }, at(1));
         acceptor.renew(at(2));
         assert_eq!(
             acceptor.promise(at(2)).leases,
             [],
             "its holder is still followed"
         );
-        acceptor.welcomed(2, LENGTH, at(3));
+        acceptor.on_welcome(2, LENGTH, at(3));
         assert_eq!(acceptor.promise(at(4)).leases, [lease(1, 18)]);
-        acceptor.welcomed(3, LENGTH, at(5));
+        acceptor.on_welcome(3, LENGTH, at(5));
         assert_eq!(acceptor.promise(at(5)).leases, [lease(1, 17), lease(2, 3)]);
         assert_eq!(acceptor.promise(at(8)).leases, [lease(1, 14)]);
         assert_eq!(acceptor.promise(at(22)).leases, []);
@@ -283,19 +279,19 @@ mod tests {
     #[test]
     fn repeated_welcome_does_not_shorten_the_lease() {
         let (mut acceptor, start) = (Acceptor::default(), Instant::now());
-        acceptor.welcomed(1, 3 * LENGTH, start);
-        acceptor.welcomed(1, LENGTH, start);
-        acceptor.welcomed(2, LENGTH, start);
+        acceptor.on_welcome(1, 3 * LENGTH, start);
+        acceptor.on_welcome(1, LENGTH, start);
+        acceptor.on_welcome(2, LENGTH, start);
         assert_eq!(acceptor.promise(start).leases, [lease(1, 15)]);
     }
 
     #[test]
     fn oldest_leases_are_merged_beyond_the_limit() {
         let (mut acceptor, now) = (Acceptor::default(), Instant::now());
-        acceptor.welcomed(0, 2 * LENGTH, now);
-        (1..100).for_each(|epoch| acceptor.welcomed(epoch, LENGTH, now));
+        acceptor.on_welcome(0, 2 * LENGTH, now);
+        (1..100).for_each(|epoch| acceptor.on_welcome(epoch, LENGTH, now));
         let leases = acceptor.promise(now).leases;
-        assert_eq!(leases.len(), MOST_EARLIER);
+        assert_eq!(leases.len(), MAX_EARLIER_LEASES);
         assert_eq!(leases[0].left_ms, 10_001);
     }
 }

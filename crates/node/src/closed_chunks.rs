@@ -15,12 +15,10 @@ use infinicache_host::hash::HashMap;
 use infinicache_wire::ChunkId;
 
 /// How long a chunk is remembered. Longer than a client waits for any reply.
-// RENAME REMEMBERED RETENTION
-const REMEMBERED: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// Maximum number of chunks remembered. The oldest are forgotten first.
-// RENAME MOST MAX_CLOSED
-const MOST: usize = 4096;
+const MAX_CLOSED: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClosedChunks {
@@ -32,11 +30,11 @@ pub(crate) struct ClosedChunks {
 impl ClosedChunks {
     /// Marks `chunk` as closed to further units.
     pub(crate) fn close(&mut self, chunk: ChunkId, now: Instant) {
-        let until = now + REMEMBERED;
+        let until = now + RETENTION;
         self.until.insert(chunk, until);
         self.order.push_back((until, chunk));
         while let Some(&(until, chunk)) = self.order.front()
-            && (until <= now || self.order.len() > MOST)
+            && (until <= now || self.order.len() > MAX_CLOSED)
         {
             self.order.pop_front();
             // It may have been closed again since.
@@ -47,8 +45,7 @@ impl ClosedChunks {
     }
 
     /// Returns whether `chunk` is closed.
-    // RENAME has contains
-    pub(crate) fn has(&self, chunk: ChunkId, now: Instant) -> bool {
+    pub(crate) fn contains(&self, chunk: ChunkId, now: Instant) -> bool {
         self.until.get(&chunk).is_some_and(|until| now < *until)
     }
 }
@@ -69,21 +66,24 @@ mod tests {
     fn chunk_expires_after_its_last_close() {
         let (mut closed, start) = (ClosedChunks::default(), Instant::now());
         closed.close(chunk(1), start);
-        assert!(closed.has(chunk(1), start) && !closed.has(chunk(2), start));
-        closed.close(chunk(1), start + REMEMBERED / 2);
-        closed.close(chunk(2), start + REMEMBERED);
-        assert!(closed.has(chunk(1), start + REMEMBERED));
-        closed.close(chunk(2), start + REMEMBERED * 3);
-        assert!(!closed.has(chunk(1), start + REMEMBERED * 3));
+        assert!(closed.contains(chunk(1), start) && !closed.contains(chunk(2), start));
+        closed.close(chunk(1), start + RETENTION / 2);
+        closed.close(chunk(2), start + RETENTION);
+        assert!(closed.contains(chunk(1), start + RETENTION));
+        closed.close(chunk(2), start + RETENTION * 3);
+        assert!(!closed.contains(chunk(1), start + RETENTION * 3));
         assert_eq!((closed.until.len(), closed.order.len()), (1, 1));
     }
 
     #[test]
     fn oldest_chunks_are_forgotten_beyond_the_limit() {
         let (mut closed, now) = (ClosedChunks::default(), Instant::now());
-        let most = MOST as u64;
+        let most = MAX_CLOSED as u64;
         (0..2 * most).for_each(|number| closed.close(chunk(number), now));
-        assert!(!closed.has(chunk(most - 1), now) && closed.has(chunk(most), now));
-        assert_eq!((closed.until.len(), closed.order.len()), (MOST, MOST));
+        assert!(!closed.contains(chunk(most - 1), now) && closed.contains(chunk(most), now));
+        assert_eq!(
+            (closed.until.len(), closed.order.len()),
+            (MAX_CLOSED, MAX_CLOSED)
+        );
     }
 }

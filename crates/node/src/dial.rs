@@ -31,16 +31,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of addresses to try.
-// RENAME MOST_ADDRESSES MAX_ADDRESSES
-const MOST_ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 
 /// Socket buffer size: four units, so that a burst takes few system calls.
 const SOCKET_BUFFER: u32 = 1 << 20;
 
 /// A new connection on which the proxy has welcomed the node.
 #[derive(Debug)]
-// RENAME Dialled WelcomedConnection
-pub(crate) struct Dialled {
+pub(crate) struct WelcomedConnection {
     pub(crate) stream: Stream,
     /// Holds any bytes that the proxy sent after its welcome.
     pub(crate) decoder: Decoder,
@@ -83,7 +81,7 @@ pub(crate) async fn dial(
     hello: Hello,
     direct: Option<SocketAddr>,
     secret: &Secret,
-) -> Result<Dialled, DialError> {
+) -> Result<WelcomedConnection, DialError> {
     let mut addresses: Vec<SocketAddr> = Vec::new();
     let mut failure = None;
     for name in proxy.split(',') {
@@ -96,7 +94,7 @@ pub(crate) async fn dial(
     }
     let mut known = BTreeSet::new();
     addresses.retain(|it| known.insert(*it));
-    addresses.truncate(MOST_ADDRESSES);
+    addresses.truncate(MAX_ADDRESSES);
     match failure {
         Some(failure) if addresses.is_empty() => Err(failure),
         _ => dial_in_turn(&addresses, &hello, direct, secret).await,
@@ -109,7 +107,7 @@ async fn dial_in_turn(
     hello: &Hello,
     direct: Option<SocketAddr>,
     secret: &Secret,
-) -> Result<Dialled, DialError> {
+) -> Result<WelcomedConnection, DialError> {
     let end = clock::now() + CONNECT_TIMEOUT + WELCOME_TIMEOUT;
     let mut failure = DialError::NoAddress;
     for (left, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
@@ -133,18 +131,18 @@ async fn dial_address(
     direct: Option<SocketAddr>,
     secret: &Secret,
     limit: Duration,
-) -> Result<Dialled, DialError> {
+) -> Result<WelcomedConnection, DialError> {
     let (connecting, welcoming) = (
         CONNECT_TIMEOUT.min(limit / 2),
         WELCOME_TIMEOUT.min(limit / 2),
     );
-    let connected = infinicache_socket::connect_to(address, Keepalive::PROMPT, &prepare);
+    let connected = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &prepare);
     let mut stream = timeout(connecting, connected)
         .await
         .map_err(|_| DialError::ConnectTimeout(connecting))?
         .map_err(DialError::Connect)?;
     let direct = direct
-        .map(|direct| reachable(direct, &stream))
+        .map(|direct| advertised_address(direct, &stream))
         .transpose()?;
     let hello = Hello {
         direct: direct.map_or_else(String::new, |direct| direct.to_string()),
@@ -153,7 +151,7 @@ async fn dial_address(
     .signed(secret);
 
     let mut decoder = Decoder::new();
-    let introduced = introduce(&mut stream, &mut decoder, &hello);
+    let introduced = send_hello(&mut stream, &mut decoder, &hello);
     let welcome = timeout(welcoming, introduced)
         .await
         .map_err(|_| DialError::WelcomeTimeout(welcoming))??;
@@ -163,7 +161,7 @@ async fn dial_address(
     if !Protocols::OURS.contains(welcome.protocol) {
         return Err(DialError::Incompatible(welcome.protocol));
     }
-    Ok(Dialled {
+    Ok(WelcomedConnection {
         stream,
         decoder,
         welcome,
@@ -172,8 +170,7 @@ async fn dial_address(
 
 /// Returns the address to advertise for `listener`. A wildcard IP is replaced with the local IP of
 /// the connection to the proxy.
-// RENAME reachable advertised_address
-fn reachable(mut listener: SocketAddr, link: &Stream) -> io::Result<SocketAddr> {
+fn advertised_address(mut listener: SocketAddr, link: &Stream) -> io::Result<SocketAddr> {
     if listener.ip().is_unspecified() {
         listener.set_ip(link.local_addr()?.ip());
     }
@@ -182,7 +179,7 @@ fn reachable(mut listener: SocketAddr, link: &Stream) -> io::Result<SocketAddr> 
 
 /// Connects to another node's direct address.
 pub(crate) async fn connect(address: &str) -> io::Result<Stream> {
-    infinicache_socket::connect(address, Keepalive::PROMPT, prepare).await
+    infinicache_socket::connect(address, Keepalive::INTERNAL, prepare).await
 }
 
 /// Sets the socket's buffer sizes. Must run before connecting, which fixes the TCP window scale.
@@ -191,8 +188,7 @@ fn prepare(socket: &TcpSocket) -> io::Result<()> {
     socket.set_recv_buffer_size(SOCKET_BUFFER)
 }
 
-// RENAME introduce send_hello
-async fn introduce(
+async fn send_hello(
     stream: &mut Stream,
     decoder: &mut Decoder,
     hello: &Hello,
@@ -212,7 +208,7 @@ async fn introduce(
 
 #[cfg(test)]
 mod tests {
-    use infinicache_wire::{InstanceId, LaterFields, MemberId, PROTOCOL_VERSION, RunId};
+    use infinicache_wire::{InstanceId, MemberId, PROTOCOL_VERSION, RunId, UnknownFields};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -237,7 +233,7 @@ mod tests {
             epoch,
             run: RunId(1),
             removed: None,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
@@ -249,8 +245,7 @@ mod tests {
     }
 
     /// Starts a fake proxy that serves one connection, and returns its address.
-    // RENAME answer spawn_proxy
-    async fn answer(proxy: Proxy) -> SocketAddr {
+    async fn spawn_proxy(proxy: Proxy) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -273,7 +268,7 @@ mod tests {
                 run: RunId(1),
                 lease_ms: 5000,
                 fresh: false,
-                later: LaterFields::new(),
+                later: UnknownFields::new(),
                 proof: String::new(),
             };
             let mut outbox = Outbox::new();
@@ -290,8 +285,8 @@ mod tests {
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [
             closed.local_addr().unwrap(),
-            answer(Proxy::Refuses).await,
-            answer(Proxy::Welcomes { epoch: 7 }).await,
+            spawn_proxy(Proxy::Refuses).await,
+            spawn_proxy(Proxy::Welcomes { epoch: 7 }).await,
         ];
         let dialled = dial_in_turn(&addresses, &hello(7), None, &secret()).await;
         assert_eq!(
@@ -305,7 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn last_error_is_returned_if_all_addresses_fail() {
-        let other = answer(Proxy::Refuses).await;
+        let other = spawn_proxy(Proxy::Refuses).await;
         let refused = dial_in_turn(&[other], &hello(7), None, &secret()).await;
         assert!(matches!(refused, Err(DialError::Lost(_))));
         let nowhere = dial_in_turn(&[], &hello(7), None, &secret()).await;
@@ -318,7 +313,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [
             silent.local_addr().unwrap(),
-            answer(Proxy::Welcomes { epoch: 7 }).await,
+            spawn_proxy(Proxy::Welcomes { epoch: 7 }).await,
         ];
         let dialled = dial_in_turn(&addresses, &hello(7), None, &secret()).await;
         assert!(dialled.is_ok());

@@ -24,7 +24,7 @@ use crate::{
     handshake::{HANDSHAKE_DEADLINE, HandshakeError, nonce, read, write},
     instance::Instance,
     link::{Link, Rights},
-    listen::{accept_each, affordable},
+    listen::{accept_each, connection_limit},
     tokens::Tokens,
     transfer::Transfers,
 };
@@ -33,15 +33,14 @@ use crate::{
 const MAX_CONNECTIONS: usize = 576;
 
 /// Connections reserved for nodes. Client connections are closed after being idle for a while.
-// RENAME FOR_NODES RESERVED_FOR_NODES
-const FOR_NODES: usize = 64;
+const RESERVED_FOR_NODES: usize = 64;
 
 /// Serves `listener`. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: Listener, instance: Arc<Instance>, transfers: Arc<Transfers>) {
-    let limit = affordable(MAX_CONNECTIONS, 2);
-    let clients = Arc::new(Semaphore::new(limit - FOR_NODES.min(limit / 4)));
+    let limit = connection_limit(MAX_CONNECTIONS, 2);
+    let clients = Arc::new(Semaphore::new(limit - RESERVED_FOR_NODES.min(limit / 4)));
     accept_each(listener, limit, |stream, peer| {
-        attend(
+        serve_connection(
             stream,
             peer,
             Arc::clone(&instance),
@@ -52,8 +51,7 @@ pub(crate) async fn serve(listener: Listener, instance: Arc<Instance>, transfers
     .await;
 }
 
-// RENAME attend serve_connection
-async fn attend(
+async fn serve_connection(
     stream: Stream,
     peer: SocketAddr,
     instance: Arc<Instance>,
@@ -61,7 +59,7 @@ async fn attend(
     clients: Arc<Semaphore>,
 ) {
     let accepted = timeout(HANDSHAKE_DEADLINE, accept(stream, &instance, clients)).await;
-    let (link, _slot) = match accepted.unwrap_or(Err(HandshakeError::Late)) {
+    let (link, _slot) = match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok(link) => link,
         Err(error) => {
             instance.service.counters.refused_peers.inc();
@@ -86,7 +84,7 @@ async fn accept(
         let slot = clients.try_acquire_owned();
         let slot = slot.map_err(|_| HandshakeError::TooMany)?;
         let mut tokens = Tokens::default();
-        tokens.show(&first, identity)?;
+        tokens.add(&first, identity)?;
         let link = Link::new(stream, decoder, Rights::Client(tokens));
         return Ok((link, Some(slot)));
     }

@@ -88,8 +88,7 @@ impl Disk {
     /// reservation to the reply's bytes, so that it is held until they are sent.
     ///
     /// Transfers do not reserve memory. They have their own window, and could otherwise deadlock.
-    // RENAME reserve_answer reserve_reply
-    pub(crate) async fn reserve_answer(&self, length: u32) -> impl FnOnce(Bytes) -> Bytes + use<> {
+    pub(crate) async fn reserve_reply(&self, length: u32) -> impl FnOnce(Bytes) -> Bytes + use<> {
         let _counted = self
             .read_buffers
             .clone()

@@ -24,8 +24,7 @@ pub(crate) struct DrainTimeouts {
 
 impl DrainTimeouts {
     /// Creates timeouts that allow `total` overall, and one minute at a time without a proxy.
-    // RENAME of new
-    pub(crate) fn of(total: Duration) -> Self {
+    pub(crate) fn new(total: Duration) -> Self {
         Self {
             without_proxy: PROXY_ABSENCE,
             total,
@@ -54,7 +53,7 @@ pub(crate) async fn drained(
         tokio::select! {
             biased;
             () = until_empty => Drained::Emptied,
-            () = absent(linked, timeouts.without_proxy) => Drained::NoProxy,
+            () = proxy_absent_for(linked, timeouts.without_proxy) => Drained::NoProxy,
         }
     };
     let drained = timeout(timeouts.total, drained).await;
@@ -62,8 +61,7 @@ pub(crate) async fn drained(
 }
 
 /// Waits until there has been no link to a proxy for `duration`.
-// RENAME absent proxy_absent_for
-async fn absent(mut linked: watch::Receiver<bool>, duration: Duration) {
+async fn proxy_absent_for(mut linked: watch::Receiver<bool>, duration: Duration) {
     loop {
         // An error means that the supervisor has exited, so there is no link either.
         let _ = linked.wait_for(|linked| !*linked).await;

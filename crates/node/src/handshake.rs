@@ -25,8 +25,7 @@ pub(crate) enum HandshakeError {
     #[error("too many clients")]
     TooMany,
     #[error("timed out waiting for the peer")]
-    // RENAME Late TimedOut
-    Late,
+    TimedOut,
     #[error("failed to generate a random nonce")]
     Random(#[from] random::Error),
 }
@@ -45,7 +44,7 @@ pub(crate) async fn read(
         if let Some(frame) = decoder.decode()? {
             return Ok(frame);
         }
-        if let Some(header) = decoder.awaited()
+        if let Some(header) = decoder.pending_header()
             && header.length as usize > MAX_DOCUMENT
         {
             return Err(FrameError::Malformed(header.kind).into());

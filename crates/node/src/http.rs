@@ -29,7 +29,7 @@ use infinicache_daemon::{exposition, process_metrics};
 use infinicache_host::clock;
 use infinicache_socket::{Listener, Stream};
 use infinicache_wire::{
-    LaterFields, Protocols, Secret,
+    Protocols, Secret, UnknownFields,
     wake::{MAX_WAKE, Wake, WakeError},
     wake_answer::{WakeAnswer, WakeRefusal, WakeRefusalKind},
 };
@@ -38,7 +38,7 @@ use tracing::{debug, warn};
 
 use crate::{
     held_response::HeldResponse,
-    listen::{accept_each, affordable},
+    listen::{accept_each, connection_limit},
     session::FencedError,
     supervisor::Supervisor,
 };
@@ -62,14 +62,18 @@ const BUFFER: usize = 16 << 10;
 /// Serves `listener`. Dropping the future closes all connections.
 pub(crate) async fn serve(listener: Listener, supervisor: Arc<Supervisor>) {
     let router = router(supervisor);
-    accept_each(listener, affordable(MAX_CONNECTIONS, 4), |stream, peer| {
-        let router = router.clone();
-        async move {
-            if let Err(error) = connection(stream, router).await {
-                debug!(%peer, %error, "HTTP connection failed");
+    accept_each(
+        listener,
+        connection_limit(MAX_CONNECTIONS, 4),
+        |stream, peer| {
+            let router = router.clone();
+            async move {
+                if let Err(error) = connection(stream, router).await {
+                    debug!(%peer, %error, "HTTP connection failed");
+                }
             }
-        }
-    })
+        },
+    )
     .await;
 }
 
@@ -89,12 +93,11 @@ fn router(supervisor: Arc<Supervisor>) -> Router {
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
         .layer(DefaultBodyLimit::max(MAX_WAKE))
-        .layer(from_fn(in_time))
+        .layer(from_fn(request_timeout))
         .with_state(supervisor)
 }
 
-// RENAME in_time request_timeout
-async fn in_time(request: Request, next: Next) -> Response {
+async fn request_timeout(request: Request, next: Next) -> Response {
     match timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
         Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
@@ -116,12 +119,12 @@ async fn wake(State(supervisor): State<Arc<Supervisor>>, body: Bytes) -> Respons
         session: wake.session.clone(),
         linked: false,
         held: false,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     };
     if wake.dry_run {
         return match supervisor.would_follow(&wake) {
-            Ok(()) => say(answer.signed(&identity.secret).to_line()),
+            Ok(()) => json_response(answer.signed(&identity.secret).to_line()),
             Err(fenced) => refuse(&supervisor, &refusal(fenced, &wake, &identity.secret)),
         };
     }
@@ -138,15 +141,14 @@ async fn wake(State(supervisor): State<Arc<Supervisor>>, body: Bytes) -> Respons
         ..answer
     }
     .signed(&identity.secret);
-    say(if held {
+    json_response(if held {
         Body::new(HeldResponse::new(&answer, session))
     } else {
         Body::from(answer.to_line())
     })
 }
 
-// RENAME say json_response
-fn say(answer: impl Into<Body>) -> Response {
+fn json_response(answer: impl Into<Body>) -> Response {
     ([(CONTENT_TYPE, JSON)], answer.into()).into_response()
 }
 

@@ -35,8 +35,7 @@ pub(crate) struct Instance {
     /// The file that stores the units, or `None` if they are kept in memory.
     pub(crate) disk: Option<Arc<Disk>>,
     pub(crate) exit: Exit,
-    // RENAME clock session_timer
-    pub(crate) clock: SessionTimer,
+    pub(crate) session_timer: SessionTimer,
 }
 
 impl Instance {
@@ -46,7 +45,7 @@ impl Instance {
             service,
             disk: None,
             exit: Exit::default(),
-            clock: SessionTimer::default(),
+            session_timer: SessionTimer::default(),
         }
     }
 }

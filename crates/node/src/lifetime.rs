@@ -36,8 +36,7 @@ struct Running {
     limits: Limits,
     began: Instant,
     /// The time until which requests have extended the session.
-    // RENAME needed needed_until
-    needed: Instant,
+    needed_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,28 +49,28 @@ struct Limits {
 
 impl Lifetime {
     /// Starts a session, or restarts the current one.
-    // RENAME woken on_wake
-    pub(crate) fn woken(&mut self, now: Instant, lifetimes: &Lifetimes) {
-        let needed = self.running.as_ref().map_or(now, |before| before.needed);
+    pub(crate) fn on_wake(&mut self, now: Instant, lifetimes: &Lifetimes) {
+        let needed = self
+            .running
+            .as_ref()
+            .map_or(now, |before| before.needed_until);
         self.running = Some(Running {
             limits: lifetimes.into(),
             began: now,
-            needed: needed.max(now),
+            needed_until: needed.max(now),
         });
     }
 
     /// Records that a request is in progress.
-    // RENAME serving start_serving
-    pub(crate) fn serving(&mut self) {
+    pub(crate) fn start_serving(&mut self) {
         self.serving = true;
     }
 
     /// Records that no request is in progress. If `extends` is true, extends the session.
-    // RENAME served finish_serving
-    pub(crate) fn served(&mut self, now: Instant, extends: bool) {
+    pub(crate) fn finish_serving(&mut self, now: Instant, extends: bool) {
         self.serving = false;
         if extends && let Some(running) = &mut self.running {
-            running.needed = running.needed.max(now + running.limits.extension);
+            running.needed_until = running.needed_until.max(now + running.limits.extension);
         }
     }
 
@@ -107,7 +106,7 @@ impl Running {
         if cycle.is_zero() {
             return self.began + maximum;
         }
-        let needed = self.needed.saturating_duration_since(self.began);
+        let needed = self.needed_until.saturating_duration_since(self.began);
         // Pick the first cycle that ends late enough, capped by the maximum. The first cycle always
         // fits within the maximum.
         let wanted = (needed + guard).as_nanos().div_ceil(cycle.as_nanos());
@@ -151,14 +150,14 @@ mod tests {
 
     fn woken() -> (Lifetime, Instant) {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
-        lifetime.woken(start, &CYCLES);
+        lifetime.on_wake(start, &CYCLES);
         (lifetime, start)
     }
 
     /// Serves a request that takes no time.
     fn serve(lifetime: &mut Lifetime, now: Instant) {
-        lifetime.serving();
-        lifetime.served(now, true);
+        lifetime.start_serving();
+        lifetime.finish_serving(now, true);
     }
 
     fn due(lifetime: &Lifetime, start: Instant) -> u128 {
@@ -217,8 +216,8 @@ mod tests {
     #[test]
     fn non_extending_request_keeps_the_end_time() {
         let (mut lifetime, start) = woken();
-        lifetime.serving();
-        lifetime.served(start + millis(85), false);
+        lifetime.start_serving();
+        lifetime.finish_serving(start + millis(85), false);
         assert_eq!(due(&lifetime, start), 90);
     }
 
@@ -238,11 +237,11 @@ mod tests {
     #[test]
     fn session_does_not_end_during_a_request() {
         let (mut lifetime, start) = woken();
-        lifetime.serving();
+        lifetime.start_serving();
         assert_eq!(lifetime.due(), None);
         assert!(!lifetime.tick(start + millis(90)));
         assert!(!lifetime.tick(start + millis(150)));
-        lifetime.served(start + millis(150), true);
+        lifetime.finish_serving(start + millis(150), true);
         assert_eq!(due(&lifetime, start), 190, "the second cycle has begun");
         assert!(lifetime.tick(start + millis(190)));
     }
@@ -250,28 +249,28 @@ mod tests {
     #[test]
     fn overdue_session_ends_after_non_extending_request() {
         let (mut lifetime, start) = woken();
-        lifetime.serving();
-        lifetime.served(start + millis(95), false);
+        lifetime.start_serving();
+        lifetime.finish_serving(start + millis(95), false);
         assert!(lifetime.tick(start + millis(95)));
     }
 
     #[test]
     fn session_past_maximum_ends_after_the_request() {
         let (mut lifetime, start) = woken();
-        lifetime.serving();
+        lifetime.start_serving();
         assert!(!lifetime.tick(start + millis(700)));
-        lifetime.served(start + millis(700), true);
+        lifetime.finish_serving(start + millis(700), true);
         assert!(lifetime.tick(start + millis(700)));
     }
 
     #[test]
     fn wake_restarts_the_session() {
         let (mut lifetime, start) = woken();
-        lifetime.woken(start + millis(50), &CYCLES);
+        lifetime.on_wake(start + millis(50), &CYCLES);
         assert_eq!(due(&lifetime, start), 140);
         serve(&mut lifetime, start + millis(125));
         assert_eq!(due(&lifetime, start), 240);
-        lifetime.woken(start + millis(130), &CYCLES);
+        lifetime.on_wake(start + millis(130), &CYCLES);
         assert_eq!(due(&lifetime, start), 220, "still needed until 155");
         for at in (130..=620).step_by(10) {
             assert!(!lifetime.tick(start + millis(at - 1)));
@@ -283,10 +282,10 @@ mod tests {
     #[test]
     fn new_session_waits_for_request_in_progress() {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
-        lifetime.serving();
-        lifetime.woken(start, &CYCLES);
+        lifetime.start_serving();
+        lifetime.on_wake(start, &CYCLES);
         assert!(!lifetime.tick(start + millis(90)));
-        lifetime.served(start + millis(90), false);
+        lifetime.finish_serving(start + millis(90), false);
         assert!(lifetime.tick(start + millis(90)));
     }
 
@@ -306,7 +305,7 @@ mod tests {
         serve(&mut lifetime, before);
         assert!(!lifetime.tick(before));
         assert_eq!(due(&lifetime, start), 190);
-        lifetime.woken(before, &CYCLES);
+        lifetime.on_wake(before, &CYCLES);
         assert_eq!(lifetime.due(), Some(before + millis(190)));
     }
 
@@ -315,7 +314,7 @@ mod tests {
         let (mut lifetime, start) = (Lifetime::default(), Instant::now());
         let limits = Lifetimes::default();
         let maximum = millis(limits.maximum_ms.into());
-        lifetime.woken(start, &limits);
+        lifetime.on_wake(start, &limits);
         serve(&mut lifetime, start + maximum - TICK);
         assert!(!lifetime.tick(start + maximum - TICK));
         assert!(lifetime.tick(start + maximum));
@@ -328,7 +327,7 @@ mod tests {
             maximum_ms: 100,
             ..CYCLES
         };
-        lifetime.woken(start, &one_cycle);
+        lifetime.on_wake(start, &one_cycle);
         serve(&mut lifetime, start + millis(89));
         assert_eq!(due(&lifetime, start), 90);
     }
@@ -336,10 +335,10 @@ mod tests {
     #[test]
     fn session_can_be_ended_during_a_request() {
         let (mut lifetime, start) = woken();
-        lifetime.serving();
+        lifetime.start_serving();
         assert!(lifetime.end());
         assert!(!lifetime.end());
-        lifetime.served(start, true);
+        lifetime.finish_serving(start, true);
         assert_eq!(lifetime.due(), None);
     }
 }

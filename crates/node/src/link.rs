@@ -22,7 +22,7 @@ use futures_util::{
 use infinicache_host::{clock, task};
 use infinicache_socket::Stream;
 use infinicache_wire::{
-    ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request, frame::UNANSWERED,
+    ByeReason, Decoder, Frame, FrameError, Kind, Outbox, Reply, Request, frame::NO_REPLY_ID,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -86,8 +86,7 @@ pub(crate) enum Rights {
 
 impl Rights {
     /// Returns whether the peer may send this kind of request at all.
-    // RENAME cover allows_kind
-    fn cover(&self, request: &Request) -> bool {
+    fn allows_kind(&self, request: &Request) -> bool {
         match request {
             Request::Put { .. } | Request::Get { .. } => true,
             _ => matches!(self, Self::Proxy),
@@ -105,10 +104,9 @@ impl Rights {
     }
 
     /// Returns whether the peer may send this particular request now.
-    // RENAME allow allows
-    fn allow(&self, request: &Request) -> bool {
+    fn allows(&self, request: &Request) -> bool {
         match self {
-            Self::Client(tokens) => tokens.allow(request),
+            Self::Client(tokens) => tokens.allows(request),
             _ => true,
         }
     }
@@ -161,7 +159,7 @@ impl Link {
         transfers: &Arc<Transfers>,
     ) -> Result<(), LinkError> {
         let exit = &instance.exit;
-        let mut activity = instance.clock.attend();
+        let mut activity = instance.session_timer.track_link();
         // Dropping this when the link closes cancels the chunk copies.
         let mut deferred = JoinSet::new();
         let mut said_bye = false;
@@ -171,7 +169,7 @@ impl Link {
                 .map(|()| LinkNotice::Bye(ByeReason::Terminated))
                 .boxed(),
             instance
-                .clock
+                .session_timer
                 .ends()
                 .map(|()| LinkNotice::Bye(ByeReason::SessionOver))
                 .boxed(),
@@ -187,7 +185,7 @@ impl Link {
                     return Poll::Ready(Ok(notice));
                 }
                 loop {
-                    self.answer(instance, transfers, &mut activity, &mut deferred)?;
+                    self.handle_requests(instance, transfers, &mut activity, &mut deferred)?;
                     if !self.outbox.has_remaining() && deferred.is_empty() {
                         activity.served();
                     }
@@ -211,13 +209,12 @@ impl Link {
             self.outbox.push(ByeReason::Terminated.to_frame());
         }
         // A timeout is harmless: the proxy notices that the link has closed.
-        let _ = timeout(CLOSE_TIMEOUT, self.end()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.close()).await;
         Ok(())
     }
 
     /// Executes the buffered requests while there is capacity for their replies.
-    // RENAME answer handle_requests
-    fn answer(
+    fn handle_requests(
         &mut self,
         instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
@@ -225,7 +222,7 @@ impl Link {
         deferred: &mut JoinSet<(Frame, usize)>,
     ) -> Result<(), FrameError> {
         let mut read_at = None;
-        while self.has_room()
+        while self.has_capacity()
             && let Some(frame) = self.decoder.decode()?
         {
             // Once per batch. The proxy counts any reply as a lease renewal, so renew before
@@ -240,25 +237,25 @@ impl Link {
             if let Rights::Client(tokens) = &mut self.rights
                 && frame.header.kind == Kind::Token
             {
-                tokens.show(&frame, &instance.identity)?;
+                tokens.add(&frame, &instance.identity)?;
                 continue;
             }
             let id = frame.header.id;
             let request = Request::from_frame(frame)?;
-            if !self.rights.cover(&request) {
+            if !self.rights.allows_kind(&request) {
                 return Err(FrameError::Unexpected(request.kind()));
             }
             // Pings do not extend the session, or it would never end.
             activity.serving(!matches!(request, Request::Ping { .. }));
             let in_memory = |request| match &self.rights {
-                Rights::Proxy => instance.service.answer(now, request),
+                Rights::Proxy => instance.service.handle(now, request),
                 rights => {
                     let epoch = rights.epoch(&request);
-                    instance.service.answer_late(now, request, epoch)
+                    instance.service.handle_direct(now, request, epoch)
                 }
             };
             let (reply, weight) = match (request, &instance.disk) {
-                (request, _) if !self.rights.allow(&request) => {
+                (request, _) if !self.rights.allows(&request) => {
                     self.outbox.push(Reply::Unreachable.into_frame(id));
                     continue;
                 }
@@ -271,12 +268,12 @@ impl Link {
                     _,
                 ) => (transfers.clone().copy(chunk, units, target).boxed(), 1),
                 (request, Some(disk)) if spill::needs_disk(&request) => (
-                    spill::answer(instance.clone(), disk.clone(), request, in_memory),
+                    spill::handle(instance.clone(), disk.clone(), request, in_memory),
                     DISK_WEIGHT,
                 ),
                 (request, _) => {
                     let is_piggybacked =
-                        id == UNANSWERED && matches!(request.kind(), Kind::Delete | Kind::Free);
+                        id == NO_REPLY_ID && matches!(request.kind(), Kind::Delete | Kind::Free);
                     let reply = in_memory(request);
                     if !is_piggybacked {
                         self.outbox.push(reply.into_frame(id));
@@ -312,7 +309,7 @@ impl Link {
         {
             if let Some(Ok((reply, weight))) = joined {
                 self.deferred -= weight;
-                self.took_in();
+                self.record_input();
                 self.outbox.push(reply);
                 return Poll::Ready(Ok(()));
             }
@@ -321,10 +318,10 @@ impl Link {
         if enough && let Poll::Ready(written) = self.poll_write(context) {
             return Poll::Ready(written);
         }
-        if self.has_room() {
+        if self.has_capacity() {
             let buffer = &mut self.decoder.buffer();
             if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut self.stream), context, buffer)? {
-                self.took_in();
+                self.record_input();
                 return Poll::Ready(if read > 0 {
                     Ok(())
                 } else {
@@ -339,8 +336,7 @@ impl Link {
     }
 
     /// Counts input as progress, unless replies are queued: a peer that does not read is stalled.
-    // RENAME took_in record_input
-    fn took_in(&mut self) {
+    fn record_input(&mut self) {
         if !self.outbox.has_remaining() {
             self.progress = clock::now();
         }
@@ -353,16 +349,14 @@ impl Link {
         Poll::Ready(Ok(()))
     }
 
-    // RENAME has_room has_capacity
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.outbox.frames() < MAX_FRAMES
             && self.outbox.remaining() < MAX_BYTES
             && self.deferred < MAX_DEFERRED
     }
 
     /// Flushes the outbox and closes the connection gracefully, so that the peer reads every byte.
-    // RENAME end close
-    async fn end(&mut self) -> io::Result<()> {
+    async fn close(&mut self) -> io::Result<()> {
         self.stream.write_all_buf(&mut self.outbox).await?;
         self.stream.shutdown().await?;
         // Closing with unread requests would reset the connection and discard whatever the peer has

@@ -9,8 +9,7 @@ use tokio::task::JoinSet;
 
 /// Returns a listener's connection limit: `max`, capped at `1 / fraction` of the process's limit on
 /// open files.
-// RENAME affordable connection_limit
-pub(crate) fn affordable(max: usize, fraction: u64) -> usize {
+pub(crate) fn connection_limit(max: usize, fraction: u64) -> usize {
     let limit = files::limit() / fraction;
     max.min(usize::try_from(limit).unwrap_or(usize::MAX))
 }

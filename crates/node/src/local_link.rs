@@ -33,6 +33,6 @@ impl LocalLink {
                 checksum,
             };
         }
-        self.0.service.answer(clock::now(), request)
+        self.0.service.handle(clock::now(), request)
     }
 }

@@ -62,7 +62,7 @@ pub fn run(
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     let running = async {
-        memory::decay();
+        memory::enable_decay();
         warn_of_large_pages();
         Node::bind(config).await?.run(shutdown).await
     };
@@ -92,7 +92,7 @@ impl Node {
         let secret = config.secret.load()?;
         let bind = async |port| {
             let address = SocketAddr::new(config.listen_address, port);
-            infinicache_socket::listen(address, Keepalive::PROMPT)
+            infinicache_socket::listen(address, Keepalive::INTERNAL)
                 .await
                 .with_context(|| format!("cannot listen on {address}"))
         };
@@ -191,7 +191,7 @@ impl Node {
         }
         helpers.spawn(task::scoped(Arc::clone(&supervisor).end_sessions()));
         let mut session = JoinSet::new();
-        session.spawn(task::scoped(Arc::clone(&supervisor).keep()));
+        session.spawn(task::scoped(Arc::clone(&supervisor).maintain_link()));
 
         tokio::select! {
             biased;
@@ -204,7 +204,13 @@ impl Node {
         supervisor.instance.exit.announced.cancel();
         let until_empty = supervisor.instance.service.until_empty();
         let used = || supervisor.instance.service.used();
-        match drained(until_empty, supervisor.links(), DrainTimeouts::of(drain)).await {
+        match drained(
+            until_empty,
+            supervisor.watch_linked(),
+            DrainTimeouts::new(drain),
+        )
+        .await
+        {
             Drained::Emptied => info!("drain complete; exiting"),
             Drained::NoProxy => warn!(
                 used = used(),

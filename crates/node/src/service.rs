@@ -31,8 +31,7 @@ pub(crate) struct Service {
     /// Notified when the last complete or pending chunk is removed.
     until_empty: Notify,
     /// True once the node is empty and exiting. Accessed only while the store is locked.
-    // RENAME is_gone is_exiting
-    is_gone: AtomicBool,
+    is_exiting: AtomicBool,
     /// The current leader's latest commit whose value is known to have been removed.
     pub(crate) removed: AtomicU64,
 }
@@ -46,7 +45,7 @@ impl Service {
             counters: Counters::default(),
             resident: Resident::default(),
             until_empty: Notify::new(),
-            is_gone: AtomicBool::new(false),
+            is_exiting: AtomicBool::new(false),
             removed: AtomicU64::new(0),
         }
     }
@@ -55,11 +54,10 @@ impl Service {
     ///
     /// It arrives on a separate connection, so later requests from the proxy may have overtaken it.
     /// Never blocks.
-    // RENAME answer_late handle_direct
-    pub(crate) fn answer_late(&self, now: Instant, request: Request, epoch: u64) -> Reply {
+    pub(crate) fn handle_direct(&self, now: Instant, request: Request, epoch: u64) -> Reply {
         match request {
             Request::Put { chunk, .. }
-                if self.closed().has(chunk, now) && !fail_point("freed_stays_freed") =>
+                if self.closed().contains(chunk, now) && !fail_point("freed_stays_freed") =>
             {
                 Reply::Conflict
             }
@@ -70,23 +68,23 @@ impl Service {
                 bytes,
             } if epoch < self.acceptor().epoch() => {
                 self.counters.bytes_in.inc_by(bytes.len() as u64);
-                let put = self.take(|store| stale::put(store, now, chunk, unit, bytes, checksum));
-                self.told(put, chunk, unit)
+                let put =
+                    self.try_put(|store| stale::put(store, now, chunk, unit, bytes, checksum));
+                self.put_reply(put, chunk, unit)
             }
             Request::Get { chunk, .. } => {
                 stale::touch(&mut self.store(), now, chunk);
-                self.answer(now, request)
+                self.handle(now, request)
             }
-            _ => self.answer(now, request),
+            _ => self.handle(now, request),
         }
     }
 
     /// Executes a request. Never blocks.
-    // RENAME answer handle
-    pub(crate) fn answer(&self, now: Instant, request: Request) -> Reply {
+    pub(crate) fn handle(&self, now: Instant, request: Request) -> Reply {
         match request {
             Request::Ping { now_ms, lease } => {
-                self.acceptor().pinged(now_ms, lease, now);
+                self.acceptor().on_ping(now_ms, lease, now);
                 let report = serde_json::to_vec(&self.report(now));
                 let bytes = report.expect("a report serializes to JSON").into();
                 Reply::Done { bytes, checksum: 0 }
@@ -98,17 +96,17 @@ impl Service {
                 bytes,
             } => {
                 self.counters.bytes_in.inc_by(bytes.len() as u64);
-                let put = self.take(|store| store.put(now, chunk, unit, bytes, checksum));
-                self.told(put, chunk, unit)
+                let put = self.try_put(|store| store.put(now, chunk, unit, bytes, checksum));
+                self.put_reply(put, chunk, unit)
             }
             Request::Store {
                 chunk,
                 checksum,
-                whole,
+                labelled: whole,
             } => {
                 self.counters.bytes_in.inc_by(whole.unit().len() as u64);
-                let put = self.take(|store| store.keep(now, chunk, &whole, checksum));
-                self.told(put, chunk, 0)
+                let put = self.try_put(|store| store.put_and_finish(now, chunk, &whole, checksum));
+                self.put_reply(put, chunk, 0)
             }
             Request::Finish {
                 chunk,
@@ -119,7 +117,7 @@ impl Service {
                 Finish::Incomplete => Reply::Incomplete,
                 Finish::Full => Reply::Full,
             },
-            Request::Get { chunk, unit, want } => self.give(self.unit(chunk, unit), want),
+            Request::Get { chunk, unit, want } => self.get_reply(self.unit(chunk, unit), want),
             Request::Delete { chunk, removed } => {
                 self.removed.fetch_max(removed, Relaxed);
                 self.change(|store| store.delete(now, chunk));
@@ -164,8 +162,7 @@ impl Service {
     }
 
     /// Builds the reply to a `Get` for a unit of at most `want` bytes.
-    // RENAME give get_reply
-    pub(crate) fn give(&self, held: Option<StoredUnit>, want: u32) -> Reply {
+    pub(crate) fn get_reply(&self, held: Option<StoredUnit>, want: u32) -> Reply {
         // A relay has reserved only `want` bytes, so never send more.
         let Some(StoredUnit { bytes, checksum }) =
             held.filter(|it| it.bytes.len() <= want as usize)
@@ -193,11 +190,11 @@ impl Service {
                 return Reply::NotFound;
             };
             let checksum = checksum(chunk, number, &bytes);
-            let put = self.take(|store| {
+            let put = self.try_put(|store| {
                 stale::yield_unit(store, now, of, number);
                 store.put(now, chunk, number, bytes, checksum)
             });
-            let reply = self.told(put, chunk, number);
+            let reply = self.put_reply(put, chunk, number);
             if reply != Reply::DONE {
                 return reply;
             }
@@ -206,8 +203,7 @@ impl Service {
     }
 
     /// Counts the outcome of a put and converts it to a reply.
-    // RENAME told put_reply
-    fn told(&self, put: Option<Put>, chunk: ChunkId, unit: u32) -> Reply {
+    fn put_reply(&self, put: Option<Put>, chunk: ChunkId, unit: u32) -> Reply {
         let Some(put) = put else {
             return Reply::Unreachable;
         };
@@ -226,9 +222,8 @@ impl Service {
     }
 
     /// Returns whether `chunk` is complete and has exactly `units` units.
-    // RENAME is_whole is_complete
-    pub(crate) fn is_whole(&self, chunk: ChunkId, units: u32) -> bool {
-        self.store().is_whole(chunk, units)
+    pub(crate) fn is_complete(&self, chunk: ChunkId, units: u32) -> bool {
+        self.store().is_complete(chunk, units)
     }
 
     /// Returns one unit of a chunk, if it is in memory.
@@ -308,15 +303,14 @@ impl Service {
         let store = self.store();
         let is_vacant = store.is_vacant();
         if is_vacant {
-            self.is_gone.store(true, Relaxed);
+            self.is_exiting.store(true, Relaxed);
         }
         is_vacant
     }
 
     /// Runs a put on the store. Returns `None` if the node is exiting.
-    // RENAME take try_put
-    fn take(&self, put: impl FnOnce(&mut Store) -> Put) -> Option<Put> {
-        self.change(|store| (!self.is_gone.load(Relaxed)).then(|| put(store)))
+    fn try_put(&self, put: impl FnOnce(&mut Store) -> Put) -> Option<Put> {
+        self.change(|store| (!self.is_exiting.load(Relaxed)).then(|| put(store)))
     }
 
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Store) -> T) -> T {
@@ -387,7 +381,7 @@ mod tests {
     #[test]
     fn each_outcome_has_a_reply_and_a_counter() {
         let (service, now) = (service(), Instant::now());
-        let answer = |request| service.answer(now, request);
+        let answer = |request| service.handle(now, request);
         let finish = |units| Request::Finish {
             chunk: CHUNK,
             units,
@@ -445,28 +439,28 @@ mod tests {
         let store = |unit: &[u8]| Request::Store {
             chunk: CHUNK,
             checksum: 9,
-            whole: LabelledUnit::new(b"label", unit).unwrap(),
+            labelled: LabelledUnit::new(b"label", unit).unwrap(),
         };
-        assert_eq!(service.answer(now, store(&[0; 2000])), Reply::Full);
+        assert_eq!(service.handle(now, store(&[0; 2000])), Reply::Full);
         assert_eq!(service.used(), 0);
-        assert_eq!(service.answer(now, store(b"unit")), Reply::DONE);
-        assert_eq!(service.answer(now, store(b"unit")), Reply::DONE);
-        assert!(service.is_whole(CHUNK, 1));
+        assert_eq!(service.handle(now, store(b"unit")), Reply::DONE);
+        assert_eq!(service.handle(now, store(b"unit")), Reply::DONE);
+        assert!(service.is_complete(CHUNK, 1));
         let unit = Reply::Done {
             bytes: Bytes::from_static(b"unit"),
             checksum: 9,
         };
-        assert_eq!(service.answer(now, get(0, 100)), unit);
+        assert_eq!(service.handle(now, get(0, 100)), unit);
         assert_eq!(service.report(now).chunks, 1);
 
-        service.answer(
+        service.handle(
             now,
             Request::Delete {
                 chunk: CHUNK,
                 removed: 0,
             },
         );
-        assert_eq!(service.answer(now, store(b"unit")), Reply::Conflict);
+        assert_eq!(service.handle(now, store(b"unit")), Reply::Conflict);
     }
 
     #[test]
@@ -491,11 +485,11 @@ mod tests {
             units,
         };
         for unit in 0..2 {
-            service.answer(now, put(unit, checksum(CHUNK, unit, b"unit")));
+            service.handle(now, put(unit, checksum(CHUNK, unit, b"unit")));
         }
-        assert_eq!(service.answer(now, duplicate(0..2)), Reply::DONE);
-        assert_eq!(service.answer(now, duplicate(1..3)), Reply::NotFound);
-        service.answer(
+        assert_eq!(service.handle(now, duplicate(0..2)), Reply::DONE);
+        assert_eq!(service.handle(now, duplicate(1..3)), Reply::NotFound);
+        service.handle(
             now,
             Request::Free {
                 chunk: CHUNK,
@@ -508,8 +502,8 @@ mod tests {
             assert_eq!(held.checksum, checksum(copy, unit, b"unit"));
         }
 
-        service.answer(now, put(3, 9));
-        assert_eq!(service.answer(now, duplicate(3..4)), Reply::NotFound);
+        service.handle(now, put(3, 9));
+        assert_eq!(service.handle(now, duplicate(3..4)), Reply::NotFound);
         assert_eq!(service.unit(copy, 3), None);
     }
 
@@ -519,17 +513,17 @@ mod tests {
         let store = Request::Store {
             chunk: CHUNK,
             checksum: 9,
-            whole: LabelledUnit::new(b"label", b"unit").unwrap(),
+            labelled: LabelledUnit::new(b"label", b"unit").unwrap(),
         };
-        assert_eq!(service.answer(now, store.clone()), Reply::DONE);
-        service.answer(
+        assert_eq!(service.handle(now, store.clone()), Reply::DONE);
+        service.handle(
             now,
             Request::Delete {
                 chunk: CHUNK,
                 removed: 0,
             },
         );
-        service.answer(
+        service.handle(
             now,
             Request::Free {
                 chunk: CHUNK,
@@ -537,8 +531,8 @@ mod tests {
             },
         );
         service.until_empty().await;
-        assert_eq!(service.answer(now, put(0, 100)), Reply::Unreachable);
-        assert_eq!(service.answer(now, store), Reply::Unreachable);
+        assert_eq!(service.handle(now, put(0, 100)), Reply::Unreachable);
+        assert_eq!(service.handle(now, store), Reply::Unreachable);
         assert_eq!(service.used(), 0);
     }
 
@@ -549,7 +543,9 @@ mod tests {
             ..service().store().limits()
         };
         let (service, now) = (Service::new(limits), Instant::now());
-        service.acceptor().welcomed(2, Duration::from_secs(5), now);
+        service
+            .acceptor()
+            .on_welcome(2, Duration::from_secs(5), now);
         let bytes = Bytes::from(vec![7; 100_000]);
         for unit in 0..5 {
             let (chunk, checksum, bytes) = (CHUNK, checksum(CHUNK, unit, &bytes), bytes.clone());
@@ -559,7 +555,7 @@ mod tests {
                 checksum,
                 bytes,
             };
-            assert_eq!(service.answer_late(now, put, 1), Reply::DONE);
+            assert_eq!(service.handle_direct(now, put, 1), Reply::DONE);
         }
         let mut chunk = CHUNK;
         chunk.write.epoch += 1;
@@ -569,7 +565,7 @@ mod tests {
                 of: CHUNK.write,
                 units: 0..5,
             };
-            assert_eq!(service.answer(now, request), Reply::DONE);
+            assert_eq!(service.handle(now, request), Reply::DONE);
         }
         assert!((0..5).all(|unit| service.unit(chunk, unit).unwrap().bytes == bytes));
     }
@@ -577,7 +573,7 @@ mod tests {
     #[test]
     fn unit_larger_than_requested_is_not_sent() {
         let (service, now) = (service(), Instant::now());
-        service.answer(now, put(0, 100));
-        assert_eq!(service.answer(now, get(0, 99)), Reply::NotFound);
+        service.handle(now, put(0, 100));
+        assert_eq!(service.handle(now, get(0, 99)), Reply::NotFound);
     }
 }

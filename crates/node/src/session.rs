@@ -91,8 +91,7 @@ impl Session {
     /// # Errors
     ///
     /// Fails, without changing any state, if the node must not follow the sender.
-    // RENAME woken on_wake
-    pub(crate) fn woken(
+    pub(crate) fn on_wake(
         &mut self,
         wake: Wake,
         acceptor: &Acceptor,
@@ -109,7 +108,7 @@ impl Session {
             return Ok(true);
         }
         let dialled = self.dialling.take();
-        let other = dialled.and_then(|dialled| dialled.besides(&wake));
+        let other = dialled.and_then(|dialled| dialled.fallback_for(&wake));
         self.dialling = Some(Dialling {
             wake,
             other,
@@ -169,8 +168,7 @@ impl Session {
     ///
     /// `random` jitters the next attempt, so that the whole pool does not dial a restarted proxy at
     /// the same moment.
-    // RENAME failed on_failure
-    pub(crate) fn failed(&mut self, now: Instant, random: u64) -> bool {
+    pub(crate) fn on_failure(&mut self, now: Instant, random: u64) -> bool {
         let Some(dialling) = &mut self.dialling else {
             return false;
         };
@@ -191,8 +189,7 @@ impl Session {
     /// # Errors
     ///
     /// Fails, without changing any state, if the node must not follow the sender.
-    // RENAME welcomed on_welcome
-    pub(crate) fn welcomed(
+    pub(crate) fn on_welcome(
         &mut self,
         leader: Leader,
         acceptor: &Acceptor,
@@ -213,8 +210,7 @@ impl Session {
     }
 
     /// Handles a lost link. Schedules a reconnect, unless another proxy is already being dialed.
-    // RENAME lost on_link_lost
-    pub(crate) fn lost(&mut self, now: Instant, random: u64) {
+    pub(crate) fn on_link_lost(&mut self, now: Instant, random: u64) {
         let Some(LinkedProxy {
             wake,
             since,
@@ -241,8 +237,7 @@ impl Session {
 impl Dialling {
     /// Returns a wake to keep as a fallback for `newer`: one for another session of the same proxy.
     /// Wakes from different proxies are not alternated, because epochs decide between those.
-    // RENAME besides fallback_for
-    fn besides(self, newer: &Wake) -> Option<Wake> {
+    fn fallback_for(self, newer: &Wake) -> Option<Wake> {
         let wakes = [Some(self.wake), self.other];
         let is_another = |wake: &Wake| wake.session != newer.session && wake.proxy == newer.proxy;
         wakes.into_iter().flatten().find(is_another)
@@ -251,7 +246,7 @@ impl Dialling {
 
 #[cfg(test)]
 mod tests {
-    use infinicache_wire::{LaterFields, LeaseOffer, Protocols, wake::Lifetimes};
+    use infinicache_wire::{LeaseOffer, Protocols, UnknownFields, wake::Lifetimes};
 
     use super::*;
 
@@ -265,14 +260,13 @@ mod tests {
             run: RunId(1),
             lifetimes: Lifetimes::default(),
             dry_run: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
 
     /// Returns an acceptor that has granted no lease.
-    // RENAME free no_lease
-    fn free() -> Acceptor {
+    fn no_lease() -> Acceptor {
         Acceptor::default()
     }
 
@@ -294,8 +288,8 @@ mod tests {
 
     fn linked(name: &str, now: Instant) -> Session {
         let mut session = Session::default();
-        session.woken(wake(name), &free(), now).unwrap();
-        session.welcomed(leader(1), &free(), now).unwrap();
+        session.on_wake(wake(name), &no_lease(), now).unwrap();
+        session.on_welcome(leader(1), &no_lease(), now).unwrap();
         session
     }
 
@@ -303,7 +297,7 @@ mod tests {
     fn wake_is_dialed_immediately() {
         let (mut session, now) = (Session::default(), Instant::now());
         assert!(session.next().is_none());
-        assert_eq!(session.woken(wake("s"), &free(), now), Ok(false));
+        assert_eq!(session.on_wake(wake("s"), &no_lease(), now), Ok(false));
         assert_eq!(session.next(), Some((&wake("s"), now)));
     }
 
@@ -311,7 +305,7 @@ mod tests {
     fn wake_for_linked_session_changes_nothing() {
         let now = Instant::now();
         let mut session = linked("s", now);
-        assert_eq!(session.woken(wake("s"), &free(), now), Ok(true));
+        assert_eq!(session.on_wake(wake("s"), &no_lease(), now), Ok(true));
         assert!(session.next().is_none());
     }
 
@@ -319,17 +313,17 @@ mod tests {
     fn old_link_stays_while_new_session_is_dialed() {
         let now = Instant::now();
         let mut session = linked("old", now);
-        assert_eq!(session.woken(wake("new"), &free(), now), Ok(false));
+        assert_eq!(session.on_wake(wake("new"), &no_lease(), now), Ok(false));
         assert!(session.is_linked("old"));
         assert_eq!(dialled(&session), Some("new"));
-        session.lost(now, 0);
+        session.on_link_lost(now, 0);
         assert_eq!(
             dialled(&session),
             Some("new"),
             "the old session is not redialed"
         );
 
-        session.welcomed(leader(1), &free(), now).unwrap();
+        session.on_welcome(leader(1), &no_lease(), now).unwrap();
         assert!(session.is_linked("new"));
         assert!(!session.is_linked("old"));
     }
@@ -337,24 +331,24 @@ mod tests {
     #[test]
     fn reordered_wakes_are_tried_alternately() {
         let (mut session, now) = (Session::default(), Instant::now());
-        session.woken(wake("later"), &free(), now).unwrap();
-        session.woken(wake("earlier"), &free(), now).unwrap();
+        session.on_wake(wake("later"), &no_lease(), now).unwrap();
+        session.on_wake(wake("earlier"), &no_lease(), now).unwrap();
         assert_eq!(dialled(&session), Some("earlier"));
-        session.failed(now, 0);
+        session.on_failure(now, 0);
         assert_eq!(dialled(&session), Some("later"));
-        session.failed(now, 0);
+        session.on_failure(now, 0);
         assert_eq!(dialled(&session), Some("earlier"));
-        session.woken(wake("earlier"), &free(), now).unwrap();
-        session.failed(now, 0);
+        session.on_wake(wake("earlier"), &no_lease(), now).unwrap();
+        session.on_failure(now, 0);
         assert_eq!(
             dialled(&session),
             Some("later"),
             "a repeated wake keeps the fallback"
         );
 
-        session.welcomed(leader(1), &free(), now).unwrap();
-        session.lost(now, 0);
-        session.failed(now, 0);
+        session.on_welcome(leader(1), &no_lease(), now).unwrap();
+        session.on_link_lost(now, 0);
+        session.on_failure(now, 0);
         assert_eq!(
             dialled(&session),
             Some("later"),
@@ -365,23 +359,23 @@ mod tests {
     #[test]
     fn only_the_last_waking_proxy_is_dialed() {
         let (mut session, now) = (Session::default(), Instant::now());
-        session.woken(wake("s"), &free(), now).unwrap();
+        session.on_wake(wake("s"), &no_lease(), now).unwrap();
         let elsewhere = Wake {
             proxy: "127.0.0.1:2".into(),
             ..wake("t")
         };
-        session.woken(elsewhere, &free(), now).unwrap();
-        session.failed(now, 0);
+        session.on_wake(elsewhere, &no_lease(), now).unwrap();
+        session.on_failure(now, 0);
         assert_eq!(dialled(&session), Some("t"));
     }
 
     #[test]
     fn retries_back_off_and_eventually_give_up() {
         let (mut session, start) = (Session::default(), Instant::now());
-        session.woken(wake("s"), &free(), start).unwrap();
+        session.on_wake(wake("s"), &no_lease(), start).unwrap();
         let mut now = start;
         let mut waits = Vec::new();
-        while session.failed(now, 0) {
+        while session.on_failure(now, 0) {
             let due = session.next().unwrap().1;
             waits.push((due - now).as_millis());
             now = due;
@@ -391,7 +385,7 @@ mod tests {
         assert!(now >= start + GIVE_UP_AFTER);
         assert!(session.next().is_none());
 
-        session.woken(wake("s"), &free(), now).unwrap();
+        session.on_wake(wake("s"), &no_lease(), now).unwrap();
         assert_eq!(
             session.next(),
             Some((&wake("s"), now)),
@@ -407,10 +401,10 @@ mod tests {
         let mut now = start;
         for lasted in [0, 0, 0, 60, 0] {
             now += Duration::from_secs(lasted);
-            session.lost(now, 0);
+            session.on_link_lost(now, 0);
             let due = session.next().unwrap().1;
             waits.push((due - now).as_millis());
-            session.welcomed(leader(1), &free(), now).unwrap();
+            session.on_welcome(leader(1), &no_lease(), now).unwrap();
         }
         assert_eq!(waits, [50, 100, 200, 50, 100]);
     }
@@ -419,17 +413,26 @@ mod tests {
     fn lower_epoch_is_rejected_even_for_linked_session() {
         let now = Instant::now();
         let mut session = linked("s", now);
-        session.welcomed(leader(7), &free(), now).unwrap();
+        session.on_welcome(leader(7), &no_lease(), now).unwrap();
         let refused = FencedError::Fenced {
             epoch: 6,
             highest: 7,
         };
         for name in ["s", "other"] {
-            assert_eq!(session.woken(of_epoch(6, name), &free(), now), Err(refused));
+            assert_eq!(
+                session.on_wake(of_epoch(6, name), &no_lease(), now),
+                Err(refused)
+            );
         }
         assert!(session.next().is_none());
-        assert_eq!(session.woken(of_epoch(7, "s"), &free(), now), Ok(true));
-        assert_eq!(session.woken(of_epoch(8, "next"), &free(), now), Ok(false));
+        assert_eq!(
+            session.on_wake(of_epoch(7, "s"), &no_lease(), now),
+            Ok(true)
+        );
+        assert_eq!(
+            session.on_wake(of_epoch(8, "next"), &no_lease(), now),
+            Ok(false)
+        );
     }
 
     #[test]
@@ -444,12 +447,12 @@ mod tests {
             epoch: 1,
             highest: 1,
         };
-        assert_eq!(session.woken(other(1), &free(), now), Err(refused));
+        assert_eq!(session.on_wake(other(1), &no_lease(), now), Err(refused));
         let run = RunId(2);
-        let welcomed = session.welcomed(Leader { epoch: 1, run }, &free(), now);
+        let welcomed = session.on_welcome(Leader { epoch: 1, run }, &no_lease(), now);
         assert_eq!(welcomed, Err(refused), "a welcome is checked too");
-        assert_eq!(session.woken(other(2), &free(), now), Ok(false));
-        let welcomed = session.welcomed(Leader { epoch: 2, run }, &free(), now);
+        assert_eq!(session.on_wake(other(2), &no_lease(), now), Ok(false));
+        let welcomed = session.on_welcome(Leader { epoch: 2, run }, &no_lease(), now);
         assert!(welcomed.is_ok());
     }
 
@@ -462,19 +465,19 @@ mod tests {
             ms: 5_000,
             leads: true,
         };
-        led.welcomed(1, Duration::ZERO, now);
-        led.pinged(1, lease, now);
+        led.on_welcome(1, Duration::ZERO, now);
+        led.on_ping(1, lease, now);
         let refused = Err(FencedError::OtherLeader {
             epoch: 2,
             leader: 1,
         });
-        assert_eq!(session.woken(of_epoch(2, "other"), &led, now), refused);
-        assert_eq!(session.woken(wake("s"), &led, now), Ok(true));
-        assert_eq!(session.woken(wake("next"), &led, now), Ok(false));
+        assert_eq!(session.on_wake(of_epoch(2, "other"), &led, now), refused);
+        assert_eq!(session.on_wake(wake("s"), &led, now), Ok(true));
+        assert_eq!(session.on_wake(wake("next"), &led, now), Ok(false));
         let refused = refused.map(|_| None);
-        assert_eq!(session.welcomed(leader(2), &led, now), refused);
-        session.lost(now, 0);
-        assert_eq!(session.woken(of_epoch(2, "other"), &led, now), Ok(false));
-        assert!(session.welcomed(leader(2), &led, now).is_ok());
+        assert_eq!(session.on_welcome(leader(2), &led, now), refused);
+        session.on_link_lost(now, 0);
+        assert_eq!(session.on_wake(of_epoch(2, "other"), &led, now), Ok(false));
+        assert!(session.on_welcome(leader(2), &led, now).is_ok());
     }
 }

@@ -49,7 +49,7 @@ impl SessionTimer {
     ) -> impl Future<Output = SessionEnd> + Send + use<> {
         let mut phase = self.phase.subscribe();
         let mut timed = self.timed();
-        timed.lifetime.woken(clock::now(), lifetimes);
+        timed.lifetime.on_wake(clock::now(), lifetimes);
         let wakes = phase.borrow().wakes + 1;
         self.phase.send_replace(SessionPhase { wakes, over: None });
         drop(timed);
@@ -121,8 +121,7 @@ impl SessionTimer {
     }
 
     /// Returns a handle through which one link reports its activity.
-    // RENAME attend track_link
-    pub(crate) fn attend(&self) -> LinkActivity<'_> {
+    pub(crate) fn track_link(&self) -> LinkActivity<'_> {
         LinkActivity {
             clock: self,
             serving: false,
@@ -149,7 +148,7 @@ impl LinkActivity<'_> {
         self.extends |= extends;
         if !self.serving {
             self.serving = true;
-            self.clock.timed().lifetime.serving();
+            self.clock.timed().lifetime.start_serving();
         }
     }
 
@@ -160,7 +159,7 @@ impl LinkActivity<'_> {
         }
         let now = clock::now();
         let mut timed = self.clock.timed();
-        timed.lifetime.served(now, self.extends);
+        timed.lifetime.finish_serving(now, self.extends);
         // A timer that fires too early rearms itself. Wake it only if it would fire too late, or
         // was never set because a request was in progress.
         let due = timed.lifetime.due();

@@ -33,8 +33,7 @@ pub(crate) fn needs_disk(request: &Request) -> bool {
 
 /// Executes a request for which [`needs_disk`] is true. `in_memory` applies a write to the store as
 /// a memory node would, and is called before this returns.
-// RENAME answer handle
-pub(crate) fn answer(
+pub(crate) fn handle(
     instance: Arc<Instance>,
     disk: Arc<Disk>,
     request: Request,
@@ -50,18 +49,18 @@ pub(crate) fn answer(
         Request::Store {
             chunk,
             checksum,
-            whole,
+            labelled: whole,
         } => (chunk, 0, checksum, whole.unit()),
         Request::Get { chunk, unit, want } => {
             stale::touch(&mut instance.service.store(), clock::now(), chunk);
             let reading = read(&instance, chunk, unit);
             return async move {
-                let counted = disk.reserve_answer(want.min(MAX_PAYLOAD as u32)).await;
+                let counted = disk.reserve_reply(want.min(MAX_PAYLOAD as u32)).await;
                 let unit = reading.await.map(|it| StoredUnit {
                     bytes: counted(it.bytes),
                     ..it
                 });
-                instance.service.give(unit, want)
+                instance.service.get_reply(unit, want)
             }
             .boxed();
         }
@@ -78,7 +77,7 @@ pub(crate) fn answer(
     }
     // Spawned, so that the unit leaves memory even if the link closes.
     let writing = task::spawn(async move {
-        let written = counted(&instance, disk.write(bytes).await);
+        let written = record_error(&instance, disk.write(bytes).await);
         let reply = if written.is_some() {
             Reply::DONE
         } else {
@@ -86,7 +85,7 @@ pub(crate) fn answer(
         };
         instance
             .service
-            .change(|store| on_disk::settle(store, chunk, number, checksum, written));
+            .change(|store| on_disk::finish_write(store, chunk, number, checksum, written));
         drop(buffer);
         reply
     });
@@ -115,7 +114,7 @@ pub(crate) fn read(
                 .then_some(bytes)
                 .ok_or_else(|| io::Error::other("checksum mismatch"))
         });
-        counted(&instance, verified).map(|bytes| StoredUnit {
+        record_error(&instance, verified).map(|bytes| StoredUnit {
             bytes,
             checksum: expected,
         })
@@ -123,8 +122,7 @@ pub(crate) fn read(
 }
 
 /// Counts a disk error. Logs only when the count is a power of two, to limit the log volume.
-// RENAME counted record_error
-fn counted<T>(instance: &Instance, outcome: io::Result<T>) -> Option<T> {
+fn record_error<T>(instance: &Instance, outcome: io::Result<T>) -> Option<T> {
     if let Err(error) = &outcome {
         let errors = instance.service.counters.disk_errors.inc() + 1;
         if errors.is_power_of_two() {
@@ -186,8 +184,8 @@ mod tests {
         }
 
         fn ask(&self, request: Request) -> BoxFuture<'static, Reply> {
-            answer(self.0.clone(), self.1.clone(), request, |it| {
-                self.0.service.answer(clock::now(), it)
+            handle(self.0.clone(), self.1.clone(), request, |it| {
+                self.0.service.handle(clock::now(), it)
             })
         }
 

@@ -52,7 +52,7 @@ use self::{
     deadlines::Deadlines,
     listing::Listing,
     slab::{RECORD_MAX, Slabs},
-    units::{Held, Medium, Payload, Units},
+    units::{Medium, Payload, UnitEntry, Units},
 };
 
 /// Exclusive upper bound on unit numbers. With 256 KiB units, that is 256 GiB per chunk.
@@ -222,12 +222,12 @@ impl Store {
         } else {
             Payload::Own(Medium::Memory(bytes))
         };
-        let replaced = chunk.units.put(number, Held { payload, checksum });
+        let replaced = chunk.units.put(number, UnitEntry { payload, checksum });
         chunk.weight = chunk.weight + added - removed;
         self.usage.used = self.usage.used + added - removed;
         self.usage.pending = self.usage.pending + added - removed;
         if let Some(replaced) = replaced {
-            self.let_go(replaced.payload);
+            self.release_payload(replaced.payload);
         }
         Put::Stored
     }
@@ -254,8 +254,7 @@ impl Store {
     }
 
     /// Returns whether a chunk is complete and has exactly `count` units.
-    // RENAME is_whole is_complete
-    pub fn is_whole(&self, id: ChunkId, count: u32) -> bool {
+    pub fn is_complete(&self, id: ChunkId, count: u32) -> bool {
         let chunk = self.chunks.get(&id);
         chunk.is_some_and(|chunk| {
             matches!(chunk.state, ChunkState::Complete { .. }) && chunk.units.is_exactly(count)
@@ -343,9 +342,14 @@ impl Store {
     /// Stores and completes a single-unit chunk atomically.
     ///
     /// A chunk that is already complete is left unchanged.
-    // RENAME keep put_and_finish
-    pub fn keep(&mut self, now: Instant, id: ChunkId, unit: &LabelledUnit, checksum: u64) -> Put {
-        if self.is_whole(id, 1) {
+    pub fn put_and_finish(
+        &mut self,
+        now: Instant,
+        id: ChunkId,
+        unit: &LabelledUnit,
+        checksum: u64,
+    ) -> Put {
+        if self.is_complete(id, 1) {
             return Put::Stored;
         }
         let is_longer = |chunk: &Chunk| !chunk.units.is_exactly(1);
@@ -420,8 +424,8 @@ impl Store {
 
     /// Frees a chunk, whatever its state.
     pub fn free(&mut self, id: ChunkId) {
-        while let Some(place) = self.chunks.get_mut(&id).and_then(Chunk::unpack) {
-            self.let_go::<()>(Payload::Packed(place));
+        while let Some(place) = self.chunks.get_mut(&id).and_then(Chunk::pop_packed) {
+            self.release_payload::<()>(Payload::Packed(place));
         }
         let Some(chunk) = self.chunks.remove(&id) else {
             return;
@@ -440,7 +444,7 @@ impl Store {
             }
             ChunkState::Complete { label, .. } => {
                 self.usage.complete_chunks -= 1;
-                self.let_go(label);
+                self.release_payload(label);
             }
             ChunkState::Dead { due, .. } => {
                 self.dead.remove(due, id);
@@ -473,8 +477,7 @@ impl Store {
     }
 
     /// Frees a payload that no chunk refers to, and updates the owner of any record that moves.
-    // RENAME let_go release_payload
-    fn let_go<T>(&mut self, payload: Payload<T>) {
+    fn release_payload<T>(&mut self, payload: Payload<T>) {
         let Payload::Packed(place) = payload else {
             return;
         };

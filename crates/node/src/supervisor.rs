@@ -15,13 +15,13 @@ use std::{
 
 use infinicache_host::{clock, random, watch};
 use infinicache_wire::{
-    LaterFields, Protocols, handshake::Hello, wake::Wake, wake_answer::SessionEnd,
+    Protocols, UnknownFields, handshake::Hello, wake::Wake, wake_answer::SessionEnd,
 };
 use tokio::{sync::Notify, time::sleep_until};
 use tracing::{Instrument, info, info_span, warn};
 
 use crate::{
-    dial::{DialError, Dialled, dial},
+    dial::{DialError, WelcomedConnection, dial},
     instance::{Identity, Instance},
     link::{Link, LinkError, Rights},
     session::{FencedError, Leader, Session},
@@ -46,7 +46,7 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// An attempt to connect to the proxy that sent a wake.
 struct Attempt {
     wake: Wake,
-    dial: Task<Result<Dialled, DialError>>,
+    dial: Task<Result<WelcomedConnection, DialError>>,
 }
 
 /// A future that serves a link until it closes.
@@ -65,8 +65,7 @@ impl Supervisor {
     }
 
     /// Returns a receiver that tracks whether there is a link to a proxy.
-    // RENAME links watch_linked
-    pub(crate) fn links(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_linked(&self) -> watch::Receiver<bool> {
         self.linked.subscribe()
     }
 
@@ -82,12 +81,12 @@ impl Supervisor {
         let lifetimes = wake.lifetimes;
         let linked = {
             let acceptor = self.instance.service.acceptor();
-            self.session().woken(wake, &acceptor, clock::now())?
+            self.session().on_wake(wake, &acceptor, clock::now())?
         };
         if !linked {
             self.woken.notify_one();
         }
-        Ok((linked, self.instance.clock.begin(&lifetimes)))
+        Ok((linked, self.instance.session_timer.begin(&lifetimes)))
     }
 
     /// Checks that no other leader would block `wake`, without changing any state.
@@ -103,14 +102,13 @@ impl Supervisor {
             self.instance.service.counters.ended_sessions.inc();
         };
         self.instance
-            .clock
+            .session_timer
             .run(&self.instance.exit.announced, ended)
             .await;
     }
 
     /// Keeps the node connected to the proxy that woke it, until the node exits.
-    // RENAME keep maintain_link
-    pub(crate) async fn keep(self: Arc<Self>) {
+    pub(crate) async fn maintain_link(self: Arc<Self>) {
         let mut attempt: Option<Attempt> = None;
         let mut link: Option<Serving> = None;
         loop {
@@ -126,24 +124,24 @@ impl Supervisor {
                 biased;
                 () = self.instance.exit.now.cancelled(), if link.is_none() => return,
                 () = self.woken.notified() => {}
-                dialled = maybe(attempt.as_mut().map(|attempt| &mut attempt.dial)) => {
+                dialled = await_or_pending(attempt.as_mut().map(|attempt| &mut attempt.dial)) => {
                     let wake = attempt.take().map(|attempt| attempt.wake);
                     if wake != self.next().map(|(wake, _)| wake) {
                         continue;
                     }
                     match dialled {
-                        Ok(dialled) => self.welcomed(dialled, &mut link),
-                        Err(error) => self.failed(&error),
+                        Ok(dialled) => self.on_welcome(dialled, &mut link),
+                        Err(error) => self.on_failure(&error),
                     }
                 }
-                () = until(due), if attempt.is_none() => {
+                () = sleep_or_pending(due), if attempt.is_none() => {
                     attempt = next.map(|(wake, _)| self.dial(wake));
                 }
-                over = maybe(link.as_mut()) => match over {
+                over = await_or_pending(link.as_mut()) => match over {
                     Ok(()) => return,
                     Err(error) => {
                         link = None;
-                        self.lost(&error);
+                        self.on_link_lost(&error);
                     }
                 },
             }
@@ -196,15 +194,14 @@ impl Supervisor {
             epoch: leader.epoch,
             run: leader.run,
             removed: Some(self.instance.service.removed.load(Relaxed)),
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
 
     /// Replaces the current link, if the node may follow the proxy that welcomed it.
-    // RENAME welcomed on_welcome
-    fn welcomed(self: &Arc<Self>, dialled: Dialled, link: &mut Option<Serving>) {
-        let Dialled {
+    fn on_welcome(self: &Arc<Self>, dialled: WelcomedConnection, link: &mut Option<Serving>) {
+        let WelcomedConnection {
             stream,
             decoder,
             welcome,
@@ -214,11 +211,11 @@ impl Supervisor {
             let acceptor = self.instance.service.acceptor();
             let mut session = self.session();
             let (epoch, run) = (welcome.epoch, welcome.run);
-            session.welcomed(Leader { epoch, run }, &acceptor, clock::now())
+            session.on_welcome(Leader { epoch, run }, &acceptor, clock::now())
         };
         let wake = match outcome {
             Ok(wake) => wake,
-            Err(fenced) => return self.failed(&fenced),
+            Err(fenced) => return self.on_failure(&fenced),
         };
         let Some(Wake { proxy, session, .. }) = wake else {
             return;
@@ -229,7 +226,7 @@ impl Supervisor {
         let service = &self.instance.service;
         service
             .acceptor()
-            .welcomed(welcome.epoch, lease, clock::now());
+            .on_welcome(welcome.epoch, lease, clock::now());
         let replaced = link.take().is_some();
         let dropped_bytes = if welcome.fresh {
             self.instance.service.used()
@@ -268,9 +265,8 @@ impl Supervisor {
         self.linked.send_replace(true);
     }
 
-    // RENAME failed on_failure
-    fn failed(&self, error: &(dyn Error + 'static)) {
-        if self.session().failed(clock::now(), random()) {
+    fn on_failure(&self, error: &(dyn Error + 'static)) {
+        if self.session().on_failure(clock::now(), random()) {
             self.instance.service.counters.redials.inc();
             warn!(error, "failed to connect to proxy; retrying");
         } else {
@@ -281,13 +277,12 @@ impl Supervisor {
         }
     }
 
-    // RENAME lost on_link_lost
-    fn lost(&self, error: &(dyn Error + 'static)) {
+    fn on_link_lost(&self, error: &(dyn Error + 'static)) {
         warn!(error, "lost connection to proxy");
         self.linked.send_replace(false);
         self.instance.service.counters.lost_links.inc();
         self.instance.service.counters.redials.inc();
-        self.session().lost(clock::now(), random());
+        self.session().on_link_lost(clock::now(), random());
     }
 
     fn session(&self) -> MutexGuard<'_, Session> {
@@ -295,16 +290,14 @@ impl Supervisor {
     }
 }
 
-// RENAME maybe await_or_pending
-async fn maybe<T>(task: Option<&mut Task<T>>) -> T {
+async fn await_or_pending<T>(task: Option<&mut Task<T>>) -> T {
     match task {
         Some(task) => task.await,
         None => pending().await,
     }
 }
 
-// RENAME until sleep_or_pending
-async fn until(due: Option<Instant>) {
+async fn sleep_or_pending(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due.into()).await,
         None => pending().await,

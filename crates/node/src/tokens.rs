@@ -9,8 +9,7 @@ use infinicache_wire::{
 use crate::instance::Identity;
 
 /// Maximum number of tokens per link. If this many are unexpired, all are forgotten.
-// RENAME MOST MAX_TOKENS
-const MOST: usize = 4096;
+const MAX_TOKENS: usize = 4096;
 
 /// The tokens of one link, each with its expiry time in Unix milliseconds.
 #[derive(Debug, Default)]
@@ -22,17 +21,16 @@ impl Tokens {
     /// # Errors
     ///
     /// Fails if the frame is not a valid token. The caller must then close the link.
-    // RENAME show add
-    pub(crate) fn show(&mut self, frame: &Frame, identity: &Identity) -> Result<(), FrameError> {
+    pub(crate) fn add(&mut self, frame: &Frame, identity: &Identity) -> Result<(), FrameError> {
         let token = Token::from_frame(frame)?;
         let now_ms = clock::unix_ms();
-        if !token.is_good(&identity.secret, identity.instance, now_ms) {
+        if !token.is_valid(&identity.secret, identity.instance, now_ms) {
             return Err(FrameError::Malformed(Kind::Token));
         }
-        if self.0.len() >= MOST {
+        if self.0.len() >= MAX_TOKENS {
             self.0.retain(|_, until_ms| now_ms < *until_ms);
         }
-        if self.0.len() >= MOST {
+        if self.0.len() >= MAX_TOKENS {
             self.0.clear();
         }
         self.0.insert((token.write, token.right), token.until_ms);
@@ -40,8 +38,7 @@ impl Tokens {
     }
 
     /// Returns whether an unexpired token permits `request`.
-    // RENAME allow allows
-    pub(crate) fn allow(&self, request: &Request) -> bool {
+    pub(crate) fn allows(&self, request: &Request) -> bool {
         let until_ms = Permission::needed(request).and_then(|needed| self.0.get(&needed));
         until_ms.is_some_and(|until_ms| clock::unix_ms() < *until_ms)
     }
@@ -93,42 +90,42 @@ mod tests {
     #[test]
     fn only_requests_with_a_token_are_allowed() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
-        assert!(!tokens.allow(&get(1)));
+        assert!(!tokens.allows(&get(1)));
         tokens
-            .show(&token(1, Permission::Get, until), &identity())
+            .add(&token(1, Permission::Get, until), &identity())
             .unwrap();
         tokens
-            .show(&token(2, Permission::Put, until), &identity())
+            .add(&token(2, Permission::Put, until), &identity())
             .unwrap();
-        assert!(tokens.allow(&get(1)));
-        assert!(!tokens.allow(&get(2)));
-        assert!(!tokens.allow(&get(3)));
-        assert!(!tokens.allow(&Request::ReadState));
+        assert!(tokens.allows(&get(1)));
+        assert!(!tokens.allows(&get(2)));
+        assert!(!tokens.allows(&get(3)));
+        assert!(!tokens.allows(&Request::ReadState));
     }
 
     #[test]
     fn expired_or_foreign_token_is_rejected() {
         let mut tokens = Tokens::default();
         let old = token(1, Permission::Get, clock::unix_ms());
-        assert!(tokens.show(&old, &identity()).is_err());
+        assert!(tokens.add(&old, &identity()).is_err());
         let frame = token(1, Permission::Get, clock::unix_ms() + MINUTE);
         let other = Identity {
             instance: InstanceId(8),
             ..identity()
         };
-        assert!(tokens.show(&frame, &other).is_err());
-        assert!(!tokens.allow(&get(1)));
+        assert!(tokens.add(&frame, &other).is_err());
+        assert!(!tokens.allows(&get(1)));
     }
 
     #[test]
     fn token_count_is_bounded() {
         let (mut tokens, until) = (Tokens::default(), clock::unix_ms() + MINUTE);
-        for sequence in 0..=MOST as u64 {
+        for sequence in 0..=MAX_TOKENS as u64 {
             tokens
-                .show(&token(sequence, Permission::Get, until), &identity())
+                .add(&token(sequence, Permission::Get, until), &identity())
                 .unwrap();
         }
-        assert!(tokens.0.len() <= MOST);
-        assert!(tokens.allow(&get(MOST as u64)));
+        assert!(tokens.0.len() <= MAX_TOKENS);
+        assert!(tokens.allows(&get(MAX_TOKENS as u64)));
     }
 }

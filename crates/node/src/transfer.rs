@@ -76,7 +76,7 @@ impl Transfers {
 
     /// Copies a complete chunk to another node, and returns the reply for the proxy.
     pub(crate) async fn copy(self: Arc<Self>, chunk: ChunkId, units: u32, target: Target) -> Reply {
-        if !self.from.service.is_whole(chunk, units) {
+        if !self.from.service.is_complete(chunk, units) {
             return Reply::NotFound;
         }
         let deadline = Duration::from_millis(target.deadline_ms.into());
@@ -117,19 +117,18 @@ impl Transfers {
         task::spawn(async move {
             tokio::select! {
                 biased;
-                () = transfers.go(target, epoch, jobs) => {}
+                () = transfers.run(target, epoch, jobs) => {}
                 () = transfers.from.exit.now.cancelled() => {}
             }
         });
         Some(sender)
     }
 
-    // RENAME go run
-    async fn go(&self, target: Target, epoch: u64, jobs: mpsc::Receiver<TransferJob>) {
+    async fn run(&self, target: Target, epoch: u64, jobs: mpsc::Receiver<TransferJob>) {
         let (address, instance) = (&target.address, target.instance);
         let dialling = self.dial_node(address, instance, epoch);
         let dialling = timeout(HANDSHAKE_DEADLINE, dialling).await;
-        let (stream, decoder) = match dialling.unwrap_or(Err(HandshakeError::Late)) {
+        let (stream, decoder) = match dialling.unwrap_or(Err(HandshakeError::TimedOut)) {
             Ok(dialled) => dialled,
             // Dropping the queue fails the waiting callers.
             Err(error) => {
@@ -137,7 +136,7 @@ impl Transfers {
             }
         };
         match TransferTask::new(&self.from, jobs)
-            .go(stream, decoder)
+            .run(stream, decoder)
             .await
         {
             Ok(()) => debug!(address, %instance, "closed idle transfer connection"),
@@ -171,10 +170,8 @@ struct TransferTask<'a> {
     /// Numbers of the transfers that have unsent units, in arrival order.
     unsent: VecDeque<u64>,
     /// The transfer number and length of each unacknowledged unit, by request ID.
-    // RENAME flying in_flight
-    flying: HashMap<u32, (u64, usize)>,
-    // RENAME flying_bytes in_flight_bytes
-    flying_bytes: usize,
+    in_flight: HashMap<u32, (u64, usize)>,
+    in_flight_bytes: usize,
     outbox: Outbox,
     last_transfer: u64,
     last_request: u32,
@@ -197,8 +194,8 @@ impl<'a> TransferTask<'a> {
             jobs,
             transfers_by_number: HashMap::default(),
             unsent: VecDeque::new(),
-            flying: HashMap::default(),
-            flying_bytes: 0,
+            in_flight: HashMap::default(),
+            in_flight_bytes: 0,
             outbox: Outbox::new(),
             last_transfer: 0,
             last_request: 0,
@@ -206,13 +203,12 @@ impl<'a> TransferTask<'a> {
     }
 
     /// Runs transfers until the task has been idle for [`IDLE_TIMEOUT`].
-    // RENAME go run
-    async fn go(mut self, stream: Stream, mut decoder: Decoder) -> Result<(), HandshakeError> {
+    async fn run(mut self, stream: Stream, mut decoder: Decoder) -> Result<(), HandshakeError> {
         let (mut reader, mut writer) = stream.into_split();
         let mut due = Instant::now() + IDLE_TIMEOUT;
         loop {
             self.fill().await;
-            let is_idle = self.transfers_by_number.is_empty() && self.flying.is_empty();
+            let is_idle = self.transfers_by_number.is_empty() && self.in_flight.is_empty();
             tokio::select! {
                 biased;
                 job = self.jobs.recv(), if self.transfers_by_number.len() < QUEUE => {
@@ -220,7 +216,7 @@ impl<'a> TransferTask<'a> {
                     if is_idle {
                         due = Instant::now() + IDLE_TIMEOUT;
                     }
-                    self.take(job);
+                    self.enqueue(job);
                 }
                 written = writer.write_buf(&mut self.outbox), if self.outbox.has_remaining() => {
                     written?;
@@ -233,19 +229,18 @@ impl<'a> TransferTask<'a> {
                     due = Instant::now() + IDLE_TIMEOUT;
                     while let Some(frame) = decoder.decode()? {
                         if frame.header.kind == Kind::Reply {
-                            self.answered(frame.header.id, Reply::from_frame(frame)?);
+                            self.on_reply(frame.header.id, Reply::from_frame(frame)?);
                         }
                     }
                 }
                 () = sleep_until(due) => {
-                    return if is_idle { Ok(()) } else { Err(HandshakeError::Late) };
+                    return if is_idle { Ok(()) } else { Err(HandshakeError::TimedOut) };
                 }
             }
         }
     }
 
-    // RENAME take enqueue
-    fn take(&mut self, job: TransferJob) {
+    fn enqueue(&mut self, job: TransferJob) {
         self.last_transfer += 1;
         let transfer = ChunkTransfer {
             job,
@@ -259,8 +254,8 @@ impl<'a> TransferTask<'a> {
 
     /// Sends units until the window is full.
     async fn fill(&mut self) {
-        while self.flying_bytes < WINDOW_BYTES
-            && self.flying.len() < WINDOW_UNITS
+        while self.in_flight_bytes < WINDOW_BYTES
+            && self.in_flight.len() < WINDOW_UNITS
             && let Some(number) = self.unsent.front().copied()
         {
             let Some(transfer) = self.transfers_by_number.get_mut(&number) else {
@@ -288,8 +283,8 @@ impl<'a> TransferTask<'a> {
             transfer.sent += 1;
             self.last_request = self.last_request.wrapping_add(1);
             let length = held.bytes.len();
-            self.flying.insert(self.last_request, (number, length));
-            self.flying_bytes += length;
+            self.in_flight.insert(self.last_request, (number, length));
+            self.in_flight_bytes += length;
             let put = Request::Put {
                 chunk,
                 unit,
@@ -301,12 +296,11 @@ impl<'a> TransferTask<'a> {
         }
     }
 
-    // RENAME answered on_reply
-    fn answered(&mut self, request: u32, reply: Reply) {
-        let Some((number, length)) = self.flying.remove(&request) else {
+    fn on_reply(&mut self, request: u32, reply: Reply) {
+        let Some((number, length)) = self.in_flight.remove(&request) else {
             return;
         };
-        self.flying_bytes -= length;
+        self.in_flight_bytes -= length;
         let Some(transfer) = self.transfers_by_number.get_mut(&number) else {
             return;
         };

@@ -8,7 +8,7 @@ use infinicache_wire::{
     direct::{DirectAnswer, DirectCall},
     token::{Permission, Token},
 };
-use support::{Link, TestNode, chunk, finish, get, held, payload, put, secret, soon};
+use support::{Link, TestNode, chunk, finish, get, payload, put, secret, soon, unit_reply};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -48,7 +48,10 @@ async fn copied_chunk_is_pending_on_the_destination() {
     assert_eq!(to.ask(finish(1, 29)).await, Reply::Incomplete);
     assert_eq!(to.ask(finish(1, 30)).await, Reply::DONE);
     for unit in 0..30 {
-        assert_eq!(to.ask(get(1, unit, 50_000)).await, held(1, unit, 50_000));
+        assert_eq!(
+            to.ask(get(1, unit, 50_000)).await,
+            unit_reply(1, unit, 50_000)
+        );
     }
 }
 
@@ -92,7 +95,7 @@ async fn failed_copy_reports_the_reason() {
     to.hello.direct = "127.0.0.1:1".into();
     to.hello.instance = InstanceId(6);
     assert_eq!(from.ask(copy(1, 2, &to)).await, Reply::Unreachable);
-    assert_eq!(from.ask(get(1, 0, 50_000)).await, held(1, 0, 50_000));
+    assert_eq!(from.ask(get(1, 0, 50_000)).await, unit_reply(1, 0, 50_000));
 }
 
 #[tokio::test]
@@ -175,7 +178,7 @@ async fn peer_may_only_put_and_get_units() {
     let stored = ask(&mut stream, &mut decoder, put(2, 0, 1000)).await;
     assert_eq!(stored, Some(Reply::DONE));
     let given = ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await;
-    assert_eq!(given, Some(held(1, 0, 50_000)));
+    assert_eq!(given, Some(unit_reply(1, 0, 50_000)));
     for forbidden in [
         Request::Free {
             chunk: chunk(1),
@@ -195,7 +198,7 @@ async fn peer_may_only_put_and_get_units() {
         let (mut stream, mut decoder) = dial(&link, &secret()).await;
         assert_eq!(ask(&mut stream, &mut decoder, forbidden).await, None);
     }
-    assert_eq!(link.ask(get(1, 0, 50_000)).await, held(1, 0, 50_000));
+    assert_eq!(link.ask(get(1, 0, 50_000)).await, unit_reply(1, 0, 50_000));
 }
 
 #[tokio::test]
@@ -245,7 +248,7 @@ async fn client_may_access_only_units_it_has_tokens_for() {
     store(&mut link, 3, 1).await;
     let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &secret()).await;
     let given = ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await;
-    assert_eq!(given, Some(held(1, 0, 50_000)));
+    assert_eq!(given, Some(unit_reply(1, 0, 50_000)));
     for uncovered in [put(1, 1, 1000), put(2, 0, 1000), get(3, 0, 50_000)] {
         let refused = ask(&mut stream, &mut decoder, uncovered).await;
         assert_eq!(refused, Some(Reply::Unreachable));
@@ -311,7 +314,7 @@ async fn client_with_invalid_token_is_disconnected() {
     // An invalid token also closes an established link.
     let (mut stream, mut decoder) = client(&link, 1, Permission::Get, &secret()).await;
     let given = ask(&mut stream, &mut decoder, get(1, 0, 50_000)).await;
-    assert_eq!(given, Some(held(1, 0, 50_000)));
+    assert_eq!(given, Some(unit_reply(1, 0, 50_000)));
     send(
         &mut stream,
         token(&link, 2, Permission::Put, &stranger).to_frame(),

@@ -4,10 +4,10 @@ mod support;
 
 use bytes::Bytes;
 use infinicache_wire::{
-    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, frame::UNANSWERED,
+    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, frame::NO_REPLY_ID,
     handshake::Welcome,
 };
-use support::{Link, Proxy, TestNode, chunk, finish, get, held, put, secret, soon};
+use support::{Link, Proxy, TestNode, chunk, finish, get, put, secret, soon, unit_reply};
 use tokio::io::AsyncWriteExt;
 
 const LENGTHS: [usize; 6] = [1, 100, 4095, 5000, 16 << 10, MAX_PAYLOAD];
@@ -19,9 +19,8 @@ async fn store(link: &mut Link, sequence: u64) {
 }
 
 /// Returns whether the node has the chunk written by `store`.
-// RENAME is_there has_chunk
-async fn is_there(link: &mut Link, sequence: u64) -> bool {
-    link.ask(get(sequence, 0, 1000)).await == held(sequence, 0, 1000)
+async fn has_chunk(link: &mut Link, sequence: u64) -> bool {
+    link.ask(get(sequence, 0, 1000)).await == unit_reply(sequence, 0, 1000)
 }
 
 #[tokio::test]
@@ -35,7 +34,10 @@ async fn units_of_every_length_round_trip() {
     assert_eq!(link.ask(finish(1, count + 1)).await, Reply::Incomplete);
     assert_eq!(link.ask(finish(1, count)).await, Reply::DONE);
     for (unit, length) in (0..).zip(LENGTHS) {
-        assert_eq!(link.ask(get(1, unit, length)).await, held(1, unit, length));
+        assert_eq!(
+            link.ask(get(1, unit, length)).await,
+            unit_reply(1, unit, length)
+        );
     }
     assert_eq!(link.ask(put(1, 0, 1)).await, Reply::Conflict);
     assert_eq!(link.ask(get(1, count, 1)).await, Reply::NotFound);
@@ -45,7 +47,7 @@ async fn units_of_every_length_round_trip() {
         removed: 0,
     };
     assert_eq!(link.ask(delete).await, Reply::DONE);
-    assert_eq!(link.ask(get(1, 0, 1)).await, held(1, 0, 1));
+    assert_eq!(link.ask(get(1, 0, 1)).await, unit_reply(1, 0, 1));
     assert_eq!(link.report().await.chunks, 0);
     let free = Request::Free {
         chunk: chunk(1),
@@ -81,7 +83,7 @@ async fn full_node_rejects_puts_and_keeps_its_chunks() {
     assert_eq!(link.ask(put(1, 2, MAX_PAYLOAD)).await, Reply::Full);
     assert_eq!(
         link.ask(get(1, 1, MAX_PAYLOAD)).await,
-        held(1, 1, MAX_PAYLOAD)
+        unit_reply(1, 1, MAX_PAYLOAD)
     );
     let report = link.report().await;
     assert_eq!((report.puts, report.full), (2, 1));
@@ -96,7 +98,7 @@ async fn piggybacked_free_runs_in_order_without_a_reply() {
     store(&mut link, 1).await;
     let (chunk, removed) = (chunk(1), 0);
     let free = Request::Free { chunk, removed };
-    link.send_frame(free.into_frame(UNANSWERED, MemberId(1)))
+    link.send_frame(free.into_frame(NO_REPLY_ID, MemberId(1)))
         .await;
     assert_eq!(link.ask(get(1, 0, 1000)).await, Reply::NotFound);
 }
@@ -113,7 +115,10 @@ async fn pipelined_requests_all_get_replies() {
     }
     let replies = link.ask_all(requests).await;
     for (sequence, replies) in (0..).zip(replies.chunks(3)) {
-        assert_eq!(*replies, [Reply::DONE, Reply::DONE, held(sequence, 0, 100)]);
+        assert_eq!(
+            *replies,
+            [Reply::DONE, Reply::DONE, unit_reply(sequence, 0, 100)]
+        );
     }
 }
 
@@ -127,7 +132,7 @@ async fn slow_reader_gets_every_reply() {
     // 250 MiB of replies, far more than the node and the kernel can buffer.
     let gets = (0..1000).map(|n| get(1, n % 16, MAX_PAYLOAD)).collect();
     for (n, reply) in (0..).zip(link.ask_all(gets).await) {
-        assert!(reply == held(1, n % 16, MAX_PAYLOAD), "reply {n}");
+        assert!(reply == unit_reply(1, n % 16, MAX_PAYLOAD), "reply {n}");
     }
 }
 
@@ -146,7 +151,7 @@ async fn fragmented_frames_are_reassembled() {
         link.stream.write_all(piece).await.unwrap();
     }
     assert_eq!(link.reply().await, (7, Reply::DONE));
-    assert_eq!(link.ask(get(1, 0, 20_000)).await, held(1, 0, 20_000));
+    assert_eq!(link.ask(get(1, 0, 20_000)).await, unit_reply(1, 0, 20_000));
 }
 
 #[tokio::test]
@@ -154,7 +159,7 @@ async fn request_sent_with_the_welcome_is_served() {
     let node = TestNode::start(&[]).await;
     let proxy = Proxy::bind().await;
     node.wake(&proxy.wake("s1")).await;
-    let mut link = proxy.greeted().await;
+    let mut link = proxy.accept_hello().await;
     let welcome = proxy.welcome(true).signed(&secret(), &link.hello);
     let mut bytes = Vec::new();
     for frame in [
@@ -189,7 +194,7 @@ async fn invalid_frame_closes_link_but_keeps_chunks() {
     assert!(link.closes().await, "an unsolicited reply");
 
     let mut link = proxy.accept(false).await;
-    assert!(is_there(&mut link, 1).await);
+    assert!(has_chunk(&mut link, 1).await);
 }
 
 #[tokio::test]
@@ -204,8 +209,8 @@ async fn node_reconnects_and_keeps_its_chunks() {
     let mut link = proxy.accept(false).await;
     assert_eq!(link.hello.instance, instance);
     assert_eq!(link.hello.epoch, 1);
-    assert!(is_there(&mut link, 1).await);
-    assert!(is_there(&mut link, 2).await, "pending chunks are kept too");
+    assert!(has_chunk(&mut link, 1).await);
+    assert!(has_chunk(&mut link, 2).await, "pending chunks are kept too");
 }
 
 #[tokio::test]
@@ -215,7 +220,7 @@ async fn fresh_welcome_drops_all_chunks() {
     store(&mut link, 1).await;
     drop(link);
     let mut link = proxy.accept(true).await;
-    assert!(!is_there(&mut link, 1).await);
+    assert!(!has_chunk(&mut link, 1).await);
     assert_eq!(link.report().await.used_bytes, 0);
 }
 
@@ -227,16 +232,16 @@ async fn new_session_replaces_link_after_welcome() {
 
     let new = Proxy::bind().await;
     assert_eq!(node.wake(&new.wake("s2")).await.0, 200);
-    let mut greeted = new.greeted().await;
+    let mut greeted = new.accept_hello().await;
     assert_eq!(greeted.hello.session, "s2");
     assert!(
-        is_there(&mut link, 1).await,
+        has_chunk(&mut link, 1).await,
         "the old link still works before the welcome"
     );
 
     let welcome = new.welcome(false).signed(&secret(), &greeted.hello);
     greeted.send_frame(welcome.to_frame()).await;
-    assert!(is_there(&mut greeted, 1).await);
+    assert!(has_chunk(&mut greeted, 1).await);
     assert!(link.closes().await);
 }
 
@@ -248,12 +253,12 @@ async fn forged_or_incompatible_welcome_is_rejected() {
     drop(link);
 
     let stranger = Secret::new(b"some other secret").unwrap();
-    let mut link = proxy.greeted().await;
+    let mut link = proxy.accept_hello().await;
     let forged = proxy.welcome(true).signed(&stranger, &link.hello);
     link.send_frame(forged.to_frame()).await;
     assert!(link.closes().await);
 
-    let mut link = proxy.greeted().await;
+    let mut link = proxy.accept_hello().await;
     let strange = Welcome {
         protocol: 99,
         ..proxy.welcome(true)
@@ -262,12 +267,12 @@ async fn forged_or_incompatible_welcome_is_rejected() {
     link.send_frame(strange.to_frame()).await;
     assert!(link.closes().await);
 
-    let mut link = proxy.greeted().await;
+    let mut link = proxy.accept_hello().await;
     link.stream.write_all(&[0; 100]).await.unwrap();
     assert!(link.closes().await);
 
     let mut link = proxy.accept(false).await;
-    assert!(is_there(&mut link, 1).await);
+    assert!(has_chunk(&mut link, 1).await);
 }
 
 #[tokio::test]
@@ -283,7 +288,7 @@ async fn hello_reports_the_highest_epoch() {
     proxy.epoch = 8;
     let mut link = proxy.accept(false).await;
     assert_eq!(link.hello.epoch, 7);
-    assert!(is_there(&mut link, 1).await);
+    assert!(has_chunk(&mut link, 1).await);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use infinicache_wire::{
     wake::{Lifetimes, Wake},
     wake_answer::{SessionEnd, WakeAnswer},
 };
-use support::{Link, Proxy, TestNode, finish, get, held, http, put, secret, soon};
+use support::{Link, Proxy, TestNode, finish, get, http, put, secret, soon, unit_reply};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -128,7 +128,7 @@ async fn idle_session_ends_with_bye_and_keeps_chunks() {
     assert!(says_session_over(&mut link).await);
     assert!(before.elapsed() >= Duration::from_millis(400));
 
-    assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
+    assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
     assert_eq!(link.report().await.chunks, 1, "the link stays open");
     assert_eq!(http(node.address, "GET", "/readyz", b"").await.0, 200);
 
@@ -139,7 +139,7 @@ async fn idle_session_ends_with_bye_and_keeps_chunks() {
         says_session_over(&mut link).await,
         "the wake starts a new session"
     );
-    assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
+    assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn shutdown_ends_a_held_wake() {
     let ended = node.terminate();
     assert_eq!(response.ended().await, "terminated");
     assert!(support::is_bye(&link.frame().await.unwrap()));
-    assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
+    assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
     let free = infinicache_wire::Request::Free {
         chunk: support::chunk(1),
         removed: 0,

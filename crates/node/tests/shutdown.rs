@@ -3,7 +3,7 @@
 mod support;
 
 use infinicache_wire::{Reply, Request, wake_answer::WakeRefusalKind};
-use support::{TestNode, chunk, finish, get, held, http, is_bye, put, refusal, soon};
+use support::{TestNode, chunk, finish, get, http, is_bye, put, refusal, soon, unit_reply};
 
 #[tokio::test]
 async fn node_that_was_never_woken_exits_immediately() {
@@ -40,14 +40,14 @@ async fn draining_node_serves_until_empty() {
     assert_eq!(http(address, "GET", "/readyz", b"").await.0, 503);
     assert_eq!(http(address, "GET", "/healthz", b"").await.0, 200);
 
-    assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
+    assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
     assert_eq!(link.ask(put(2, 1, 1000)).await, Reply::DONE);
     let delete = |sequence| Request::Delete {
         chunk: chunk(sequence),
         removed: 0,
     };
     assert_eq!(link.ask(delete(1)).await, Reply::DONE);
-    assert_eq!(link.ask(get(2, 1, 1000)).await, held(2, 1, 1000));
+    assert_eq!(link.ask(get(2, 1, 1000)).await, unit_reply(2, 1, 1000));
     assert_eq!(link.ask(delete(2)).await, Reply::DONE);
     assert!(link.closes().await);
     soon(ended).await.unwrap().unwrap();
@@ -75,7 +75,7 @@ async fn draining_node_reconnects_and_repeats_bye() {
 
     let mut link = proxy.accept(false).await;
     assert!(is_bye(&link.frame().await.unwrap()));
-    assert_eq!(link.ask(get(1, 0, 1000)).await, held(1, 0, 1000));
+    assert_eq!(link.ask(get(1, 0, 1000)).await, unit_reply(1, 0, 1000));
     let free = Request::Free {
         chunk: chunk(1),
         removed: 0,

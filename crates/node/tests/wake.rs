@@ -19,7 +19,7 @@ async fn valid_wake_gets_a_response_and_a_connection() {
     let answer = WakeAnswer::parse(body.as_bytes(), &wake, &secret()).unwrap();
     assert!(!answer.linked && !answer.held);
 
-    let hello = proxy.greeted().await.hello;
+    let hello = proxy.accept_hello().await.hello;
     assert_eq!(answer.instance, hello.instance);
     assert_eq!(hello.session, "s1");
     assert_eq!((hello.node.as_str(), hello.pod.as_str()), ("n", "p"));
@@ -86,7 +86,10 @@ async fn invalid_wakes_are_rejected_with_a_reason() {
     assert_eq!(status, 409);
     let refused = refusal(&body);
     assert_eq!(refused.refused, WakeRefusalKind::Version);
-    assert_eq!(refused.speaks(&newer, &secret()), Some(Protocols::OURS));
+    assert_eq!(
+        refused.supported_protocols(&newer, &secret()),
+        Some(Protocols::OURS)
+    );
 
     let elsewhere = Wake {
         node: "m".into(),
@@ -137,7 +140,7 @@ async fn second_proxy_with_same_epoch_is_fenced() {
     link.report().await;
     second.epoch = 2;
     assert_eq!(node.wake(&second.wake("s2")).await.0, 200);
-    let other = second.greeted().await;
+    let other = second.accept_hello().await;
     assert_eq!((other.hello.epoch, other.hello.run), (1, RunId(1)));
 }
 
@@ -244,7 +247,7 @@ async fn unsigned_wake_has_no_effect() {
     }
     // The rejected wakes left no epoch or session behind.
     assert_eq!(node.wake(&proxy.wake("s1")).await.0, 200);
-    let link = proxy.greeted().await;
+    let link = proxy.accept_hello().await;
     assert_eq!((link.hello.epoch, &*link.hello.session), (0, "s1"));
-    assert!(stranger.is_left_alone().await);
+    assert!(stranger.has_no_connections().await);
 }

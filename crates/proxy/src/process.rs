@@ -16,12 +16,12 @@ use infinicache_connection::Shedder;
 use infinicache_daemon::{files, memory};
 use infinicache_erasure::{Code, Kernel};
 use infinicache_host::{task, watch};
-use infinicache_platform::Watched;
+use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
 use infinicache_redis::{
     Access, Metrics as RedisMetrics, RedisObserver, ServerContext, SlowLog, ToRelay,
 };
-use infinicache_socket::{Listener, entrance::Entrance};
+use infinicache_socket::{Listener, client_listener::ClientListener};
 use infinicache_wire::Secret;
 use tokio::time;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -77,7 +77,7 @@ async fn serve(
     term: Option<Term>,
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
-    memory::decay();
+    memory::enable_decay();
     let code = config.code()?;
     let watched = watch_platform(&config).await?;
     let secret = config.secret.load()?;
@@ -144,11 +144,11 @@ async fn serve(
 }
 
 /// The watch of what the platform tells of nodes, if discovery is on.
-async fn watch_platform(config: &Config) -> anyhow::Result<Option<Watched>> {
+async fn watch_platform(config: &Config) -> anyhow::Result<Option<ClusterWatcher>> {
     if !config.discovery.is_on() {
         return Ok(None);
     }
-    let watched = Watched::new(&config.discovery).await?;
+    let watched = ClusterWatcher::new(&config.discovery).await?;
     Ok(Some(watched))
 }
 
@@ -246,7 +246,7 @@ fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
 fn discover(
     tasks: &mut BackgroundTasks,
     nodes: &Nodes,
-    watched: Option<Watched>,
+    watched: Option<ClusterWatcher>,
     inherited: &PoolSummary,
 ) {
     let (nodes, failing) = (nodes.clone(), nodes.clone());
@@ -338,7 +338,7 @@ impl Clients<'_> {
     /// If this run of the proxy had to end before.
     async fn serve(
         self,
-        entrances: Vec<Entrance>,
+        entrances: Vec<ClientListener>,
         access: Access,
         shutdown: impl Future<Output = ()>,
         resigning: impl Future<Output = ()>,

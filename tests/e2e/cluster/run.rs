@@ -211,8 +211,7 @@ impl Rival {
     }
 
     /// Waits for it to exit. Returns whether it succeeded, and its log.
-    // RENAME ended wait_for_exit
-    pub(crate) async fn ended(mut self) -> (bool, String) {
+    pub(crate) async fn wait_for_exit(mut self) -> (bool, String) {
         let status = time::timeout(super::PATIENCE, self.process.wait()).await;
         let status = status.expect("the proxy exits by itself").unwrap();
         (

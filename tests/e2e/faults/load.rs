@@ -94,8 +94,7 @@ impl Load {
     }
 
     /// Waits until `operations` more operations have completed.
-    // RENAME goes_on until_progress
-    pub(super) async fn goes_on(&self, operations: u64) {
+    pub(super) async fn until_progress(&self, operations: u64) {
         let enough = self.operations() + operations;
         let shared = &self.shared;
         let done = async {

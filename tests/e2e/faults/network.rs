@@ -13,15 +13,13 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 /// Injects `fault` into the links of some nodes under load, and returns those nodes.
-// RENAME harm inject
-async fn harm(stage: &mut Stage, fault: Fault) -> Vec<Node> {
+async fn inject(stage: &mut Stage, fault: Fault) -> Vec<Node> {
     let victims = stage.victims().await;
     harm_these(stage, &victims, fault).await;
     victims
 }
 
-// RENAME harm_these inject_into
-async fn harm_these(stage: &mut Stage, victims: &[Node], fault: Fault) {
+async fn inject_into(stage: &mut Stage, victims: &[Node], fault: Fault) {
     let harmed = stage.wire.harmed();
     for node in victims {
         stage.wire.harm(&node.name, fault);

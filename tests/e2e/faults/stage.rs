@@ -18,8 +18,7 @@ pub(super) const PARITY: usize = 2;
 const KEYS: u64 = 36;
 
 /// The number of operations before, during and after a fault.
-// RENAME SOME OPERATIONS_PER_PHASE
-const SOME: u64 = 100;
+const OPERATIONS_PER_PHASE: u64 = 100;
 
 /// A cache under load, into which a scenario injects faults.
 pub(super) struct Stage {
@@ -28,11 +27,9 @@ pub(super) struct Stage {
     pub(super) random: Random,
     load: Load,
     /// The end of the latest workload phase, which approximates the end of the fault.
-    // RENAME hurt_until fault_end
-    hurt_until: Instant,
+    fault_end: Instant,
     /// The longest time from the end of a fault to full redundancy.
-    // RENAME whole_after longest_repair
-    whole_after: Duration,
+    longest_repair: Duration,
 }
 
 /// The name and configuration of a scenario.
@@ -58,8 +55,7 @@ impl Scenario {
     }
 
     /// Allows values to be lost, because more nodes fail than parity tolerates.
-    // RENAME that_may_lose allow_loss
-    pub(super) fn that_may_lose(self) -> Self {
+    pub(super) fn allow_loss(self) -> Self {
         Self {
             may_lose: true,
             ..self
@@ -67,8 +63,7 @@ impl Scenario {
     }
 
     /// Runs the scenario. `round` injects faults, and must remove them before it returns.
-    // RENAME play run
-    pub(super) async fn play(self, mut round: impl AsyncFnMut(&mut Stage)) {
+    pub(super) async fn run(self, mut round: impl AsyncFnMut(&mut Stage)) {
         let mut stage = Stage::set(self.name, self.change).await;
         let end = Instant::now() + long();
         let mut rounds = 0;
@@ -83,8 +78,7 @@ impl Scenario {
 }
 
 /// Returns how long to keep starting new rounds.
-// RENAME long scenario_duration
-fn long() -> Duration {
+fn scenario_duration() -> Duration {
     let seconds = env::var("INFINICACHE_FAULTS_SECONDS");
     seconds.map_or(Duration::ZERO, |seconds| {
         Duration::from_secs(seconds.parse().unwrap())
@@ -93,8 +87,7 @@ fn long() -> Duration {
 
 impl Stage {
     /// Starts a cache, fills it and starts the workload.
-    // RENAME set start
-    async fn set(name: &str, change: fn(Options) -> Options) -> Self {
+    async fn start(name: &str, change: fn(Options) -> Options) -> Self {
         let mut random = Random::new(name);
         let (cluster, wire) = Cluster::start_wired(random.fork(), |up| {
             let up = up.nodes(9).code(4, PARITY).memory("32MiB");

@@ -13,8 +13,7 @@ use crate::{
 };
 
 /// A Redis client or a Rust client.
-// RENAME Way AnyClient
-pub(super) enum Way {
+pub(super) enum AnyClient {
     Redis(Box<Redis>),
     Library(Client),
 }

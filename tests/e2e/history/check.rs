@@ -131,11 +131,9 @@ struct Version<'a> {
     reads: Vec<&'a Event>,
     /// The earliest completion of an operation that saw the value, or [`NEVER`] if none is known to
     /// have.
-    // RENAME first_over first_completed
-    first_over: Time,
+    first_completed: Time,
     /// The latest invocation of an operation that saw the value.
-    // RENAME last_begun last_invoked
-    last_begun: Time,
+    last_invoked: Time,
 }
 
 impl Version<'_> {
@@ -204,8 +202,7 @@ impl<'a> Key<'a> {
         key
     }
 
-    // RENAME sort classify
-    fn sort(&mut self, event: &'a Event) {
+    fn classify(&mut self, event: &'a Event) {
         let may_be_done = matches!(event.outcome, Outcome::Done | Outcome::Unknown);
         match event.operation {
             Operation::Set { value, only_if, .. } => {

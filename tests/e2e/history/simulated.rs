@@ -16,8 +16,7 @@ struct Plan {
     /// The delay from its invocation until it takes effect.
     effect: u64,
     /// The delay from its effect until the reply.
-    // RENAME answer reply_delay
-    answer: u64,
+    reply_delay: u64,
     fate: Fate,
 }
 
@@ -33,13 +32,10 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    // RENAME Told Acknowledged
-    Told,
+    Acknowledged,
     /// The client gets no reply, and the operation takes effect this many milliseconds later.
-    // RENAME TakenUntold AppliedAfterTimeout
-    TakenUntold(u64),
-    // RENAME LostUntold Dropped
-    LostUntold,
+    AppliedAfterTimeout(u64),
+    Dropped,
 }
 
 fn plans() -> impl Strategy<Value = Vec<Plan>> {

@@ -6,8 +6,7 @@ use super::{check::Violation, *};
 
 /// A builder for the history of one key, with times in milliseconds.
 #[derive(Default)]
-// RENAME Story HistoryBuilder
-struct Story(Vec<Event>);
+struct HistoryBuilder(Vec<Event>);
 
 impl Story {
     fn then(
@@ -48,8 +47,7 @@ impl Story {
     }
 
     #[track_caller]
-    // RENAME is_right assert_valid
-    fn is_right(&self) {
+    fn assert_valid(&self) {
         assert_eq!(check(&self.0, 0).map(drop), Ok(()));
     }
 
@@ -62,8 +60,7 @@ impl Story {
     }
 
     #[track_caller]
-    // RENAME came_back assert_came_back
-    fn came_back(&self) {
+    fn assert_came_back(&self) {
         let violation = self.violation();
         let came_back = matches!(violation, Violation::CameBack { .. });
         assert!(came_back, "{violation}");

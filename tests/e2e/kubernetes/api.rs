@@ -118,8 +118,7 @@ impl Api {
     }
 
     /// Restarts the server without its change history, so that existing watches expire.
-    // RENAME start_again restart
-    pub(crate) async fn start_again(&mut self) {
+    pub(crate) async fn restart(&mut self) {
         self.shared.store().forget();
         self.serving = serve(self.address, &self.tls, &self.shared).await;
     }
@@ -206,8 +205,7 @@ async fn serve(address: SocketAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) -> 
     })
 }
 
-// RENAME answer handle
-async fn answer(
+async fn handle(
     shared: Arc<Shared>,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
@@ -284,8 +282,7 @@ fn refusal(status: StatusCode) -> Response<Body> {
 }
 
 /// Streams the changes to a collection after `version`, one per line, until the client disconnects.
-// RENAME watched watch_stream
-fn watched(shared: Arc<Shared>, path: &str, selector: Selector, version: u64) -> Body {
+fn watch_stream(shared: Arc<Shared>, path: &str, selector: Selector, version: u64) -> Body {
     let collection = path.to_owned();
     let changed = shared.changed.subscribe();
     let lines = stream::unfold((Some(version), changed), move |(version, mut changed)| {

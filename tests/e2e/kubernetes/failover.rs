@@ -23,8 +23,7 @@ fn node(number: usize) -> String {
     format!("infinicache-node-{number}")
 }
 
-// RENAME long large_value
-fn long(number: u32) -> Value {
+fn large_value(number: u32) -> Value {
     Value::new(number, 2_000_000)
 }
 

@@ -64,11 +64,9 @@ pub(crate) struct Platform {
     /// The checked-in manifests.
     documents: Vec<Value>,
     pods: Pods,
-    // RENAME asked requested
-    asked: Asked,
+    requested: Asked,
     ingress: SocketAddr,
-    // RENAME passing ingress_task
-    passing: JoinHandle<()>,
+    ingress_task: JoinHandle<()>,
     proxy: Option<Child>,
     redis: SocketAddr,
     admin: SocketAddr,
@@ -79,8 +77,7 @@ pub(crate) struct Platform {
 type Pods = Arc<Mutex<Vec<Pod>>>;
 
 /// The nodes that got a wake while they had no pod.
-// RENAME Asked RequestedNodes
-type Asked = Arc<Mutex<BTreeSet<String>>>;
+type RequestedNodes = Arc<Mutex<BTreeSet<String>>>;
 
 /// The process of a node.
 struct Pod {
@@ -93,8 +90,7 @@ struct Pod {
 
 /// The name, process ID and address of a pod.
 #[derive(Clone, Debug)]
-// RENAME Seen PodHandle
-pub(crate) struct Seen {
+pub(crate) struct PodHandle {
     pub(crate) name: String,
     pub(crate) pid: u64,
     address: SocketAddr,
@@ -284,8 +280,7 @@ impl Platform {
     }
 
     /// Starts a pod for each node that got a wake, as Knative's activator does.
-    // RENAME run_asked start_requested_pods
-    async fn run_asked(&self) {
+    async fn start_requested_pods(&self) {
         let asked = std::mem::take(&mut *self.asked.lock().unwrap());
         for node in asked {
             self.run_pod(&self.service(&node)).await;
@@ -489,8 +484,7 @@ impl Platform {
     }
 
     /// Rewrites the Secret's mount path in a manifest value to the local directory.
-    // RENAME here localize
-    fn here(&self, text: &str) -> String {
+    fn localize(&self, text: &str) -> String {
         let secret = self.directory.join("secret");
         text.replace(MOUNT, secret.to_str().unwrap())
     }
@@ -530,8 +524,7 @@ fn youngest<'a>(pods: &'a [Pod], node: &str) -> Option<&'a Pod> {
 }
 
 /// Forwards a request for `/node/...` to that node's pod.
-// RENAME pass forward
-async fn pass(State((pods, asked)): State<(Pods, Asked)>, mut request: Request) -> Response {
+async fn forward(State((pods, asked)): State<(Pods, Asked)>, mut request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let (node, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
     let address = youngest(&pods.lock().unwrap(), node).map(|pod| pod.address);

@@ -21,8 +21,7 @@ use crate::random::Random;
 const PIECE: usize = 16 << 10;
 
 /// The maximum number of pieces in flight.
-// RENAME ON_THEIR_WAY MAX_IN_FLIGHT
-const ON_THEIR_WAY: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
 /// The way a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

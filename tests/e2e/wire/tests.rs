@@ -14,8 +14,7 @@ use super::*;
 use crate::{cluster::until, processes::DEADLINE};
 
 /// An injected delay, and the time to wait for traffic that must not arrive.
-// RENAME A_WHILE DELAY
-const A_WHILE: Duration = Duration::from_millis(100);
+const DELAY: Duration = Duration::from_millis(100);
 
 /// Returns an encoded hello frame for the node `name`.
 fn hello(name: &str) -> Vec<u8> {

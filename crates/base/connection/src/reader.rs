@@ -24,8 +24,7 @@ pub(super) const READ_AHEAD: usize = 16 * 1024;
 
 /// The read buffer is reused until it has less spare capacity than this. Growing a buffer that
 /// arguments still refer to allocates a new one, which must not happen on every tiny read.
-// RENAME LEAST_READ MIN_SPARE_CAPACITY
-const LEAST_READ: usize = READ_AHEAD / 4;
+const MIN_SPARE_CAPACITY: usize = READ_AHEAD / 4;
 
 /// A stream that a connection reads from.
 pub trait Input: AsyncRead + Unpin + Send {}
@@ -49,8 +48,7 @@ pub(super) struct Reader<R> {
 
 impl<R> Reader<R> {
     /// Replaces the socket. Returns the new reader and the old socket.
-    // RENAME exchange replace_socket
-    pub(super) fn exchange<T>(self, socket: T) -> (Reader<T>, R) {
+    pub(super) fn replace_socket<T>(self, socket: T) -> (Reader<T>, R) {
         let reader = Reader {
             socket,
             ahead: self.ahead,
@@ -116,9 +114,9 @@ impl<R: Input> Reader<R> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
-        let needed = self.parser.wanted(&self.ahead);
+        let needed = self.parser.bytes_needed(&self.ahead);
         let wanted = needed.max(READ_AHEAD);
-        if self.ahead.capacity() - self.ahead.len() < needed.max(LEAST_READ) {
+        if self.ahead.capacity() - self.ahead.len() < needed.max(MIN_SPARE_CAPACITY) {
             self.ahead.reserve(wanted);
         }
         let idle = self.parser.is_between_commands() && self.ahead.is_empty();
@@ -134,7 +132,7 @@ impl<R: Input> Reader<R> {
                 Ok(received) => received?,
                 Err(_) => return Err(Error::Idle(limit)),
             },
-            (false, _) => in_time(self.timeouts.stall, receive).await?,
+            (false, _) => with_stall_timeout(self.timeouts.stall, receive).await?,
         };
         self.received.add(count);
         self.may_have_more = count >= most;
@@ -146,9 +144,8 @@ impl<R: Input> Reader<R> {
     }
 
     /// Takes the write references of discarded commands.
-    // RENAME take_refused take_discarded_references
-    pub(super) fn take_refused(&mut self) -> Vec<Bytes> {
-        mem::take(&mut self.parser.refused)
+    pub(super) fn take_discarded_references(&mut self) -> Vec<Bytes> {
+        mem::take(&mut self.parser.discarded_references)
     }
 
     /// Returns the large argument as a stream.
@@ -196,24 +193,23 @@ impl<R: Input> Reader<R> {
         let mut piece = BytesMut::with_capacity(length);
         let head = self.ahead.len().min(length);
         piece.put(self.ahead.split_to(head));
-        self.parser.took(head);
+        self.parser.consume(head);
         while piece.len() < length {
             let rest = length - piece.len();
             let mut room = (&mut piece).limit(rest);
             let receive = self.socket.read_buf(&mut room);
-            let count = in_time(self.timeouts.stall, receive).await?;
+            let count = with_stall_timeout(self.timeouts.stall, receive).await?;
             if count == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
             self.received.add(count);
-            self.parser.took(count);
+            self.parser.consume(count);
         }
         Ok(piece.freeze())
     }
 }
 
-// RENAME in_time with_stall_timeout
-async fn in_time(
+async fn with_stall_timeout(
     limit: Duration,
     receive: impl Future<Output = io::Result<usize>>,
 ) -> Result<usize, Error> {

@@ -59,7 +59,7 @@ impl Replies {
         };
         let line = self.start..self.start + line;
         self.start = line.end;
-        Ok(Head::of_line(&self.buffer[line])?)
+        Ok(Head::from_line(&self.buffer[line])?)
     }
 
     /// Reads a value of `length` bytes, passing each piece to `on_piece` as it arrives.

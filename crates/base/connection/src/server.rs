@@ -1,7 +1,5 @@
 //! The server side of a connection, which reads commands and sends replies.
 
-mod whole;
-
 use std::{io, pin::pin, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -172,9 +170,8 @@ impl<R: Input, W: Output> Connection<R, W> {
 
     /// Takes the write references that a front sent in discarded commands, so that the caller can
     /// release them.
-    // RENAME take_refused take_discarded_references
-    pub fn take_refused(&mut self) -> Vec<Bytes> {
-        self.reader.take_refused()
+    pub fn take_discarded_references(&mut self) -> Vec<Bytes> {
+        self.reader.take_discarded_references()
     }
 
     /// Returns the reply queue.
@@ -207,14 +204,12 @@ impl<R: Input, W: Output> Connection<R, W> {
     }
 
     /// Takes the write half, if it has not been taken. Replies stay queued until it is restored.
-    // RENAME lend take_writer
-    pub fn lend(&mut self) -> Option<Writer<W>> {
+    pub fn take_writer(&mut self) -> Option<Writer<W>> {
         self.writer.take()
     }
 
     /// Restores the write half from [`Self::take_writer`].
-    // RENAME take_back restore_writer
-    pub fn take_back(&mut self, writer: Writer<W>) {
+    pub fn restore_writer(&mut self, writer: Writer<W>) {
         self.writer = Some(writer);
     }
 
@@ -244,15 +239,14 @@ impl<R: Input, W: Output> Connection<R, W> {
     /// # Errors
     ///
     /// Returns the error of `adopt`, or [`io::ErrorKind::NotConnected`] if the writer is taken.
-    // RENAME adopted map_socket
-    pub fn adopted(self, adopt: impl FnOnce(R, W) -> io::Result<(R, W)>) -> io::Result<Self> {
+    pub fn map_socket(self, adopt: impl FnOnce(R, W) -> io::Result<(R, W)>) -> io::Result<Self> {
         let writer = self.writer.ok_or(io::ErrorKind::NotConnected)?;
-        let (reader, read_half) = self.reader.exchange(());
-        let (writer, write_half) = writer.exchange(());
+        let (reader, read_half) = self.reader.replace_socket(());
+        let (writer, write_half) = writer.replace_socket(());
         let (read_half, write_half) = adopt(read_half, write_half)?;
         Ok(Self {
-            reader: reader.exchange(read_half).0,
-            writer: Some(writer.exchange(write_half).0),
+            reader: reader.replace_socket(read_half).0,
+            writer: Some(writer.replace_socket(write_half).0),
             ..self
         })
     }
@@ -283,5 +277,6 @@ impl<R: Input, W: Output> Connection<R, W> {
     }
 }
 
+mod buffered;
 #[cfg(test)]
 mod tests;

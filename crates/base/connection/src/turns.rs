@@ -9,8 +9,7 @@ use std::sync::Arc;
 use tokio::{sync::Semaphore, task};
 
 /// Maximum number of runnable busy connections: enough to occupy the cores of a large machine.
-// RENAME READY MAX_RUNNABLE
-const READY: usize = 16;
+const MAX_RUNNABLE: usize = 16;
 
 /// A fair queue for connections with a backlog of input. Clones share the queue.
 #[derive(Clone, Debug)]
@@ -18,7 +17,7 @@ pub struct Turns(Arc<Semaphore>);
 
 impl Default for Turns {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(READY)))
+        Self(Arc::new(Semaphore::new(MAX_RUNNABLE)))
     }
 }
 
@@ -39,7 +38,7 @@ mod tests {
     #[tokio::test]
     async fn light_task_waits_for_few_busy_tasks() {
         let (turns, taken) = (Turns::default(), Arc::new(AtomicUsize::new(0)));
-        for _ in 0..100 * READY {
+        for _ in 0..100 * MAX_RUNNABLE {
             let (turns, taken) = (turns.clone(), taken.clone());
             task::spawn(async move {
                 loop {
@@ -59,6 +58,6 @@ mod tests {
         let before = taken.load(Relaxed);
         task::spawn(sends_little()).await.unwrap();
         let taken = taken.load(Relaxed) - before;
-        assert!((1..10 * rounds * READY).contains(&taken), "{taken}");
+        assert!((1..10 * rounds * MAX_RUNNABLE).contains(&taken), "{taken}");
     }
 }

@@ -31,8 +31,7 @@ impl<W> Writer<W> {
     }
 
     /// Replaces the socket. Returns the new writer and the old socket.
-    // RENAME exchange replace_socket
-    pub(super) fn exchange<T>(self, socket: T) -> (Writer<T>, W) {
+    pub(super) fn replace_socket<T>(self, socket: T) -> (Writer<T>, W) {
         let writer = Writer {
             socket,
             stall_timeout: self.stall_timeout,

@@ -13,8 +13,7 @@ use tokio::time;
 use tracing::{info, warn};
 
 /// The interval between checks.
-// RENAME EVERY POLL_INTERVAL
-const EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of [`Stale`] values in this process.
 static STALE_FILES: AtomicUsize = AtomicUsize::new(0);
@@ -84,7 +83,7 @@ pub async fn follow(
             }
         }
         // Sleep last, so that a process that starts with stale files reports them immediately.
-        time::sleep(EVERY).await;
+        time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -111,7 +110,7 @@ mod tests {
         });
         let three = async {
             while results.lock().unwrap().len() < 3 {
-                time::sleep(EVERY).await;
+                time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {

@@ -18,8 +18,7 @@ const UNLIMITED: u64 = 1 << 60;
 
 /// Configures jemalloc to return freed memory to the OS after a short delay, even while the process
 /// is idle. Harmless if jemalloc is not the global allocator.
-// RENAME decay enable_decay
-pub fn decay() {
+pub fn enable_decay() {
     // Without the background thread, memory is only returned during later allocations.
     if let Err(error) = background_thread::write(true).and_then(|()| decay_after(DECAY)) {
         warn!(%error, "failed to configure jemalloc; freed memory may be returned to the OS late");

@@ -11,8 +11,7 @@ use crate::{
 
 /// Maximum number of cached coders. A pool has one code, and its objects use that many data chunks
 /// or fewer, so a process sees one or two dozen codes.
-// RENAME KEPT MAX_CACHED_CODERS
-const KEPT: usize = 64;
+const MAX_CACHED_CODERS: usize = 64;
 
 /// A Reed-Solomon encoder for one code, which also prepares reconstructions.
 ///
@@ -44,7 +43,7 @@ impl Coder {
         // Build it without the lock, because a wide code takes milliseconds.
         let coder = Self::with_kernel(code, Kernel::detect());
         let mut cache = cache();
-        if cache.len() == KEPT {
+        if cache.len() == MAX_CACHED_CODERS {
             cache.remove(0);
         }
         cache.push(coder.clone());
@@ -199,7 +198,7 @@ mod tests {
     #[test]
     fn encoding_works_beyond_cache_capacity() {
         let _guard = CACHE_TEST.lock();
-        for data in 1..=2 * KEPT {
+        for data in 1..=2 * MAX_CACHED_CODERS {
             let mut parity = [0; 2];
             let units = vec![&b"xy"[..]; data];
             Coder::new(Code::new(data, 1).unwrap()).encode(&units, &mut [&mut parity]);

@@ -46,7 +46,7 @@ impl Geometry {
         Self {
             size,
             code,
-            unit: cut(size, code, UNIT_MAX) as u32,
+            unit: unit_size(size, code, UNIT_MAX) as u32,
         }
     }
 
@@ -116,7 +116,7 @@ impl Geometry {
         let len = self.stripe_len(stripe);
         let longest = match stripe {
             0 => self.unit(),
-            _ => cut(len as u64, self.code, self.unit()),
+            _ => unit_size(len as u64, self.code, self.unit()),
         };
         let before = if chunk < self.code.data() {
             chunk * longest
@@ -174,8 +174,7 @@ impl Geometry {
 }
 
 /// Returns the unit size that spreads `bytes` over the data chunks of `code`, at most `unit`.
-// RENAME cut unit_size
-fn cut(bytes: u64, code: Code, unit: usize) -> usize {
+fn unit_size(bytes: u64, code: Code, unit: usize) -> usize {
     let even = bytes.div_ceil(code.data() as u64);
     even.next_multiple_of(UNIT_ALIGN as u64).min(unit as u64) as usize
 }

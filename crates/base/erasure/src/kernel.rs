@@ -54,7 +54,7 @@ pub struct Kernel {
 type Dot = unsafe fn(&[u8], &[&[u8]], &mut [&mut UninitBytes]);
 
 /// The kernels for this CPU.
-static KERNELS: LazyLock<Checked> = LazyLock::new(|| Checked::new(&known()));
+static KERNELS: LazyLock<Checked> = LazyLock::new(|| Checked::new(&supported_kernels()));
 
 impl Kernel {
     /// The portable kernel, which runs on any CPU and is the reference for the others.
@@ -68,14 +68,13 @@ impl Kernel {
     /// Each has passed a self-test against [`SCALAR`](Self::SCALAR). The test runs once per process
     /// and takes a fraction of a millisecond.
     pub fn available() -> Vec<Self> {
-        KERNELS.sound.clone()
+        KERNELS.passed.clone()
     }
 
     /// Returns the kernels that the CPU supports but that failed their self-test. They are never
     /// used, and indicate a bug in this crate or the CPU.
-    // RENAME refused rejected
-    pub fn refused() -> Vec<Self> {
-        KERNELS.refused.clone()
+    pub fn rejected() -> Vec<Self> {
+        KERNELS.failed.clone()
     }
 
     /// Returns the fastest kernel that this machine can run.
@@ -132,8 +131,7 @@ impl Kernel {
 }
 
 /// Returns the kernels whose instructions this CPU supports, slowest first.
-// RENAME known supported_kernels
-fn known() -> Vec<Kernel> {
+fn supported_kernels() -> Vec<Kernel> {
     #[allow(unused_mut, reason = "there is only one kernel on some machines")]
     let mut kernels = vec![Kernel::SCALAR];
     #[allow(unused_mut, unused_variables, reason = "as above")]
@@ -161,10 +159,8 @@ fn known() -> Vec<Kernel> {
 
 /// Kernels, grouped by the result of their self-test.
 struct Checked {
-    // RENAME sound passed
-    sound: Vec<Kernel>,
-    // RENAME refused failed
-    refused: Vec<Kernel>,
+    passed: Vec<Kernel>,
+    failed: Vec<Kernel>,
 }
 
 impl Checked {
@@ -174,14 +170,17 @@ impl Checked {
             let dot = |coefficients: &[u8], inputs: &[&[u8]], outputs: &mut [&mut UninitBytes]| {
                 kernel.run(coefficients, inputs, outputs);
             };
-            **kernel == Kernel::SCALAR || answers.are_of(dot)
+            **kernel == Kernel::SCALAR || answers.verify(dot)
         };
         let (sound, refused) = kernels.iter().partition(is_sound);
-        Self { sound, refused }
+        Self {
+            passed: sound,
+            failed: refused,
+        }
     }
 
     fn fastest(&self) -> Kernel {
-        self.sound.last().copied().unwrap_or(Kernel::SCALAR)
+        self.passed.last().copied().unwrap_or(Kernel::SCALAR)
     }
 }
 
@@ -205,8 +204,8 @@ mod tests {
 
     #[test]
     fn all_supported_kernels_pass_the_self_test() {
-        assert_eq!(Kernel::available(), known());
-        assert_eq!(Kernel::refused(), []);
+        assert_eq!(Kernel::available(), supported_kernels());
+        assert_eq!(Kernel::rejected(), []);
     }
 
     #[test]
@@ -224,7 +223,7 @@ mod tests {
         };
         let checked = Checked::new(&[Kernel::SCALAR, wrong]);
         assert_eq!(checked.fastest(), Kernel::SCALAR);
-        assert_eq!(checked.sound, [Kernel::SCALAR]);
-        assert_eq!(checked.refused, [wrong]);
+        assert_eq!(checked.passed, [Kernel::SCALAR]);
+        assert_eq!(checked.failed, [wrong]);
     }
 }

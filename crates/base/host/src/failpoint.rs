@@ -9,7 +9,7 @@
 #[must_use]
 pub fn fail_point(rule: &'static str) -> bool {
     #[cfg(feature = "simulation")]
-    return crate::simulation::is_left_out(rule);
+    return crate::simulation::is_rule_disabled(rule);
     #[cfg(not(feature = "simulation"))]
     {
         let _ = rule;

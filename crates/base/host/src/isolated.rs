@@ -17,7 +17,7 @@ pub async fn isolated<T: Send + 'static>(
 ) -> io::Result<T> {
     #[cfg(feature = "simulation")]
     if let Some(process) = crate::simulation::Process::current() {
-        let part = EndsWithWork(process.part(name));
+        let part = KillOnDrop(process.subprocess(name));
         return part.0.spawn(work).await.map_err(io::Error::other);
     }
     threads::run(name, work).await
@@ -25,11 +25,10 @@ pub async fn isolated<T: Send + 'static>(
 
 /// A guard that kills a simulated subprocess on drop.
 #[cfg(feature = "simulation")]
-// RENAME EndsWithWork KillOnDrop
-struct EndsWithWork(crate::simulation::Process);
+struct KillOnDrop(crate::simulation::Process);
 
 #[cfg(feature = "simulation")]
-impl Drop for EndsWithWork {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         self.0.kill();
     }

@@ -22,16 +22,13 @@ use tokio::{
 };
 
 /// The wall clock at the start of a simulation, in Unix milliseconds.
-// RENAME BEGINNING START_UNIX_MS
-pub const BEGINNING: u64 = 1_700_000_000_000;
+pub const START_UNIX_MS: u64 = 1_700_000_000_000;
 
 /// Maximum time that a stall point freezes a process.
-// RENAME LONGEST_FREEZE_MS MAX_FREEZE_MS
-const LONGEST_FREEZE_MS: u64 = 12_000;
+const MAX_FREEZE_MS: u64 = 12_000;
 
 /// Maximum time that a stall point delays a single task.
-// RENAME LONGEST_DELAY_MS MAX_DELAY_MS
-const LONGEST_DELAY_MS: u64 = 4_000;
+const MAX_DELAY_MS: u64 = 4_000;
 
 /// Multipliers for the fault rates at a stall point. Each point draws one per simulation.
 const WEIGHTS: [u64; 4] = [0, 1, 1, 10];
@@ -44,8 +41,7 @@ thread_local! {
 struct World {
     random: u64,
     began: Instant,
-    // RENAME left_out disabled_rules
-    left_out: BTreeSet<String>,
+    disabled_rules: BTreeSet<String>,
     /// The number of times that each fail point was reached.
     reached: BTreeMap<&'static str, u64>,
     stalls: Stalls,
@@ -67,8 +63,7 @@ pub struct Stalls {
 
 /// The result of a simulation.
 #[derive(Debug)]
-// RENAME Ran RunResult
-pub struct Ran<T> {
+pub struct RunResult<T> {
     /// The value that `work` returned.
     pub output: T,
     /// The number of times that each fail point was reached.
@@ -84,7 +79,7 @@ pub fn run<T>(
     seed: u64,
     left_out: impl IntoIterator<Item = String>,
     work: impl AsyncFnOnce() -> T,
-) -> Ran<T> {
+) -> RunResult<T> {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -97,7 +92,7 @@ pub fn run<T>(
     let world = World {
         random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678_9abc_def0,
         began,
-        left_out: left_out.into_iter().collect(),
+        disabled_rules: left_out.into_iter().collect(),
         reached: BTreeMap::new(),
         stalls: Stalls::default(),
         weights: BTreeMap::new(),
@@ -114,7 +109,7 @@ pub fn run<T>(
     let world = WORLD
         .with_borrow_mut(Option::take)
         .expect("it was set above");
-    Ran {
+    RunResult {
         output,
         reached: world.reached,
     }
@@ -149,8 +144,7 @@ pub fn range(from: u64, to: u64) -> u64 {
 }
 
 /// Sets the fault rates at stall points.
-// RENAME stall_often set_stall_rates
-pub fn stall_often(stalls: Stalls) {
+pub fn set_stall_rates(stalls: Stalls) {
     WORLD.with_borrow_mut(|world| {
         if let Some(world) = world {
             world.stalls = stalls;
@@ -176,8 +170,7 @@ struct Gate {
     process: Process,
     next: &'static str,
     /// Gains one permit for each task that arrives.
-    // RENAME come arrivals
-    come: Semaphore,
+    arrivals: Semaphore,
     /// Each permit releases one task. Closing it releases all.
     passage: Semaphore,
 }
@@ -188,7 +181,7 @@ impl Barrier {
         let gate = Arc::new(Gate {
             process: process.clone(),
             next,
-            come: Semaphore::new(0),
+            arrivals: Semaphore::new(0),
             passage: Semaphore::new(0),
         });
         WORLD.with_borrow_mut(|world| {
@@ -205,7 +198,7 @@ impl Barrier {
 
     /// Waits until the next task arrives at the barrier.
     pub async fn reached(&self) {
-        let come = self.0.come.acquire().await;
+        let come = self.0.arrivals.acquire().await;
         come.expect("the arrivals semaphore is never closed")
             .forget();
     }
@@ -229,11 +222,11 @@ pub(crate) async fn wait_at_barrier(next: &'static str) {
     };
     let gate = WORLD.with_borrow(|world| {
         let mut barriers = world.iter().flat_map(|it| &it.barriers);
-        let is_here = |it: &&Arc<Gate>| it.next == next && it.process.is(process.whole());
+        let is_here = |it: &&Arc<Gate>| it.next == next && it.process.is(process.root());
         barriers.find(is_here).cloned()
     });
     if let Some(gate) = gate {
-        gate.come.add_permits(1);
+        gate.arrivals.add_permits(1);
         // Fails once the barrier is dropped, which releases all tasks.
         if let Ok(passed) = gate.passage.acquire().await {
             passed.forget();
@@ -268,7 +261,7 @@ pub(crate) async fn stall(next: &'static str) {
         return freeze_for_a_while(process, next).await;
     }
     if is_due(stalls.delays) {
-        let millis = range(0, LONGEST_DELAY_MS);
+        let millis = range(0, MAX_DELAY_MS);
         tracing::debug!(next, millis, "delayed");
         tokio::time::sleep(Duration::from_millis(millis)).await;
     }
@@ -276,7 +269,7 @@ pub(crate) async fn stall(next: &'static str) {
 
 async fn freeze_for_a_while(process: Process, next: &'static str) {
     process.freeze();
-    let millis = range(0, LONGEST_FREEZE_MS);
+    let millis = range(0, MAX_FREEZE_MS);
     tracing::debug!(next, millis, "held up");
     // Spawn the timer outside the process, or it would be frozen too.
     let entered = Entered::new(None);
@@ -298,15 +291,14 @@ pub fn elapsed() -> Option<Duration> {
 pub(crate) fn unix_ms() -> Option<u64> {
     let elapsed = elapsed()?.as_millis() as u64;
     let skew = Process::current().map_or(0, |it| it.0.skew_ms);
-    Some((BEGINNING + elapsed).saturating_add_signed(skew))
+    Some((START_UNIX_MS + elapsed).saturating_add_signed(skew))
 }
 
-// RENAME is_left_out is_rule_disabled
-pub(crate) fn is_left_out(rule: &'static str) -> bool {
+pub(crate) fn is_rule_disabled(rule: &'static str) -> bool {
     WORLD.with_borrow_mut(|world| {
         let Some(world) = world else { return false };
         *world.reached.entry(rule).or_default() += 1;
-        world.left_out.contains(rule)
+        world.disabled_rules.contains(rule)
     })
 }
 
@@ -341,8 +333,7 @@ struct Inner {
     address: IpAddr,
     skew_ms: i64,
     /// The parent, if this is a subprocess.
-    // RENAME whole parent
-    whole: Option<Process>,
+    parent: Option<Process>,
     state: Mutex<ProcessState>,
 }
 
@@ -352,10 +343,8 @@ struct ProcessState {
     is_frozen: bool,
     tasks: Vec<AbortHandle>,
     /// The wakers of tasks that were woken while the process was frozen.
-    // RENAME held_up deferred_wakers
-    held_up: Vec<Waker>,
-    // RENAME parts children
-    parts: Vec<Process>,
+    deferred_wakers: Vec<Waker>,
+    children: Vec<Process>,
 }
 
 impl fmt::Debug for Process {
@@ -371,31 +360,29 @@ impl Process {
             name,
             address,
             skew_ms,
-            whole: None,
+            parent: None,
             state: Mutex::default(),
         }))
     }
 
     /// Creates a subprocess. It can be killed on its own, and freezes and dies with its parent.
-    // RENAME part subprocess
-    pub fn part(&self, name: &str) -> Self {
+    pub fn subprocess(&self, name: &str) -> Self {
         let part = Self(Arc::new(Inner {
             name: format!("{}, {name}", self.0.name),
             address: self.0.address,
             skew_ms: self.0.skew_ms,
-            whole: Some(self.clone()),
+            parent: Some(self.clone()),
             state: Mutex::default(),
         }));
         let mut state = self.state();
-        state.parts.retain(|part| !part.state().is_dead);
-        state.parts.push(part.clone());
+        state.children.retain(|part| !part.state().is_dead);
+        state.children.push(part.clone());
         part
     }
 
     /// Returns the top-level process, which is `self` unless this is a subprocess.
-    // RENAME whole root
-    pub fn whole(&self) -> &Self {
-        self.0.whole.as_ref().map_or(self, Self::whole)
+    pub fn root(&self) -> &Self {
+        self.0.parent.as_ref().map_or(self, Self::root)
     }
 
     /// Returns the process whose task this thread is polling.
@@ -433,16 +420,16 @@ impl Process {
 
     /// Suspends the process, like SIGSTOP.
     pub fn freeze(&self) {
-        self.whole().state().is_frozen = true;
+        self.root().state().is_frozen = true;
     }
 
     /// Resumes the process. Its tasks wake in random order, because a real process would also find
     /// all pending input ready together.
     pub fn thaw(&self) {
         let mut held_up = {
-            let mut state = self.whole().state();
+            let mut state = self.root().state();
             state.is_frozen = false;
-            std::mem::take(&mut state.held_up)
+            std::mem::take(&mut state.deferred_wakers)
         };
         while !held_up.is_empty() {
             let next = range(0, held_up.len() as u64) as usize;
@@ -458,7 +445,7 @@ impl Process {
             state.is_frozen = false;
             (
                 std::mem::take(&mut state.tasks),
-                std::mem::take(&mut state.parts),
+                std::mem::take(&mut state.children),
             )
         };
         parts.iter().for_each(Self::kill);
@@ -472,7 +459,7 @@ impl Process {
 
     /// Returns whether the process is frozen.
     pub fn is_frozen(&self) -> bool {
-        self.whole().state().is_frozen
+        self.root().state().is_frozen
     }
 
     fn state(&self) -> MutexGuard<'_, ProcessState> {
@@ -523,9 +510,9 @@ impl<F: Future> Future for Scoped<F> {
             return future.as_mut().poll(context);
         };
         {
-            let mut state = process.whole().state();
+            let mut state = process.root().state();
             if state.is_frozen && !state.is_dead {
-                state.held_up.push(context.waker().clone());
+                state.deferred_wakers.push(context.waker().clone());
                 return Poll::Pending;
             }
         }

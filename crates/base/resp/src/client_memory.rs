@@ -29,8 +29,7 @@ pub const CLAIM_MAX: usize = 96 << 20;
 pub const ITEM_COST: usize = 64;
 
 /// Maximum size of a small claim: enough for a value that is not streamed, or a thousand keys.
-// RENAME SMALL MAX_SMALL_CLAIM
-const SMALL: usize = 80 << 10;
+const MAX_SMALL_CLAIM: usize = 80 << 10;
 
 /// The granularity of claims. Amounts up to this, the size of one read, are not counted, so most
 /// commands claim nothing.
@@ -58,11 +57,9 @@ pub struct PeerLimits {
     /// The budget that the peer's arguments count against.
     pub memory: ClientMemory,
     /// True until the peer authenticates. Until then it may only send small commands.
-    // RENAME is_unknown is_unauthenticated
-    pub is_unknown: bool,
+    pub is_unauthenticated: bool,
     /// True if the peer may send values by reference.
-    // RENAME may_refer allows_references
-    pub may_refer: bool,
+    pub allows_references: bool,
 }
 
 /// A share of the [`ClientMemory`] budget, released on drop.
@@ -75,15 +72,14 @@ pub struct MemoryClaim {
 
 impl MemoryClaim {
     /// Grows the claim to cover `bytes`. Returns `false` if the budget does not allow it.
-    // RENAME cover grow_to
-    pub fn cover(&mut self, memory: &ClientMemory, bytes: usize) -> bool {
+    pub fn grow_to(&mut self, memory: &ClientMemory, bytes: usize) -> bool {
         if bytes <= self.bytes + STEP {
             return true;
         }
         let wanted = bytes.next_multiple_of(STEP);
         let more = wanted - self.bytes;
         let used = memory.0.fetch_add(more, Relaxed) + more;
-        let capacity = if wanted <= SMALL {
+        let capacity = if wanted <= MAX_SMALL_CLAIM {
             CAPACITY
         } else {
             LARGE_CAPACITY
@@ -115,13 +111,13 @@ mod tests {
     fn large_claims_leave_space_for_small_ones() {
         let memory = ClientMemory::default();
         let mut claims = vec![MemoryClaim::default()];
-        assert!(!claims[0].cover(&memory, CLAIM_MAX + 1));
+        assert!(!claims[0].grow_to(&memory, CLAIM_MAX + 1));
         assert_eq!(memory.used(), 0);
-        assert!(claims[0].cover(&memory, CLAIM_MAX));
+        assert!(claims[0].grow_to(&memory, CLAIM_MAX));
         for _ in 0..400 {
             let mut greedy = MemoryClaim::default();
-            while greedy.bytes < 1 << 20 && greedy.cover(&memory, greedy.bytes + 2 * STEP) {}
-            assert!(greedy.bytes + 2 * STEP > SMALL);
+            while greedy.bytes < 1 << 20 && greedy.grow_to(&memory, greedy.bytes + 2 * STEP) {}
+            assert!(greedy.bytes + 2 * STEP > MAX_SMALL_CLAIM);
             claims.push(greedy);
         }
         assert!(memory.used() <= CAPACITY);
@@ -133,9 +129,9 @@ mod tests {
     fn claims_up_to_one_read_are_not_counted() {
         let memory = ClientMemory::default();
         let mut claim = MemoryClaim::default();
-        assert!(claim.cover(&memory, STEP));
+        assert!(claim.grow_to(&memory, STEP));
         assert_eq!(memory.used(), 0);
-        assert!(claim.cover(&memory, STEP + 1));
+        assert!(claim.grow_to(&memory, STEP + 1));
         assert_eq!(memory.used(), 2 * STEP);
         drop(claim);
         assert_eq!(memory.used(), 0);

@@ -11,11 +11,9 @@ pub enum ProtocolError {
     #[error("too big mbulk count string")]
     CountTooLong,
     #[error("unauthenticated multibulk length")]
-    // RENAME UnknownPeerCount UnauthenticatedCount
-    UnknownPeerCount,
+    UnauthenticatedCount,
     #[error("unauthenticated bulk length")]
-    // RENAME UnknownPeerLength UnauthenticatedLength
-    UnknownPeerLength,
+    UnauthenticatedLength,
     #[error("invalid bulk length")]
     InvalidLength,
     #[error("too big bulk count string")]

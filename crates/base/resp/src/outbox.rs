@@ -108,8 +108,7 @@ impl Outbox {
     }
 
     /// Appends a null array.
-    // RENAME no_array null_array
-    pub fn no_array(&mut self) {
+    pub fn null_array(&mut self) {
         self.copy(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",
             Protocol::Resp3 => b"_\r\n",

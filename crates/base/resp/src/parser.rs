@@ -41,8 +41,7 @@ const MAX_ARGUMENTS: i64 = 1024 * 1024;
 const USUAL_ARGUMENTS: usize = 8;
 
 /// Maximum argument count and length for an unauthenticated client, as in Redis.
-// RENAME UNKNOWN_PEER UNAUTHENTICATED_LIMITS
-const UNKNOWN_PEER: (i64, u64) = (10, 16 * 1024);
+const UNAUTHENTICATED_LIMITS: (i64, u64) = (10, 16 * 1024);
 
 /// Maximum line length, as in Redis.
 pub(super) const MAX_LINE: usize = 64 * 1024;
@@ -82,11 +81,9 @@ pub struct Parser {
     /// The reference that replaces the next argument, if its bytes are not in the stream.
     reference: Option<Bytes>,
     /// The reference most recently returned, kept until parsing continues past it.
-    // RENAME given last_reference
-    given: Option<Bytes>,
+    last_reference: Option<Bytes>,
     /// The references of discarded commands.
-    // RENAME refused discarded_references
-    pub refused: Vec<Bytes>,
+    pub discarded_references: Vec<Bytes>,
     /// Bytes of a large argument that are still in the stream.
     large: Option<u64>,
     /// Number of input bytes already searched for a line ending.
@@ -100,8 +97,7 @@ impl Parser {
     }
 
     /// Returns a lower bound on the bytes needed in addition to `input`.
-    // RENAME wanted bytes_needed
-    pub fn wanted(&self, input: &BytesMut) -> usize {
+    pub fn bytes_needed(&self, input: &BytesMut) -> usize {
         let line_end = 2;
         let wanted = self.length.map_or(1, |length| length as usize + line_end);
         wanted.saturating_sub(input.len()).max(1)
@@ -118,7 +114,7 @@ impl Parser {
         if !self.end_large(input)? {
             return Ok(None);
         }
-        self.given = None;
+        self.last_reference = None;
         while self.count == 0 {
             let begun = match input.first() {
                 None => return Ok(None),
@@ -136,14 +132,14 @@ impl Parser {
             if let Some(reference) = self.reference.take() {
                 self.length = None;
                 self.large = Some(0);
-                self.given = Some(reference.clone());
+                self.last_reference = Some(reference.clone());
                 return Ok(Some(Command {
                     large: Some(length),
                     reference: Some(reference),
                     ..self.command()
                 }));
             }
-            if !self.has_room_for(length) {
+            if !self.try_reserve(length) {
                 self.length = None;
                 self.large = Some(length);
                 return Ok(Some(self.command()));
@@ -164,8 +160,7 @@ impl Parser {
     }
 
     /// Records that the caller has read `count` bytes of the large argument from the stream.
-    // RENAME took consume
-    pub fn took(&mut self, count: usize) {
+    pub fn consume(&mut self, count: usize) {
         if let Some(large) = &mut self.large {
             *large -= count as u64;
         }
@@ -179,11 +174,11 @@ impl Parser {
     pub fn discard(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         self.args.clear();
         self.claim = MemoryClaim::default();
-        self.refused.extend(self.given.take());
+        self.discarded_references.extend(self.last_reference.take());
         loop {
             let here = self.large().min(input.len() as u64) as usize;
             input.advance(here);
-            self.took(here);
+            self.consume(here);
             if !self.end_large(input)? {
                 return Ok(false);
             }
@@ -194,7 +189,7 @@ impl Parser {
             self.large = self.length(input)?;
             self.length = None;
             if let Some(reference) = self.reference.take() {
-                self.refused.push(reference);
+                self.discarded_references.push(reference);
                 self.large = Some(0);
             }
             if self.large.is_none() {
@@ -211,8 +206,8 @@ impl Parser {
         let count = integer(&input[1..end]).filter(|&count| count <= MAX_ARGUMENTS);
         input.advance(end + 2);
         let count = count.ok_or(ProtocolError::InvalidCount)?;
-        if self.limits.is_unknown && count > UNKNOWN_PEER.0 {
-            return Err(ProtocolError::UnknownPeerCount);
+        if self.limits.is_unauthenticated && count > UNAUTHENTICATED_LIMITS.0 {
+            return Err(ProtocolError::UnauthenticatedCount);
         }
         // As in Redis, an empty or null array is ignored.
         self.count = count.max(0) as usize;
@@ -229,7 +224,7 @@ impl Parser {
         let line = &input[..end];
         self.args = inline::split(line.strip_suffix(b"\r").unwrap_or(line))?;
         input.advance(end + 1);
-        if !self.claim.cover(&self.limits.memory, cost(&self.args)) {
+        if !self.claim.grow_to(&self.limits.memory, cost(&self.args)) {
             return Err(ProtocolError::InlineTooLong);
         }
         self.count = self.args.len();
@@ -243,7 +238,7 @@ impl Parser {
         {
             let text = match input[..end].split_first() {
                 Some((b'$', text)) => text,
-                Some((b'@', text)) if self.limits.may_refer => {
+                Some((b'@', text)) if self.limits.allows_references => {
                     let end = text.iter().position(|byte| *byte == b' ');
                     let (length, reference) = text.split_at(end.unwrap_or(text.len()));
                     self.reference = Some(Bytes::copy_from_slice(reference.trim_ascii()));
@@ -256,8 +251,8 @@ impl Parser {
             };
             let length = integer(text).and_then(|length| u64::try_from(length).ok());
             let length = length.ok_or(ProtocolError::InvalidLength)?;
-            if self.limits.is_unknown && length > UNKNOWN_PEER.1 {
-                return Err(ProtocolError::UnknownPeerLength);
+            if self.limits.is_unauthenticated && length > UNAUTHENTICATED_LIMITS.1 {
+                return Err(ProtocolError::UnauthenticatedLength);
             }
             self.length = Some(length);
             input.advance(end + 2);
@@ -265,14 +260,13 @@ impl Parser {
         Ok(self.length)
     }
 
-    // RENAME has_room_for try_reserve
-    fn has_room_for(&mut self, length: u64) -> bool {
+    fn try_reserve(&mut self, length: u64) -> bool {
         let before = self.buffered + ITEM_COST;
         let room = MAX_BUFFERED.saturating_sub(before);
         length <= STREAM_THRESHOLD.min(room) as u64
             && self
                 .claim
-                .cover(&self.limits.memory, before + length as usize)
+                .grow_to(&self.limits.memory, before + length as usize)
     }
 
     /// Splits an argument and its line ending off `input`.

@@ -65,7 +65,7 @@ impl<'a> Head<'a> {
                 Err(ReplyError::LineTooLong)
             };
         };
-        Ok(Some((Self::of_line(&within[..=end])?, end + 1)))
+        Ok(Some((Self::from_line(&within[..=end])?, end + 1)))
     }
 
     /// Parses a complete line, including its CRLF.
@@ -73,8 +73,7 @@ impl<'a> Head<'a> {
     /// # Errors
     ///
     /// Fails if the line is malformed.
-    // RENAME of_line from_line
-    pub fn of_line(line: &'a [u8]) -> Result<Self, ReplyError> {
+    pub fn from_line(line: &'a [u8]) -> Result<Self, ReplyError> {
         let line = line.strip_suffix(b"\r\n").ok_or(ReplyError::Malformed)?;
         let (mark, rest) = line.split_first().ok_or(ReplyError::Malformed)?;
         let number = || integer(rest).ok_or(ReplyError::Malformed);

@@ -17,7 +17,7 @@ use super::{error::ProtocolError, line::head, parser::Parser};
 /// Fails if the request is invalid or exceeds the limits for unauthenticated clients.
 pub fn peek(input: &[u8]) -> Result<Option<(Vec<Bytes>, usize)>, ProtocolError> {
     let (mut parser, mut rest) = (Parser::default(), BytesMut::from(input));
-    parser.limits.is_unknown = true;
+    parser.limits.is_unauthenticated = true;
     let command = parser.parse(&mut rest)?;
     let taken = input.len() - rest.len();
     Ok(match command {

@@ -61,7 +61,7 @@ mod tests {
     #[tokio::test]
     async fn both_families_report_canonical_addresses() {
         let all = (Ipv6Addr::UNSPECIFIED, 0).into();
-        let listener = listen(all, Keepalive::PROMPT).await.unwrap();
+        let listener = listen(all, Keepalive::INTERNAL).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let mut loopbacks = vec![IpAddr::from(Ipv4Addr::LOCALHOST)];
         if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {

@@ -24,8 +24,7 @@ pub struct Keepalive(Option<Duration>);
 
 impl Keepalive {
     /// 15 seconds, for links between the cache's own processes, which must detect failures early.
-    // RENAME PROMPT INTERNAL
-    pub const PROMPT: Self = Self(Some(Duration::from_secs(15)));
+    pub const INTERNAL: Self = Self(Some(Duration::from_secs(15)));
 
     /// Starts probing after `idle_time`. Zero disables keepalive.
     pub const fn after(idle_time: Duration) -> Self {
@@ -88,7 +87,7 @@ mod tests {
         let keepalive = Keepalive::after(Duration::from_secs(300));
         let listener = listen(local(), keepalive).await.unwrap();
         let name = listener.local_addr().unwrap().to_string();
-        let dialling = connect(&name, Keepalive::PROMPT, |_| Ok(()));
+        let dialling = connect(&name, Keepalive::INTERNAL, |_| Ok(()));
         let (dialled, accepted) = tokio::join!(dialling, listener.accept());
         let (accepted, _) = accepted.unwrap();
         assert_eq!(kept_alive(&accepted), Some((300, 100, 3, 600_000)));

@@ -10,12 +10,12 @@
 //! This tuning is best effort: an option that the system rejects keeps its default.
 #![forbid(unsafe_code)]
 
+pub mod client_listener;
 mod common_name;
 mod congestion;
 mod dual_stack;
 #[cfg(feature = "simulation")]
 mod either;
-pub mod entrance;
 mod keepalive;
 pub mod maybe_tls;
 pub mod shared;
@@ -26,16 +26,15 @@ mod validity;
 
 use std::{io, net::SocketAddr, os::fd::AsFd, time::Duration};
 
+#[cfg(feature = "simulation")]
+pub use either::{Listener, ReadHalf, Stream, WriteHalf};
+pub use keepalive::Keepalive;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, lookup_host, tcp},
     runtime::Handle,
     time::sleep,
 };
 use tracing::{debug, warn};
-
-#[cfg(feature = "simulation")]
-pub use either::{Listener, ReadHalf, Stream, WriteHalf};
-pub use keepalive::Keepalive;
 
 /// The delay before retrying a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -276,19 +275,21 @@ mod tests {
 
     #[tokio::test]
     async fn connects_to_first_reachable_address() {
-        let listener = listen(local(), Keepalive::PROMPT).await.unwrap();
+        let listener = listen(local(), Keepalive::INTERNAL).await.unwrap();
         // `localhost` also resolves to an IPv6 address, where nothing is listening.
         let name = format!("localhost:{}", listener.local_addr().unwrap().port());
-        let stream = connect(&name, Keepalive::PROMPT, |_| Ok(())).await.unwrap();
+        let stream = connect(&name, Keepalive::INTERNAL, |_| Ok(()))
+            .await
+            .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
         assert!(stream.nodelay().unwrap());
     }
 
     #[tokio::test]
     async fn prepare_error_aborts_connect() {
-        let listener = listen(local(), Keepalive::PROMPT).await.unwrap();
+        let listener = listen(local(), Keepalive::INTERNAL).await.unwrap();
         let name = listener.local_addr().unwrap().to_string();
-        let refused = connect(&name, Keepalive::PROMPT, |_| {
+        let refused = connect(&name, Keepalive::INTERNAL, |_| {
             Err(io::ErrorKind::Unsupported.into())
         })
         .await;

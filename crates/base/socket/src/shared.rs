@@ -30,7 +30,7 @@ use tokio::{
     net::UnixStream,
 };
 
-use crate::{Keepalive, adopt, entrance::Entrance};
+use crate::{Keepalive, adopt, client_listener::ClientListener};
 
 /// Buffer size for the descriptors of a plain port and a TLS port.
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(2));
@@ -97,7 +97,7 @@ impl AcceptControl {
 /// # Errors
 ///
 /// If `channel` is not a descriptor from [`share`].
-pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<Entrance>> {
+pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<ClientListener>> {
     let channel = net::UnixStream::from(channel);
     // The parent sent the listeners before starting this process, so the read cannot block.
     channel.set_nonblocking(true)?;
@@ -114,7 +114,7 @@ pub fn receive(channel: OwnedFd, keepalive: Keepalive) -> io::Result<Vec<Entranc
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(descriptors) = message {
             for descriptor in descriptors {
-                listeners.push(Entrance {
+                listeners.push(ClientListener {
                     is_accepting: Some(is_accepting.clone()),
                     ..Arc::new(adopt(descriptor.into(), keepalive)?).into()
                 });
@@ -146,7 +146,7 @@ mod tests {
     async fn child_accepts_only_while_parent_allows() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let (mut control, channel) = share(&listeners).unwrap();
-        let received = receive(channel, Keepalive::PROMPT).unwrap();
+        let received = receive(channel, Keepalive::INTERNAL).unwrap();
         assert_eq!(received.len(), 2);
         for (listener, shared) in listeners.iter().zip(&received) {
             let client = TcpStream::connect(listener.local_addr().unwrap()).await;

@@ -51,11 +51,9 @@ struct Network {
     made: u64,
     ports: BTreeMap<IpAddr, u16>,
     names: BTreeMap<String, Vec<SocketAddr>>,
-    // RENAME parted partitions
-    parted: BTreeSet<(IpAddr, IpAddr)>,
+    partitions: BTreeSet<(IpAddr, IpAddr)>,
     /// The addresses of machines that are powered off.
-    // RENAME dark powered_off
-    dark: BTreeSet<IpAddr>,
+    powered_off: BTreeSet<IpAddr>,
 }
 
 impl Network {
@@ -66,8 +64,10 @@ impl Network {
     }
 
     fn reaches(&self, one: IpAddr, other: IpAddr) -> bool {
-        let is_off = self.dark.contains(&one) || self.dark.contains(&other);
-        !is_off && !self.parted.contains(&(one, other)) && !self.parted.contains(&(other, one))
+        let is_off = self.powered_off.contains(&one) || self.powered_off.contains(&other);
+        !is_off
+            && !self.partitions.contains(&(one, other))
+            && !self.partitions.contains(&(other, one))
     }
 
     fn alive(&mut self) -> Vec<Arc<Pipe>> {
@@ -86,8 +86,7 @@ pub fn begin(is_slow: bool) {
 }
 
 /// Makes `name` resolve to `addresses`.
-// RENAME name register_name
-pub fn name(name: &str, addresses: Vec<SocketAddr>) {
+pub fn register_name(name: &str, addresses: Vec<SocketAddr>) {
     NETWORK.with_borrow_mut(|it| it.names.insert(name.to_owned(), addresses));
 }
 
@@ -99,9 +98,8 @@ pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Blocks all traffic between two addresses.
-// RENAME part partition
-pub fn part(one: IpAddr, other: IpAddr) {
-    NETWORK.with_borrow_mut(|network| network.parted.insert((one, other)));
+pub fn partition(one: IpAddr, other: IpAddr) {
+    NETWORK.with_borrow_mut(|network| network.partitions.insert((one, other)));
     between(one, other).for_each(|pipe| pipe.sever(KEEPALIVE, KEEPALIVE));
 }
 
@@ -120,31 +118,28 @@ fn between(one: IpAddr, other: IpAddr) -> impl Iterator<Item = Arc<Pipe>> {
 }
 
 /// Heals all partitions.
-// RENAME reunite heal_partitions
-pub fn reunite() {
-    NETWORK.with_borrow_mut(|network| network.parted.clear());
+pub fn heal_partitions() {
+    NETWORK.with_borrow_mut(|network| network.partitions.clear());
 }
 
 /// Heals the partition between two addresses.
-// RENAME rejoin heal_partition
-pub fn rejoin(one: IpAddr, other: IpAddr) {
+pub fn heal_partition(one: IpAddr, other: IpAddr) {
     NETWORK.with_borrow_mut(|network| {
-        network.parted.remove(&(one, other));
-        network.parted.remove(&(other, one));
+        network.partitions.remove(&(one, other));
+        network.partitions.remove(&(other, one));
     });
 }
 
 /// Heals all partitions and restores normal latency.
-// RENAME mend heal_network
-pub fn mend() {
+pub fn heal_network() {
     latency::set_slow(false);
-    reunite();
+    heal_partitions();
 }
 
 /// Powers off the machine at `address`, so its peers receive nothing more from it.
 pub fn switch_off(address: IpAddr) {
     let alive = NETWORK.with_borrow_mut(|network| {
-        network.dark.insert(address);
+        network.powered_off.insert(address);
         network.alive()
     });
     for pipe in alive {

@@ -109,7 +109,7 @@ impl TlsServer {
         let loaded = self.identity.load(&files)?;
         // The PEM parser ignores a certificate that is cut off within its first line.
         for ((path, text), previous) in self.identity.files().zip(&files).zip(&*seen) {
-            ensure_complete(text, previous).map_err(|error| unusable(path, error))?;
+            ensure_complete(text, previous).map_err(|error| invalid_file(path, error))?;
         }
         *seen = files;
         *self.loaded.write() = loaded;
@@ -153,7 +153,7 @@ impl ServerIdentity {
         let provider = Arc::new(ring::default_provider());
         let chain = certificates(&self.certificates, &files[0])?;
         let key = PrivateKeyDer::from_pem_slice(&files[1]);
-        let key = key.map_err(|error| unusable(&self.key, error))?;
+        let key = key.map_err(|error| invalid_file(&self.key, error))?;
         let builder = server_builder(provider.clone())?;
         let builder = match &self.clients {
             None => builder.with_no_client_auth(),
@@ -167,13 +167,15 @@ impl ServerIdentity {
                 } else {
                     verifier.allow_unauthenticated()
                 };
-                let verifier = verifier.build().map_err(|error| unusable(file, error))?;
+                let verifier = verifier
+                    .build()
+                    .map_err(|error| invalid_file(file, error))?;
                 builder.with_client_cert_verifier(verifier)
             }
         };
         let validity = Validity::of_chain(&chain);
         let config = builder.with_single_cert(chain, key);
-        let config = Arc::new(config.map_err(|error| unusable(&self.certificates, error))?);
+        let config = Arc::new(config.map_err(|error| invalid_file(&self.certificates, error))?);
         Ok(Loaded { config, validity })
     }
 }
@@ -256,9 +258,9 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
 
 fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.map_err(|error| unusable(file, error))?;
+    let certificates = certificates.map_err(|error| invalid_file(file, error))?;
     if certificates.is_empty() {
-        return Err(unusable(file, "no certificate found"));
+        return Err(invalid_file(file, "no certificate found"));
     }
     Ok(certificates)
 }
@@ -268,13 +270,12 @@ fn roots(file: &Path, pem: &[u8]) -> io::Result<RootCertStore> {
     for certificate in certificates(file, pem)? {
         roots
             .add(certificate)
-            .map_err(|error| unusable(file, error))?;
+            .map_err(|error| invalid_file(file, error))?;
     }
     Ok(roots)
 }
 
-// RENAME unusable invalid_file
-fn unusable(file: &Path, why: impl std::fmt::Display) -> io::Error {
+fn invalid_file(file: &Path, why: impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("{}: {why}", file.display()),
@@ -360,14 +361,16 @@ mod tests {
         host: &str,
     ) -> (io::Result<Halves>, io::Result<Halves>) {
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let listener = listen(local, Keepalive::PROMPT).await.unwrap();
+        let listener = listen(local, Keepalive::INTERNAL).await.unwrap();
         let name = listener.local_addr().unwrap().to_string();
         let accepting = async {
             let accepted = server.accept(listener.accept().await.unwrap().0).await;
             accepted.map(|(reader, writer, _)| (reader, writer))
         };
         let connecting = async {
-            let stream = connect(&name, Keepalive::PROMPT, |_| Ok(())).await.unwrap();
+            let stream = connect(&name, Keepalive::INTERNAL, |_| Ok(()))
+                .await
+                .unwrap();
             client.connect(stream, host).await
         };
         tokio::join!(accepting, connecting)

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The label on a Knative Service that sets its node's class.
 pub const CLASS_LABEL: &str = "infinicache.io/class";
 
-// RENAME LONGEST MAX_NAME_LEN
-const LONGEST: usize = 15;
+const MAX_NAME_LEN: usize = 15;
 
 /// A node class. Classes sort nearest first: `memory`, `disk`, then the others by name.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,7 +19,7 @@ pub enum NodeClass {
     /// Nodes with a local volume.
     Disk,
     /// Any other class, such as `remote`. Holds the name, padded with zeros.
-    Other([u8; LONGEST]),
+    Other([u8; MAX_NAME_LEN]),
 }
 
 /// The error for an invalid class name.
@@ -57,8 +56,8 @@ impl FromStr for NodeClass {
         match text {
             "memory" => Ok(Self::Memory),
             "disk" => Ok(Self::Disk),
-            _ if is_plain && (1..=LONGEST).contains(&text.len()) => {
-                let mut name = [0; LONGEST];
+            _ if is_plain && (1..=MAX_NAME_LEN).contains(&text.len()) => {
+                let mut name = [0; MAX_NAME_LEN];
                 name[..text.len()].copy_from_slice(text.as_bytes());
                 Ok(Self::Other(name))
             }

@@ -13,8 +13,7 @@ use crate::{
 pub const MAX_TARGET: usize = 1024;
 
 /// Maximum deadline of a copy: one minute.
-// RENAME MOST_DEADLINE_MS MAX_DEADLINE_MS
-pub const MOST_DEADLINE_MS: u32 = 60_000;
+pub const MAX_DEADLINE_MS: u32 = 60_000;
 
 /// The destination and limits of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +47,7 @@ impl Target {
         let target: Self = serde_json::from_slice(bytes).map_err(|_| malformed)?;
         let is_valid = (1..=253).contains(&target.address.len())
             && target.longest as usize <= MAX_PAYLOAD
-            && (1..=MOST_DEADLINE_MS).contains(&target.deadline_ms);
+            && (1..=MAX_DEADLINE_MS).contains(&target.deadline_ms);
         is_valid.then_some(target).ok_or(malformed)
     }
 }
@@ -95,7 +94,7 @@ mod tests {
                 ..target()
             },
             Target {
-                deadline_ms: MOST_DEADLINE_MS + 1,
+                deadline_ms: MAX_DEADLINE_MS + 1,
                 ..target()
             },
         ] {

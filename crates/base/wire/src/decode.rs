@@ -32,17 +32,14 @@ pub const READ_AHEAD: usize = 16 * 1024;
 pub const LARGE_PAYLOAD: usize = 4 * 1024;
 
 /// The offset from a page boundary that avoids 4K aliasing, in bytes.
-// RENAME LEAD PAYLOAD_OFFSET
-const LEAD: usize = 1024;
+const PAYLOAD_OFFSET: usize = 1024;
 
 /// The read-ahead in bytes around a large payload.
-// RENAME GLANCE SHORT_READ_AHEAD
-const GLANCE: usize = 512;
+const SHORT_READ_AHEAD: usize = 512;
 
 /// Number of frames after a large one that use the short read-ahead. A `Finish` and a `Free` can
 /// come between two units.
-// RENAME NEAR SHORT_READ_FRAMES
-const NEAR: u8 = 3;
+const SHORT_READ_FRAMES: u8 = 3;
 
 /// A decoder that splits a byte stream into frames.
 #[derive(Debug, Default)]
@@ -84,9 +81,8 @@ impl Decoder {
     /// kernel copies from the start of one page to just past the start of another, some CPUs treat
     /// each load as dependent on the preceding store (4K aliasing) and take three times as long.
     #[must_use]
-    // RENAME off_pages avoid_page_alignment
-    pub fn off_pages(mut self) -> Self {
-        self.lead = LEAD;
+    pub fn avoid_page_alignment(mut self) -> Self {
+        self.lead = PAYLOAD_OFFSET;
         self
     }
 
@@ -99,9 +95,9 @@ impl Decoder {
         }
         self.expected = expected;
         self.ahead = match expected {
-            Some(length) => behind(
+            Some(length) => offset_buffer(
                 self.lead.saturating_sub(HEADER_LEN),
-                HEADER_LEN + length + GLANCE,
+                HEADER_LEN + length + SHORT_READ_AHEAD,
             ),
             None => BytesMut::new(),
         };
@@ -113,9 +109,10 @@ impl Decoder {
             let length = header.length as usize;
             // The read-ahead must not add a page, because a node keeps this buffer.
             let end = self.lead + length;
-            let room = (end + GLANCE).min(end.next_multiple_of(PAGE as usize)) - self.lead;
+            let room =
+                (end + SHORT_READ_AHEAD).min(end.next_multiple_of(PAGE as usize)) - self.lead;
             if self.payload.capacity() == 0 {
-                self.payload = behind(self.lead, room);
+                self.payload = offset_buffer(self.lead, room);
                 let head = self.ahead.len().min(length);
                 self.payload.put((&mut self.ahead).take(head));
             }
@@ -131,7 +128,7 @@ impl Decoder {
             .map_or(HEADER_LEN, |header| header.length as usize);
         let missing = wanted.saturating_sub(self.ahead.len()).max(1);
         let room = if self.near_large > 0 {
-            missing.max(GLANCE)
+            missing.max(SHORT_READ_AHEAD)
         } else {
             missing.max(READ_AHEAD)
         };
@@ -143,8 +140,7 @@ impl Decoder {
     ///
     /// A large payload is only allocated by the next call to [`buffer`](Self::buffer), so a reader
     /// with a memory budget can reserve the memory first.
-    // RENAME awaited pending_header
-    pub fn awaited(&self) -> Option<&Header> {
+    pub fn pending_header(&self) -> Option<&Header> {
         self.header.as_ref()
     }
 
@@ -167,7 +163,7 @@ impl Decoder {
                 };
                 let header = Header::decode(bytes)?;
                 self.ahead.advance(HEADER_LEN);
-                self.settle(header.length as usize);
+                self.begin_payload(header.length as usize);
                 *self.header.insert(header)
             }
         };
@@ -175,11 +171,11 @@ impl Decoder {
             return Ok(None);
         };
         self.header = None;
-        if self.is_oversized && self.ahead.len() <= GLANCE {
+        if self.is_oversized && self.ahead.len() <= SHORT_READ_AHEAD {
             (self.ahead, self.is_oversized) = (BytesMut::from(&self.ahead[..]), false);
         }
         self.near_large = if is_large(&header) {
-            NEAR
+            SHORT_READ_FRAMES
         } else {
             self.near_large.saturating_sub(1)
         };
@@ -187,8 +183,7 @@ impl Decoder {
     }
 
     /// Starts a payload of `length` bytes, using the preallocated buffer if the hint was right.
-    // RENAME settle begin_payload
-    fn settle(&mut self, length: usize) {
+    fn begin_payload(&mut self, length: usize) {
         match self.expected.take() {
             Some(expected) if expected == length => self.payload = std::mem::take(&mut self.ahead),
             Some(_) => self.is_oversized = true,
@@ -217,8 +212,7 @@ impl Decoder {
 }
 
 /// Returns an empty buffer of capacity `room` that starts `lead` bytes into its allocation.
-// RENAME behind offset_buffer
-fn behind(lead: usize, room: usize) -> BytesMut {
+fn offset_buffer(lead: usize, room: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(lead + room);
     buffer.put_bytes(0, lead);
     buffer.advance(lead);
@@ -332,7 +326,7 @@ mod tests {
         fn frames_round_trip(frames in frames(), step in 1usize..400_000) {
             let (decoded, _) = decode_all(&bytes_of(&frames), step.max(97)).unwrap();
             prop_assert_eq!(&decoded, &frames);
-            let off_pages = Decoder::new().off_pages();
+            let off_pages = Decoder::new().avoid_page_alignment();
             let (decoded, _) = decode_with(off_pages, &bytes_of(&frames), step.max(97)).unwrap();
             prop_assert_eq!(decoded, frames);
         }
@@ -344,7 +338,7 @@ mod tests {
             step in prop_oneof![20usize..200, 200usize..400_000],
             is_off_pages: bool,
         ) {
-            let decoder = if is_off_pages { Decoder::new().off_pages() } else { Decoder::new() };
+            let decoder = if is_off_pages { Decoder::new().avoid_page_alignment() } else { Decoder::new() };
             let guess = |at: usize| guesses[at].unwrap_or(frames[at].payload.len());
             let (decoded, _) = decode_expecting(decoder, &bytes_of(&frames), step, guess).unwrap();
             prop_assert_eq!(&decoded, &frames);
@@ -387,13 +381,15 @@ mod tests {
         let large = Frame::new(Header::of(Kind::Put), vec![1; MAX_PAYLOAD].into());
         let bytes = bytes_of(&[large.clone(), large]);
         let (_, mut decoder) = decode_all(&bytes[..HEADER_LEN + MAX_PAYLOAD], usize::MAX).unwrap();
-        assert_eq!(decoder.buffer().remaining_mut(), GLANCE);
+        assert_eq!(decoder.buffer().remaining_mut(), SHORT_READ_AHEAD);
         decoder
             .buffer()
             .put(&bytes[HEADER_LEN + MAX_PAYLOAD..][..HEADER_LEN]);
         assert_eq!(decoder.decode(), Ok(None));
         assert_eq!(
-            decoder.awaited().map(|header| header.length as usize),
+            decoder
+                .pending_header()
+                .map(|header| header.length as usize),
             Some(MAX_PAYLOAD)
         );
         assert_eq!(decoder.buffer().remaining_mut(), MAX_PAYLOAD);
@@ -403,7 +399,7 @@ mod tests {
     fn expected_unit_takes_one_read_and_no_copy() {
         let frame = Frame::new(Header::of(Kind::Reply), vec![1; 25_600].into());
         let bytes = bytes_of(std::slice::from_ref(&frame));
-        let mut decoder = Decoder::new().off_pages();
+        let mut decoder = Decoder::new().avoid_page_alignment();
         decoder.expect(25_600);
         let mut buffer = decoder.buffer();
         let read_to = buffer.chunk_mut().as_mut_ptr().addr();
@@ -438,9 +434,10 @@ mod tests {
             [0, 25_600, 90].map(|length| Frame::new(Header::of(Kind::Put), vec![1; length].into()));
         let bytes = bytes_of(&frames);
         let (_, decoder) = decode_all(&bytes, usize::MAX).unwrap();
-        let (_, mut decoder) = decode_with(decoder, &bytes[..GLANCE], usize::MAX).unwrap();
-        assert!(decoder.buffer().remaining_mut() > bytes.len() - GLANCE);
-        let (decoded, _) = decode_with(decoder, &bytes[GLANCE..], usize::MAX).unwrap();
+        let (_, mut decoder) =
+            decode_with(decoder, &bytes[..SHORT_READ_AHEAD], usize::MAX).unwrap();
+        assert!(decoder.buffer().remaining_mut() > bytes.len() - SHORT_READ_AHEAD);
+        let (decoded, _) = decode_with(decoder, &bytes[SHORT_READ_AHEAD..], usize::MAX).unwrap();
         assert_eq!(decoded, frames[1..]);
     }
 }

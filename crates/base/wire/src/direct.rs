@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     frame::{Frame, FrameError, Header, Kind},
     id::InstanceId,
-    protocol::{LaterFields, Protocols, claims},
+    protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
 };
 
@@ -41,7 +41,7 @@ pub struct DirectCall {
     pub nonce: Nonce,
     /// Fields added by newer versions.
     #[serde(flatten)]
-    pub later: LaterFields,
+    pub later: UnknownFields,
 }
 
 /// The node's reply to a [`DirectCall`].
@@ -91,7 +91,7 @@ impl DirectCall {
             instance,
             epoch,
             nonce,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
         }
     }
 
@@ -123,7 +123,7 @@ impl DirectCall {
         self.check(instance)?;
         let protocol = self.protocols.common(Protocols::OURS);
         let protocol = protocol.ok_or(DirectRefused::Protocol(self.protocols))?;
-        let proof = secret.prove("direct answer", &[&said(self, protocol, nonce)]);
+        let proof = secret.prove("direct answer", &[&signed_bytes(self, protocol, nonce)]);
         Ok(DirectAnswer {
             protocol,
             instance,
@@ -147,7 +147,7 @@ impl DirectCall {
         if !Protocols::OURS.contains(protocol) {
             return Err(DirectRefused::Protocol((protocol, protocol).into()));
         }
-        let signed = said(self, protocol, answer.nonce);
+        let signed = signed_bytes(self, protocol, answer.nonce);
         if secret.verify("direct answer", &[&signed], &answer.proof) {
             Ok(DirectProof {
                 proof: secret.prove("direct seal", &[&signed]),
@@ -195,7 +195,7 @@ impl DirectProof {
         answer: &DirectAnswer,
         secret: &Secret,
     ) -> Result<(), DirectRefused> {
-        let signed = said(call, answer.protocol, answer.nonce);
+        let signed = signed_bytes(call, answer.protocol, answer.nonce);
         let is_genuine = secret.verify("direct seal", &[&signed], &self.proof);
         is_genuine.then_some(()).ok_or(DirectRefused::Forged)
     }
@@ -216,8 +216,7 @@ impl DirectProof {
 }
 
 /// Returns the bytes that both proofs cover: the call, and the answer's version and nonce.
-// RENAME said signed_bytes
-fn said(call: &DirectCall, protocol: u16, nonce: Nonce) -> Vec<u8> {
+fn signed_bytes(call: &DirectCall, protocol: u16, nonce: Nonce) -> Vec<u8> {
     claims(&(call, protocol, nonce))
 }
 

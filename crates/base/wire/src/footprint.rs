@@ -45,15 +45,13 @@ pub fn footprint(bytes: u64, unit: u64, label: usize) -> u64 {
 }
 
 /// Maximum key length in bytes for a value on disk. It is limited because labels stay in memory.
-// RENAME LONGEST_KEY_ON_DISK MAX_KEY_LEN_ON_DISK
-pub const LONGEST_KEY_ON_DISK: usize = 512;
+pub const MAX_KEY_LEN_ON_DISK: usize = 512;
 
 /// Returns how many chunks a node with `memory` bytes can hold on a disk of `capacity` bytes.
 ///
 /// Half of the memory is for buffers. In the other half, each full unit uses 256 bytes and each
 /// chunk 1 KiB.
-// RENAME most_chunks max_disk_chunks
-pub fn most_chunks(memory: u64, capacity: u64) -> u64 {
+pub fn max_disk_chunks(memory: u64, capacity: u64) -> u64 {
     (memory / 2).saturating_sub(capacity >> 10) >> 10
 }
 

@@ -59,8 +59,7 @@ pub fn prove(secret: &Secret, challenge: &[u8]) -> String {
 }
 
 /// Verifies a proof from [`prove`] in constant time.
-// RENAME is_proof verify_proof
-pub fn is_proof(secret: &Secret, challenge: &[u8], proof: &str) -> bool {
+pub fn verify_proof(secret: &Secret, challenge: &[u8], proof: &str) -> bool {
     secret.verify(PURPOSE, &[challenge], proof)
 }
 
@@ -79,8 +78,7 @@ pub struct ValueReference {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mark {
     /// True if the client is authenticated or need not be. Until then it cannot send values.
-    // RENAME Known Authenticated
-    Known(bool),
+    Authenticated(bool),
     /// More commands have been fully answered.
     Answered {
         /// Number of commands answered since the previous such mark.
@@ -109,14 +107,13 @@ pub enum Mark {
 /// The error for a line that is not a valid [`Mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid mark")]
-// RENAME NoMark ParseMarkError
-pub struct NoMark;
+pub struct ParseMarkError;
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Known(true) => f.write_str("known"),
-            Self::Known(false) => f.write_str("unknown"),
+            Self::Authenticated(true) => f.write_str("known"),
+            Self::Authenticated(false) => f.write_str("unknown"),
             Self::Answered {
                 commands,
                 waiting: 0,
@@ -140,17 +137,17 @@ impl Mark {
     /// # Errors
     ///
     /// Fails if the line is neither a mark nor a reference.
-    pub fn parse(line: &[u8]) -> Result<Option<Self>, NoMark> {
+    pub fn parse(line: &[u8]) -> Result<Option<Self>, ParseMarkError> {
         if line.starts_with(b"{") {
             return Ok(None);
         }
-        let line = str::from_utf8(line).map_err(|_| NoMark)?;
-        let number = |text: &str| text.parse().map_err(|_| NoMark);
+        let line = str::from_utf8(line).map_err(|_| ParseMarkError)?;
+        let number = |text: &str| text.parse().map_err(|_| ParseMarkError);
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         Ok(Some(match (word, rest) {
-            ("known", "") => Self::Known(true),
-            ("unknown", "") => Self::Known(false),
-            ("at", version) => Self::Committed(version.parse().map_err(|_| NoMark)?),
+            ("known", "") => Self::Authenticated(true),
+            ("unknown", "") => Self::Authenticated(false),
+            ("at", version) => Self::Committed(version.parse().map_err(|_| ParseMarkError)?),
             ("session" | "silent", length) => Self::Session {
                 length: number(length)?,
                 is_silent: word == "silent",
@@ -159,7 +156,7 @@ impl Mark {
             ("end", "") => Self::End,
             ("away", "") => Self::Away,
             (word, waiting) => Self::Answered {
-                commands: number(word.strip_prefix('+').ok_or(NoMark)?)?,
+                commands: number(word.strip_prefix('+').ok_or(ParseMarkError)?)?,
                 waiting: if waiting.is_empty() {
                     0
                 } else {
@@ -178,7 +175,7 @@ mod tests {
 
     fn mark() -> impl Strategy<Value = Mark> {
         prop_oneof![
-            any::<bool>().prop_map(Mark::Known),
+            any::<bool>().prop_map(Mark::Authenticated),
             any::<(usize, usize)>()
                 .prop_map(|(commands, waiting)| Mark::Answered { commands, waiting }),
             any::<(u64, u64)>()
@@ -217,7 +214,7 @@ mod tests {
             "end 1",
             "session",
         ] {
-            assert_eq!(Mark::parse(line.as_bytes()), Err(NoMark), "{line}");
+            assert_eq!(Mark::parse(line.as_bytes()), Err(ParseMarkError), "{line}");
         }
     }
 
@@ -225,7 +222,7 @@ mod tests {
     fn proof_is_bound_to_its_challenge() {
         let secret = Secret::new(b"the secret of the pool").unwrap();
         let proof = prove(&secret, b"challenge");
-        assert!(is_proof(&secret, b"challenge", &proof));
-        assert!(!is_proof(&secret, b"another", &proof));
+        assert!(verify_proof(&secret, b"challenge", &proof));
+        assert!(!verify_proof(&secret, b"another", &proof));
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     frame::{Frame, FrameError, Header, Kind},
     id::{InstanceId, MemberId, RunId},
-    protocol::{LaterFields, Protocols, claims},
+    protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
 };
 
@@ -53,7 +53,7 @@ pub struct Hello {
     pub removed: Option<u64>,
     /// Fields added by newer versions.
     #[serde(flatten)]
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// Proof of the secret.
     #[serde(default)]
     pub proof: String,
@@ -63,17 +63,16 @@ impl Hello {
     /// Signs the message.
     #[must_use]
     pub fn signed(mut self, secret: &Secret) -> Self {
-        self.proof = secret.prove("hello", &[&self.said()]);
+        self.proof = secret.prove("hello", &[&self.signed_bytes()]);
         self
     }
 
     /// Returns whether the message was signed with `secret`.
     pub fn is_genuine(&self, secret: &Secret) -> bool {
-        secret.verify("hello", &[&self.said()], &self.proof)
+        secret.verify("hello", &[&self.signed_bytes()], &self.proof)
     }
 
-    // RENAME said signed_bytes
-    fn said(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         claims(self)
     }
 
@@ -109,7 +108,7 @@ pub struct Welcome {
     pub fresh: bool,
     /// Fields added by newer versions.
     #[serde(flatten)]
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// Proof of the secret.
     #[serde(default)]
     pub proof: String,
@@ -119,17 +118,20 @@ impl Welcome {
     /// Signs the message as the reply to `hello`.
     #[must_use]
     pub fn signed(mut self, secret: &Secret, hello: &Hello) -> Self {
-        self.proof = secret.prove("welcome", &[&self.said(), &hello.said()]);
+        self.proof = secret.prove("welcome", &[&self.signed_bytes(), &hello.signed_bytes()]);
         self
     }
 
     /// Returns whether the message was signed with `secret` as the reply to `hello`.
     pub fn is_genuine(&self, secret: &Secret, hello: &Hello) -> bool {
-        secret.verify("welcome", &[&self.said(), &hello.said()], &self.proof)
+        secret.verify(
+            "welcome",
+            &[&self.signed_bytes(), &hello.signed_bytes()],
+            &self.proof,
+        )
     }
 
-    // RENAME said signed_bytes
-    fn said(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         claims(self)
     }
 
@@ -188,7 +190,7 @@ mod tests {
             epoch: 4,
             run: RunId(2),
             removed: Some(7),
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
@@ -238,7 +240,7 @@ mod tests {
             run: RunId(3),
             lease_ms: 5000,
             fresh: true,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
         .signed(&ours, &hello());

@@ -45,11 +45,11 @@ pub mod message;
 pub mod outbox;
 pub mod protocol;
 pub mod secret;
-pub mod terms;
 pub mod token;
 pub mod view;
 pub mod wake;
 pub mod wake_answer;
+pub mod write_options;
 pub mod write_queue;
 pub mod write_reference;
 
@@ -63,7 +63,8 @@ pub use id::{ChunkId, InstanceId, MemberId, RunId, Version, WriteId};
 pub use labelled_unit::LabelledUnit;
 pub use message::{LeaseOffer, Reply, Request};
 pub use outbox::Outbox;
-pub use protocol::{LaterFields, PROTOCOL_VERSION, Protocols};
+pub use protocol::{PROTOCOL_VERSION, Protocols, UnknownFields};
 pub use secret::Secret;
-pub use terms::{Condition, Expiry, Terms};
 pub use view::{MembershipView, ViewId};
+
+pub use crate::write_options::{Condition, Expiry, WriteOptions};

@@ -41,8 +41,7 @@ use crate::{
 
 /// Maximum number of units in a [`Request::Duplicate`]. Recomputing the checksums of 16 MiB blocks
 /// a node for a few milliseconds.
-// RENAME MOST_DUPLICATED MAX_DUPLICATE_UNITS
-pub const MOST_DUPLICATED: u32 = 64;
+pub const MAX_DUPLICATE_UNITS: u32 = 64;
 
 /// The lease that a leader holds once a node has replied to its request.
 ///
@@ -97,8 +96,7 @@ pub enum Request {
         /// The unit's checksum, computed by the writer.
         checksum: u64,
         /// The unit and the chunk's label.
-        // RENAME whole labelled
-        whole: LabelledUnit,
+        labelled: LabelledUnit,
     },
     /// Reads one unit.
     Get {
@@ -174,7 +172,9 @@ impl Request {
         match self {
             Self::Put { bytes, .. } => bytes.len(),
             Self::Finish { label, .. } => label.len(),
-            Self::Store { whole, .. } => whole.payload().len(),
+            Self::Store {
+                labelled: whole, ..
+            } => whole.payload().len(),
             Self::Copy { target, .. } => target.to_bytes().len(),
             Self::Duplicate { of, .. } => of.to_string().len(),
             Self::StoreView(view) => view.to_bytes().len(),
@@ -183,12 +183,13 @@ impl Request {
     }
 
     /// Returns whether the request's sizes are within the protocol's limits.
-    // RENAME makes_sense is_valid
-    fn makes_sense(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match self {
             Self::Put { bytes, .. } => !bytes.is_empty(),
             Self::Get { want, .. } => *want as usize <= MAX_PAYLOAD,
-            Self::Duplicate { units, .. } => (1..=MOST_DUPLICATED as usize).contains(&units.len()),
+            Self::Duplicate { units, .. } => {
+                (1..=MAX_DUPLICATE_UNITS as usize).contains(&units.len())
+            }
             _ => true,
         }
     }
@@ -412,12 +413,12 @@ mod tests {
                 |(chunk, checksum, label, unit)| Request::Store {
                     chunk,
                     checksum,
-                    whole: LabelledUnit::new(&label, &unit).unwrap(),
+                    labelled: LabelledUnit::new(&label, &unit).unwrap(),
                 }
             ),
             (chunk(), any::<u32>(), 0..=MAX_PAYLOAD as u32)
                 .prop_map(|(chunk, unit, want)| Request::Get { chunk, unit, want }),
-            (chunk(), chunk(), 0..u32::MAX / 2, 1..=MOST_DUPLICATED).prop_map(
+            (chunk(), chunk(), 0..u32::MAX / 2, 1..=MAX_DUPLICATE_UNITS).prop_map(
                 |(chunk, other, first, count)| Request::Duplicate {
                     chunk,
                     of: other.write,
@@ -486,7 +487,7 @@ mod tests {
             clippy::reversed_empty_ranges,
             reason = "the test needs invalid ranges"
         )]
-        for units in [3..3, 4..3, 0..MOST_DUPLICATED + 1] {
+        for units in [3..3, 4..3, 0..MAX_DUPLICATE_UNITS + 1] {
             let frame = duplicate(units).into_frame(1, MemberId(1));
             assert_eq!(
                 Request::from_frame(frame),

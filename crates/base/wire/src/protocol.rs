@@ -25,8 +25,7 @@ pub const PROTOCOL_VERSION: u16 = 1;
 const OLDEST: u16 = 1;
 
 /// Fields that this version does not know.
-// RENAME LaterFields UnknownFields
-pub type LaterFields = BTreeMap<String, Value>;
+pub type UnknownFields = BTreeMap<String, Value>;
 
 /// The range of protocol versions that a process supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

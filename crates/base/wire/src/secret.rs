@@ -84,8 +84,8 @@ impl Secret {
     /// Returns whether `proof` was made by [`prove`](Self::prove) for the same arguments, with the
     /// current or previous secret. Runs in constant time.
     pub fn verify(&self, purpose: &str, parts: &[&[u8]], proof: &str) -> bool {
-        let mut tags = Vec::with_capacity(MOST_TAGS);
-        for tag in proof.splitn(MOST_TAGS, SEPARATOR) {
+        let mut tags = Vec::with_capacity(MAX_TAGS);
+        for tag in proof.splitn(MAX_TAGS, SEPARATOR) {
             match unhex(tag) {
                 Some(tag) => tags.push(tag),
                 None => return false,
@@ -108,8 +108,8 @@ impl Secret {
 
 impl Keys {
     fn new(current: &[u8], previous: Option<&[u8]>) -> Result<Self, WeakSecret> {
-        let current = strong(current)?;
-        let previous = previous.map(strong).transpose()?;
+        let current = validate_key(current)?;
+        let previous = previous.map(validate_key).transpose()?;
         let previous = previous.filter(|previous| *previous != current);
         Ok(Self { current, previous })
     }
@@ -120,8 +120,7 @@ impl Keys {
     }
 }
 
-// RENAME strong validate_key
-fn strong(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
+fn validate_key(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
     let bytes = bytes.trim_ascii();
     match bytes.len() {
         weak if weak < MIN_SECRET => Err(WeakSecret(weak)),
@@ -133,8 +132,7 @@ fn strong(bytes: &[u8]) -> Result<Vec<u8>, WeakSecret> {
 const SEPARATOR: char = '.';
 
 /// One tag each for the current and the previous secret.
-// RENAME MOST_TAGS MAX_TAGS
-const MOST_TAGS: usize = 2;
+const MAX_TAGS: usize = 2;
 
 /// Number of hexadecimal digits in an HMAC-SHA-256.
 const TAG_DIGITS: usize = 64;

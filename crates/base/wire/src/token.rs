@@ -23,8 +23,7 @@ use crate::{
 };
 
 /// Maximum length of a proof in bytes: two tags, during a secret rotation.
-// RENAME MOST_PROOF MAX_PROOF_LEN
-const MOST_PROOF: usize = 129;
+const MAX_PROOF_LEN: usize = 129;
 
 /// The operation that a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -69,7 +68,7 @@ impl Token {
         right: Permission,
         until_ms: u64,
     ) -> Self {
-        let signed = said(instance, write, right, until_ms);
+        let signed = signed_bytes(instance, write, right, until_ms);
         Self {
             write,
             right,
@@ -80,9 +79,8 @@ impl Token {
 
     /// Returns whether the token was signed with `secret` for `instance` and is unexpired at
     /// `now_ms`.
-    // RENAME is_good is_valid
-    pub fn is_good(&self, secret: &Secret, instance: InstanceId, now_ms: u64) -> bool {
-        let signed = said(instance, self.write, self.right, self.until_ms);
+    pub fn is_valid(&self, secret: &Secret, instance: InstanceId, now_ms: u64) -> bool {
+        let signed = signed_bytes(instance, self.write, self.right, self.until_ms);
         now_ms < self.until_ms && secret.verify("direct pass", &[&signed], &self.proof)
     }
 
@@ -120,7 +118,7 @@ impl Token {
             _ => return Err(malformed),
         };
         let proof = match frame.payload.len() {
-            ..=MOST_PROOF => str::from_utf8(&frame.payload).map_err(|_| malformed)?,
+            ..=MAX_PROOF_LEN => str::from_utf8(&frame.payload).map_err(|_| malformed)?,
             _ => return Err(malformed),
         };
         Ok(Self {
@@ -133,8 +131,12 @@ impl Token {
 }
 
 /// Returns the bytes that a token's proof covers.
-// RENAME said signed_bytes
-fn said(instance: InstanceId, write: WriteId, right: Permission, until_ms: u64) -> [u8; 33] {
+fn signed_bytes(
+    instance: InstanceId,
+    write: WriteId,
+    right: Permission,
+    until_ms: u64,
+) -> [u8; 33] {
     let mut bytes = [0; 33];
     bytes[..8].copy_from_slice(&instance.0.to_le_bytes());
     bytes[8..16].copy_from_slice(&write.epoch.to_le_bytes());
@@ -168,8 +170,8 @@ mod tests {
     fn token_round_trips_and_expires() {
         let read = Token::from_frame(&token().to_frame()).unwrap();
         assert_eq!(read, token());
-        assert!(read.is_good(&secret(), NODE, 999));
-        assert!(!read.is_good(&secret(), NODE, 1000));
+        assert!(read.is_valid(&secret(), NODE, 999));
+        assert!(!read.is_valid(&secret(), NODE, 1000));
     }
 
     #[test]
@@ -179,16 +181,16 @@ mod tests {
             .unwrap();
         let token = Token::new(&new, NODE, WRITE, Permission::Get, 1000);
         let read = Token::from_frame(&token.to_frame()).unwrap();
-        assert!(read.is_good(&old, NODE, 0));
+        assert!(read.is_valid(&old, NODE, 0));
         old.rotate(b"a secret that is new", None).unwrap();
-        assert!(read.is_good(&old, NODE, 0));
+        assert!(read.is_valid(&old, NODE, 0));
     }
 
     #[test]
     fn token_is_bound_to_secret_instance_and_fields() {
         let other = Secret::new(b"fedcba9876543210").unwrap();
-        assert!(!token().is_good(&other, NODE, 0));
-        assert!(!token().is_good(&secret(), InstanceId(8), 0));
+        assert!(!token().is_valid(&other, NODE, 0));
+        assert!(!token().is_valid(&secret(), InstanceId(8), 0));
         let sequence = 3;
         let changed = [
             Token {
@@ -205,7 +207,7 @@ mod tests {
             },
         ];
         for changed in changed {
-            assert!(!changed.is_good(&secret(), NODE, 0), "{changed:?}");
+            assert!(!changed.is_valid(&secret(), NODE, 0), "{changed:?}");
         }
     }
 
@@ -217,7 +219,7 @@ mod tests {
         ) {
             let header = Header { chunk, ..Header::of(Kind::Token) };
             if let Ok(token) = Token::from_frame(&Frame::new(header, payload.into())) {
-                prop_assert!(!token.is_good(&secret(), NODE, 0));
+                prop_assert!(!token.is_valid(&secret(), NODE, 0));
             }
         }
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::RunId,
-    protocol::{LaterFields, Protocols, claims},
+    protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
 };
 
@@ -44,7 +44,7 @@ pub struct Wake {
     pub dry_run: bool,
     /// Fields added by newer versions.
     #[serde(flatten)]
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// Proof of the secret.
     #[serde(default)]
     pub proof: String,
@@ -82,8 +82,7 @@ impl Default for Lifetimes {
 }
 
 /// The upper limit for [`Lifetimes::maximum_ms`]: one hour.
-// RENAME MOST_MAXIMUM_MS MAX_SESSION_MS
-pub const MOST_MAXIMUM_MS: u32 = 3_600_000;
+pub const MAX_SESSION_MS: u32 = 3_600_000;
 
 impl Lifetimes {
     /// Validates the durations, so that a session can start and will end.
@@ -106,7 +105,7 @@ impl Lifetimes {
                 Err(WakeError::Field(name))
             }
         };
-        fits((1..=MOST_MAXIMUM_MS).contains(&maximum_ms), "maximum")?;
+        fits((1..=MAX_SESSION_MS).contains(&maximum_ms), "maximum")?;
         fits(cycle_ms <= maximum_ms, "cycle")?;
         fits(guard_ms < cycle_ms.max(1), "guard")?;
         fits(extension_ms <= maximum_ms, "extension")
@@ -157,7 +156,7 @@ impl Wake {
             }
         }
         wake.lifetimes.check()?;
-        if !secret.verify("wake", &[&wake.said()], &wake.proof) {
+        if !secret.verify("wake", &[&wake.signed_bytes()], &wake.proof) {
             return Err(WakeError::Forged);
         }
         if wake.protocols.common(Protocols::OURS).is_none() {
@@ -167,11 +166,10 @@ impl Wake {
     }
 
     fn prove(&self, secret: &Secret) -> String {
-        secret.prove("wake", &[&self.said()])
+        secret.prove("wake", &[&self.signed_bytes()])
     }
 
-    // RENAME said signed_bytes
-    fn said(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         claims(self)
     }
 }
@@ -194,7 +192,7 @@ mod tests {
             run: RunId(1),
             lifetimes: Lifetimes::default(),
             dry_run: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
@@ -319,7 +317,7 @@ mod tests {
         assert!(whole_cycle.check().is_ok());
         for (name, maximum_ms, cycle_ms, guard_ms, extension_ms) in [
             ("maximum", 0, 0, 0, 0),
-            ("maximum", MOST_MAXIMUM_MS + 1, 0, 0, 0),
+            ("maximum", MAX_SESSION_MS + 1, 0, 0, 0),
             ("cycle", 1000, 1001, 0, 0),
             ("guard", 1000, 100, 100, 0),
             ("guard", 1000, 0, 1, 0),

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     bye::ByeReason,
     id::InstanceId,
-    protocol::{LaterFields, Protocols, claims},
+    protocol::{Protocols, UnknownFields, claims},
     secret::Secret,
     wake::{Wake, WakeError},
 };
@@ -45,7 +45,7 @@ pub struct WakeAnswer {
     pub held: bool,
     /// Fields added by newer versions.
     #[serde(flatten)]
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// Proof of the secret.
     #[serde(default)]
     pub proof: String,
@@ -72,7 +72,7 @@ impl WakeAnswer {
     /// Signs the response.
     #[must_use]
     pub fn signed(mut self, secret: &Secret) -> Self {
-        self.proof = secret.prove("woken", &[&self.said()]);
+        self.proof = secret.prove("woken", &[&self.signed_bytes()]);
         self
     }
 
@@ -91,7 +91,7 @@ impl WakeAnswer {
             let name = answer.node.chars().take(64).collect();
             return Err(AnswerError::OtherNode(name));
         }
-        let is_genuine = secret.verify("woken", &[&answer.said()], &answer.proof);
+        let is_genuine = secret.verify("woken", &[&answer.signed_bytes()], &answer.proof);
         if answer.session != wake.session || !is_genuine {
             return Err(AnswerError::Forged);
         }
@@ -103,8 +103,7 @@ impl WakeAnswer {
         line(self)
     }
 
-    // RENAME said signed_bytes
-    fn said(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         claims(self)
     }
 }
@@ -215,7 +214,7 @@ impl WakeRefusal {
             protocols: Some(Protocols::OURS),
             ..Self::new(WakeRefusalKind::Version, reason)
         };
-        let proof = secret.prove("incompatible", &refusal.said(wake, &[0; 8]));
+        let proof = secret.prove("incompatible", &refusal.signed_parts(wake, &[0; 8]));
         Self { proof, ..refusal }
     }
 
@@ -230,7 +229,7 @@ impl WakeRefusal {
 
     fn proven(self, label: &str, wake: &Wake, epoch: u64, secret: &Secret) -> Self {
         let refusal = Self { epoch, ..self };
-        let proof = secret.prove(label, &refusal.said(wake, &epoch.to_le_bytes()));
+        let proof = secret.prove(label, &refusal.signed_parts(wake, &epoch.to_le_bytes()));
         Self { proof, ..refusal }
     }
 
@@ -240,7 +239,7 @@ impl WakeRefusal {
         let epoch = self.epoch.to_le_bytes();
         let is_authentic = self.refused == WakeRefusalKind::Fenced
             && self.epoch >= wake.epoch
-            && secret.verify("superseded", &self.said(wake, &epoch), &self.proof);
+            && secret.verify("superseded", &self.signed_parts(wake, &epoch), &self.proof);
         is_authentic.then_some(self.epoch)
     }
 
@@ -248,15 +247,18 @@ impl WakeRefusal {
     pub fn led_by(&self, wake: &Wake, secret: &Secret) -> Option<u64> {
         let epoch = self.epoch.to_le_bytes();
         let is_authentic = self.refused == WakeRefusalKind::OtherLeader
-            && secret.verify("led", &self.said(wake, &epoch), &self.proof);
+            && secret.verify("led", &self.signed_parts(wake, &epoch), &self.proof);
         is_authentic.then_some(self.epoch)
     }
 
     /// Returns the node's protocol versions, if this is an authentic `Version` refusal.
-    // RENAME speaks supported_protocols
-    pub fn speaks(&self, wake: &Wake, secret: &Secret) -> Option<Protocols> {
+    pub fn supported_protocols(&self, wake: &Wake, secret: &Secret) -> Option<Protocols> {
         let is_authentic = self.refused == WakeRefusalKind::Version
-            && secret.verify("incompatible", &self.said(wake, &[0; 8]), &self.proof);
+            && secret.verify(
+                "incompatible",
+                &self.signed_parts(wake, &[0; 8]),
+                &self.proof,
+            );
         self.protocols.filter(|_| is_authentic)
     }
 
@@ -270,8 +272,7 @@ impl WakeRefusal {
         line(self)
     }
 
-    // RENAME said signed_parts
-    fn said<'a>(&self, wake: &'a Wake, epoch: &'a [u8; 8]) -> [&'a [u8]; 3] {
+    fn signed_parts<'a>(&self, wake: &'a Wake, epoch: &'a [u8; 8]) -> [&'a [u8]; 3] {
         [wake.node.as_bytes(), wake.session.as_bytes(), epoch]
     }
 }
@@ -315,7 +316,7 @@ mod tests {
             run: RunId(1),
             lifetimes: Lifetimes::default(),
             dry_run: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
@@ -328,7 +329,7 @@ mod tests {
             session: "s".into(),
             linked: true,
             held: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
@@ -410,11 +411,14 @@ mod tests {
     fn version_refusal_requires_a_valid_proof() {
         let refusal = WakeRefusal::incompatible(&wake(), &secret());
         let read = WakeRefusal::parse(&refusal.to_line()).unwrap();
-        assert_eq!(read.speaks(&wake(), &secret()), Some(Protocols::OURS));
+        assert_eq!(
+            read.supported_protocols(&wake(), &secret()),
+            Some(Protocols::OURS)
+        );
         let stranger = Secret::new(b"fedcba9876543210").unwrap();
-        assert_eq!(read.speaks(&wake(), &stranger), None);
+        assert_eq!(read.supported_protocols(&wake(), &stranger), None);
         let unproven = WakeRefusal::new(WakeRefusalKind::Version, "");
-        assert_eq!(unproven.speaks(&wake(), &secret()), None);
+        assert_eq!(unproven.supported_protocols(&wake(), &secret()), None);
     }
 
     #[test]

@@ -13,8 +13,7 @@ use std::fmt;
 use crate::id::{InstanceId, WriteId};
 
 /// Maximum number of chunks in a write.
-// RENAME WIDEST MAX_CHUNKS
-const WIDEST: usize = 255;
+const MAX_CHUNKS: usize = 255;
 
 /// A write ID with the write's initial placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +29,7 @@ pub struct WriteReference {
 impl WriteReference {
     /// Parses the short or the long form.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let mut words = str::from_utf8(text).ok()?.splitn(WIDEST + 2, ' ');
+        let mut words = str::from_utf8(text).ok()?.splitn(MAX_CHUNKS + 2, ' ');
         Some(Self {
             write: words.next()?.parse().ok()?,
             data: words.next().map_or(Ok(0), str::parse).ok()?,
@@ -66,7 +65,7 @@ mod tests {
 
     #[test]
     fn malformed_references_are_rejected() {
-        let too_wide = format!("1-1 1{}", " a".repeat(WIDEST + 1));
+        let too_wide = format!("1-1 1{}", " a".repeat(MAX_CHUNKS + 1));
         for text in ["", "1", "1-1 ", "1-1 256", "1-1 1 g", &too_wide] {
             assert_eq!(WriteReference::parse(text.as_bytes()), None, "{text}");
         }

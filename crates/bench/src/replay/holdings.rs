@@ -17,7 +17,7 @@ pub struct Holdings {
 impl Holdings {
     /// Records that `key` has a value of `bytes` bytes.
     pub fn set(&mut self, key: u32, bytes: u64, now: Duration) {
-        self.pass(now);
+        self.advance(now);
         let before = self.sizes.insert(key, bytes).unwrap_or(0);
         self.bytes = self.bytes - before + bytes;
         self.most = self.most.max(self.bytes);
@@ -25,24 +25,22 @@ impl Holdings {
 
     /// Records that `key` has no value.
     pub fn unset(&mut self, key: u32, now: Duration) {
-        self.pass(now);
+        self.advance(now);
         self.bytes -= self.sizes.remove(&key).unwrap_or(0);
     }
 
     /// Returns the peak number of bytes held.
-    // RENAME most peak
-    pub fn most(&self) -> u64 {
+    pub fn peak(&self) -> u64 {
         self.most
     }
 
     /// Returns the bytes held, integrated over the time up to `now`.
     pub fn byte_seconds(&mut self, now: Duration) -> f64 {
-        self.pass(now);
+        self.advance(now);
         self.byte_seconds
     }
 
-    // RENAME pass advance
-    fn pass(&mut self, now: Duration) {
+    fn advance(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.changed);
         self.byte_seconds += self.bytes as f64 * passed.as_secs_f64();
         self.changed = self.changed.max(now);
@@ -63,7 +61,7 @@ mod tests {
         holdings.unset(2, second(4));
         holdings.unset(2, second(4));
         holdings.unset(3, second(3));
-        assert_eq!(holdings.most(), 150);
+        assert_eq!(holdings.peak(), 150);
         // 100 for a second, 150 for one, 70 for two, and 20 for six.
         assert_eq!(
             holdings.byte_seconds(second(10)),

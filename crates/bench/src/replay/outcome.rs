@@ -8,7 +8,7 @@ use super::{cost::Cost, play::Played, trace::Trace};
 use crate::{
     report::{
         document::{Latency, latency},
-        text::figure,
+        text::format_number,
     },
     tally::{RequestKind, Tally},
 };
@@ -92,10 +92,10 @@ impl ReplayOutcome {
             bytes_in: bytes(RequestKind::Set),
             most_held_bytes: played.most_held,
             late: played.late,
-            latest_seconds: played.latest.as_secs_f64(),
+            latest_seconds: played.max_delay.as_secs_f64(),
             verified: all.verified,
             failed: all.failed,
-            failed_after: played.around.failed.clone(),
+            failed_after: played.cleanup.failed.clone(),
             classes: played
                 .by_size
                 .iter()
@@ -165,9 +165,9 @@ impl ReplayOutcome {
                 .map_or("larger".into(), |size| format!("up to {}", bytes(size)));
             for (kind, (count, latency)) in &class.kinds {
                 let (p50, p99, max) = (
-                    figure(latency.p50),
-                    figure(latency.p99),
-                    figure(latency.max),
+                    format_number(latency.p50),
+                    format_number(latency.p99),
+                    format_number(latency.max),
                 );
                 writeln!(
                     text,
@@ -190,8 +190,11 @@ impl Cost {
             }
             _ => writeln!(text, "nodes      unknown without the proxy's metrics")?,
         }
-        let nodes = self.nodes.map_or("unknown".into(), figure);
-        let (held, redis) = (figure(self.held), figure(self.redis_with_replica));
+        let nodes = self.nodes.map_or("unknown".into(), format_number);
+        let (held, redis) = (
+            format_number(self.held),
+            format_number(self.redis_with_replica),
+        );
         writeln!(
             text,
             "memory     {nodes} GiB s on nodes, {redis} GiB s as Redis with a replica, {held} GiB s held"
@@ -237,11 +240,11 @@ mod tests {
             ..Played::default()
         };
         let small = played.by_size.entry(class_of(100)).or_default();
-        small.answer(Answer::Miss, 1_000);
-        small.answer(Answer::Stored(100), 2_000);
-        small.answer(Answer::Hit(100), 3_000);
+        small.record(Answer::Miss, 1_000);
+        small.record(Answer::Stored(100), 2_000);
+        small.record(Answer::Hit(100), 3_000);
         let large = played.by_size.entry(u64::MAX).or_default();
-        large.answer(Answer::Hit(200), 4_000);
+        large.record(Answer::Hit(200), 4_000);
         large.fail(&Failure::TimedOut, 2);
         let cost = Cost::new(None, 0.0, 100, 1.0);
         ReplayOutcome::new("redis://127.0.0.1:1".into(), &trace, &played, cost)

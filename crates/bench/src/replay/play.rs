@@ -29,7 +29,7 @@ use crate::{
     tally::Tally,
     target::Target,
     value::{Pattern, VERSIONS},
-    workload::{OutOfBounds, within},
+    workload::{OutOfBounds, check_range},
 };
 
 /// Options for replaying a trace.
@@ -67,15 +67,13 @@ pub struct Played {
     /// Number of requests that were delayed because no user was free.
     pub late: u64,
     /// The longest such delay.
-    // RENAME latest max_delay
-    pub latest: Duration,
+    pub max_delay: Duration,
     /// Peak number of bytes held.
     pub most_held: u64,
     /// Bytes held, integrated over time.
     pub byte_seconds: f64,
     /// Results of deleting the keys afterwards.
-    // RENAME around cleanup
-    pub around: Tally,
+    pub cleanup: Tally,
 }
 
 /// An error that prevents a replay.
@@ -107,19 +105,19 @@ impl Replay {
     ///
     /// Returns the first limit that is violated.
     pub fn check(&self, trace: &Trace) -> Result<(), OutOfBounds> {
-        within("the number of connections", self.connections, 1, 10_000)?;
-        within("the speed", self.speed.unwrap_or(1.0), 1e-6, 1e9)?;
+        check_range("the number of connections", self.connections, 1, 10_000)?;
+        check_range("the speed", self.speed.unwrap_or(1.0), 1e-6, 1e9)?;
         let seconds = trace.span().as_secs_f64() / self.speed.unwrap_or(f64::INFINITY);
-        within("the replay's duration in seconds", seconds, 0.0, 86_400.0)?;
-        within("the verified fraction", self.verified, 0.0, 1.0)?;
-        within(
+        check_range("the replay's duration in seconds", seconds, 0.0, 86_400.0)?;
+        check_range("the verified fraction", self.verified, 0.0, 1.0)?;
+        check_range(
             "the timeout in seconds",
             self.timeout.as_secs_f64(),
             0.001,
             3_600.0,
         )?;
-        within("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
-        within("the prefix length", self.prefix.len(), 1, 200)
+        check_range("the number of threads", self.threads.unwrap_or(1), 1, 256)?;
+        check_range("the prefix length", self.prefix.len(), 1, 200)
     }
 
     /// Replays `trace` to its end.
@@ -140,7 +138,7 @@ impl Replay {
             Keys::new(&self.prefix),
             pattern,
         )?;
-        let state = Arc::new(Stage {
+        let state = Arc::new(ReplayState {
             trace,
             speed: self.speed,
             verified: self.verified,
@@ -149,7 +147,7 @@ impl Replay {
             ledger: Mutex::default(),
         });
         let (shared, seed) = (state.clone(), self.seed);
-        let took = session.all(move |mut link, user| {
+        let took = session.run_users(move |mut link, user| {
             let state = shared.clone();
             async move {
                 state.play(&mut link, Random::new(seed, user)).await;
@@ -162,17 +160,16 @@ impl Replay {
         } = std::mem::take(&mut *state.ledger());
         played.took = took;
         played.byte_seconds = holdings.byte_seconds(took);
-        played.most_held = holdings.most();
+        played.most_held = holdings.peak();
         if !self.keep {
-            played.around = session.delete(keys)?;
+            played.cleanup = session.delete(keys)?;
         }
         Ok(played)
     }
 }
 
 /// State shared by all users during a replay.
-// RENAME Stage ReplayState
-struct Stage {
+struct ReplayState {
     trace: Trace,
     speed: Option<f64>,
     verified: f64,
@@ -188,7 +185,7 @@ struct Ledger {
     holdings: Holdings,
 }
 
-impl Stage {
+impl ReplayState {
     async fn play(&self, link: &mut Link, mut random: Random) {
         while let Some(entry) = self.trace.entries.get(self.next.fetch_add(1, Relaxed)) {
             let since = self.wait_for(entry).await;
@@ -196,13 +193,13 @@ impl Stage {
             let is_verified = is_get && random.unit() < self.verified;
             let version = random.below(VERSIONS);
             let outcome = self
-                .ask(link, entry, entry.operation, version, is_verified, since)
+                .send(link, entry, entry.operation, version, is_verified, since)
                 .await;
             if outcome == Ok(RequestOutcome::Miss) {
                 // Model a fetch from the origin that takes no time.
                 let since = self.began.elapsed();
                 let _ = self
-                    .ask(link, entry, Operation::Set, version, false, since)
+                    .send(link, entry, Operation::Set, version, false, since)
                     .await;
             }
         }
@@ -222,12 +219,11 @@ impl Stage {
         }
         let mut ledger = self.ledger();
         ledger.played.late += 1;
-        ledger.played.latest = ledger.played.latest.max(late);
+        ledger.played.max_delay = ledger.played.max_delay.max(late);
         due
     }
 
-    // RENAME ask send
-    async fn ask(
+    async fn send(
         &self,
         link: &mut Link,
         entry: &Entry,
@@ -247,14 +243,13 @@ impl Stage {
         let mut answer = Err(Failure::Protocol);
         link.exchange(&[request], |_, outcome| {
             answer = outcome;
-            self.note(entry, &request, &answer, since);
+            self.record(entry, &request, &answer, since);
         })
         .await;
         answer
     }
 
-    // RENAME note record
-    fn note(
+    fn record(
         &self,
         entry: &Entry,
         request: &Request,
@@ -275,7 +270,7 @@ impl Stage {
         );
         tally.verified += u64::from(request.is_verified && is_value);
         match answer {
-            Ok(outcome) => tally.answer(*outcome, now.saturating_sub(since).as_nanos() as u64),
+            Ok(outcome) => tally.record(*outcome, now.saturating_sub(since).as_nanos() as u64),
             Err(failure) => tally.fail(failure, 1),
         }
         match answer {

@@ -21,7 +21,7 @@ use std::{
 
 use infinicache_daemon::ByteSize;
 
-pub use self::error::{TraceError, Wrong};
+pub use self::error::{LineError, TraceError};
 use self::{
     error::MAX_KEY_BYTES,
     rows::{Row, Rows},
@@ -29,8 +29,7 @@ use self::{
 use crate::request::Operation;
 
 /// Maximum number of skipped operations that are counted separately.
-// RENAME OTHERS MAX_SKIPPED_OPERATIONS
-const OTHERS: usize = 16;
+const MAX_SKIPPED_OPERATIONS: usize = 16;
 
 /// Limits on how much of a trace is read.
 #[derive(Clone, Copy, Debug)]
@@ -123,19 +122,19 @@ struct TraceReader {
 }
 
 impl TraceReader {
-    fn add(&mut self, row: Row<'_>) -> Result<(), Wrong> {
+    fn add(&mut self, row: Row<'_>) -> Result<(), LineError> {
         let Row { operation, key, .. } = row;
-        let timestamp = whole_number(row.timestamp).ok_or(Wrong::Timestamp)?;
-        let bytes = size(row.bytes).ok_or(Wrong::Bytes)?;
+        let timestamp = whole_number(row.timestamp).ok_or(LineError::Timestamp)?;
+        let bytes = size(row.bytes).ok_or(LineError::Bytes)?;
         if timestamp < self.last {
-            return Err(Wrong::Backwards);
+            return Err(LineError::Backwards);
         }
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return Err(Wrong::Key);
+            return Err(LineError::Key);
         }
         let is_word = operation.iter().all(u8::is_ascii_alphabetic);
         if !is_word || !(1..=16).contains(&operation.len()) {
-            return Err(Wrong::Operation);
+            return Err(LineError::Operation);
         }
         self.last = timestamp;
         let at = timestamp - *self.first.get_or_insert(timestamp);
@@ -144,7 +143,7 @@ impl TraceReader {
             b"SET" | b"PUT" => Operation::Set,
             b"DEL" | b"DELETE" => Operation::Delete,
             other => {
-                self.leave_out(&String::from_utf8_lossy(other));
+                self.count_skipped(&String::from_utf8_lossy(other));
                 return Ok(());
             }
         };
@@ -160,10 +159,9 @@ impl TraceReader {
         Ok(())
     }
 
-    // RENAME leave_out count_skipped
-    fn leave_out(&mut self, operation: &str) {
+    fn count_skipped(&mut self, operation: &str) {
         let others = &mut self.trace.others;
-        let name = if others.contains_key(operation) || others.len() < OTHERS {
+        let name = if others.contains_key(operation) || others.len() < MAX_SKIPPED_OPERATIONS {
             operation
         } else {
             "others"

@@ -119,7 +119,7 @@ fn series(
         };
         Series {
             name: name.clone(),
-            colour: target,
+            color: target,
             is_dashed: false,
             points: places.iter().filter_map(point).collect(),
         }

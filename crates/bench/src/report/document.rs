@@ -144,8 +144,8 @@ impl Document {
 fn workload(measured: &Measured, targets: usize) -> WorkloadDocument {
     let workload = &measured.workload;
     let along = |axis| {
-        let place = workload.place(axis)?;
-        let besides = workload.besides(axis);
+        let place = workload.position(axis)?;
+        let besides = workload.describe_without(axis);
         Some(Along {
             axis,
             place,
@@ -170,7 +170,7 @@ fn workload(measured: &Measured, targets: usize) -> WorkloadDocument {
             .map(|target| round(&measured.total(target)))
             .collect(),
         failed_around: measured
-            .around
+            .setup_and_cleanup
             .iter()
             .map(|tally| tally.failed.clone())
             .collect(),
@@ -264,7 +264,7 @@ pub(crate) mod tests {
                 },
                 ratios: compare(&rounds),
                 rounds,
-                around: vec![Tally::default(), Tally::default()],
+                setup_and_cleanup: vec![Tally::default(), Tally::default()],
                 memory: vec![
                     Memory {
                         used: Some(1 << 20),

@@ -8,7 +8,7 @@ use super::{
     escape::escape,
     intervals,
     plot::{Plot, Scale, Series},
-    text::figure,
+    text::format_number,
 };
 
 const STYLE: &str = "\
@@ -157,7 +157,7 @@ fn write_table(
         write!(
             page,
             "<td>{}</td><td>{:.3}</td>",
-            figure(*requests_per_second),
+            format_number(*requests_per_second),
             bytes_per_second / 1e9
         )?;
         write!(
@@ -169,12 +169,12 @@ fn write_table(
             write!(
                 page,
                 "<tr><td>&nbsp;&nbsp;{kind}</td><td>{}</td>",
-                figure(answered.count as f64 / total.seconds)
+                format_number(answered.count as f64 / total.seconds)
             )?;
             let bytes = answered.bytes as f64 / total.seconds / 1e9;
             write!(page, "<td>{bytes:.3}</td><td>{}</td>", answered.count)?;
             for time in [latency.p50, latency.p99, latency.p999, latency.max] {
-                write!(page, "<td>{}</td>", figure(time))?;
+                write!(page, "<td>{}</td>", format_number(time))?;
             }
             page.push_str("<td></td></tr>");
         }
@@ -193,7 +193,7 @@ fn latency(workload: &WorkloadDocument, targets: &[String]) -> Plot {
             .enumerate()
             .map(move |(number, (kind, answered))| Series {
                 name: format!("{kind} {}", targets[target]),
-                colour: target,
+                color: target,
                 is_dashed: number > 0,
                 points: answered.latency.curve.clone(),
             });
@@ -216,7 +216,7 @@ fn rounds(workload: &WorkloadDocument, targets: &[String]) -> Plot {
         let rates = of.map(|round| round.requests_per_second);
         Series {
             name: name.clone(),
-            colour: target,
+            color: target,
             is_dashed: false,
             points: rates
                 .enumerate()

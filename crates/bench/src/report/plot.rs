@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{escape::escape, text::figure};
+use super::{escape::escape, text::format_number};
 
 /// Size of a plot and of the margins around its frame, in pixels.
 const WIDTH: f64 = 640.0;
@@ -29,8 +29,7 @@ pub struct Series {
     /// Name shown in the legend.
     pub name: String,
     /// Color index. All series of one target share it.
-    // RENAME colour color
-    pub colour: usize,
+    pub color: usize,
     /// True if the line is dashed.
     pub is_dashed: bool,
     /// The points, from left to right.
@@ -49,15 +48,13 @@ pub struct Plot {
 }
 
 /// Maps a color index to one of the four color classes in the page's stylesheet.
-// RENAME colour color_class
-pub(super) fn colour(number: usize) -> usize {
+pub(super) fn color_class(number: usize) -> usize {
     number % 4
 }
 
 impl Scale {
     /// Returns the position of `number` in axis units, or `None` if it cannot be shown.
-    // RENAME place position
-    fn place(self, number: f64) -> Option<f64> {
+    fn position(self, number: f64) -> Option<f64> {
         let place = match self {
             Self::Linear => number,
             Self::Log => number.log10(),
@@ -68,12 +65,11 @@ impl Scale {
     }
 
     /// Returns the position and label of each tick mark between `low` and `high`.
-    // RENAME marks ticks
-    fn marks(self, low: f64, high: f64) -> Vec<(f64, String)> {
+    fn ticks(self, low: f64, high: f64) -> Vec<(f64, String)> {
         match self {
             Self::Linear => (0..=4)
                 .map(|n| low + (high - low) * f64::from(n) / 4.0)
-                .map(|place| (place, figure(place)))
+                .map(|place| (place, format_number(place)))
                 .collect(),
             Self::Log | Self::Nines => (low.ceil() as i32..=high.floor() as i32)
                 .map(|place| (f64::from(place), self.name(place)))
@@ -88,7 +84,7 @@ impl Scale {
                 let part = 100.0 * (1.0 - 10_f64.powi(-place));
                 format!("{part:.*}%", usize::try_from(place - 2).unwrap_or(0))
             }
-            _ => figure(10_f64.powi(place))
+            _ => format_number(10_f64.powi(place))
                 .replace(".00", "")
                 .replace(".0", ""),
         }
@@ -96,7 +92,7 @@ impl Scale {
 
     /// Returns the range of positions that an axis needs to show `numbers`.
     fn span(self, numbers: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
-        let places: Vec<f64> = numbers.filter_map(|number| self.place(number)).collect();
+        let places: Vec<f64> = numbers.filter_map(|number| self.position(number)).collect();
         let low = places.iter().copied().reduce(f64::min)?;
         let high = places.iter().copied().reduce(f64::max)?;
         Some(match self {
@@ -130,7 +126,7 @@ impl Plot {
 
     fn draw(&self, svg: &mut String, frame: &Frame) -> std::fmt::Result {
         let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
-        for (place, name) in self.x.1.marks(frame.across.0, frame.across.1) {
+        for (place, name) in self.x.1.ticks(frame.across.0, frame.across.1) {
             let x = frame.x(place);
             write!(svg, "<path class=\"grid\" d=\"M{x:.1} {TOP}V{bottom}\"/>")?;
             write!(
@@ -139,7 +135,7 @@ impl Plot {
                 bottom + 16.0
             )?;
         }
-        for (place, name) in self.y.1.marks(frame.up.0, frame.up.1) {
+        for (place, name) in self.y.1.ticks(frame.up.0, frame.up.1) {
             let y = frame.y(place);
             write!(svg, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{right}\"/>")?;
             write!(
@@ -179,7 +175,7 @@ impl Plot {
     }
 
     fn curve(&self, svg: &mut String, frame: &Frame, series: &Series) -> std::fmt::Result {
-        let place = |(x, y): &(f64, f64)| Some((self.x.1.place(*x)?, self.y.1.place(*y)?));
+        let place = |(x, y): &(f64, f64)| Some((self.x.1.position(*x)?, self.y.1.position(*y)?));
         let places: Vec<_> = series.points.iter().filter_map(place).collect();
         let mut path = String::new();
         for (number, (x, y)) in places.iter().enumerate() {
@@ -189,7 +185,7 @@ impl Plot {
         write!(svg, "<path class=\"{}\" d=\"{path}\"/>", class(series))?;
         if places.len() <= 20 {
             for (x, y) in places {
-                let color = colour(series.colour);
+                let color = color_class(series.color);
                 write!(
                     svg,
                     "<circle class=\"dot c{color}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>",
@@ -204,7 +200,7 @@ impl Plot {
 
 fn class(series: &Series) -> String {
     let dashed = if series.is_dashed { " dashed" } else { "" };
-    format!("line c{}{dashed}", colour(series.colour))
+    format!("line c{}{dashed}", color_class(series.color))
 }
 
 /// The range of positions on each axis.
@@ -234,7 +230,7 @@ mod tests {
     fn plot(x: Scale, y: Scale, points: &[(f64, f64)]) -> String {
         let series = Series {
             name: "<a&b>".into(),
-            colour: 5,
+            color: 5,
             is_dashed: true,
             points: points.to_vec(),
         };
@@ -272,12 +268,12 @@ mod tests {
 
     #[test]
     fn nines_are_evenly_spaced() {
-        let places = [0.0, 0.9, 0.99, 0.999, 1.0].map(|part| Scale::Nines.place(part).unwrap());
+        let places = [0.0, 0.9, 0.99, 0.999, 1.0].map(|part| Scale::Nines.position(part).unwrap());
         for (place, expected) in places.into_iter().zip([0.0, 1.0, 2.0, 3.0, 5.0]) {
             assert!((place - expected).abs() < 1e-9);
         }
         let names: Vec<_> = Scale::Nines
-            .marks(0.0, 4.0)
+            .ticks(0.0, 4.0)
             .into_iter()
             .map(|(_, name)| name)
             .collect();

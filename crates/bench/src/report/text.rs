@@ -50,7 +50,7 @@ fn write_workload(
         )?;
         for ratio in &workload.ratios {
             let (least, most) = (ratio.least, ratio.most);
-            let (first, second) = (figure(ratio.first), figure(ratio.second));
+            let (first, second) = (format_number(ratio.first), format_number(ratio.second));
             let measure = &ratio.measure;
             writeln!(
                 text,
@@ -85,9 +85,9 @@ fn times(answered: &AnsweredDocument) -> String {
 /// Formats microseconds in a suitable unit: `950 µs`, `18.4 ms`, `2.50 s`.
 fn duration(micros: f64) -> String {
     match micros {
-        1e6.. => format!("{} s", figure(micros / 1e6)),
-        1e3.. => format!("{} ms", figure(micros / 1e3)),
-        _ => format!("{} µs", figure(micros)),
+        1e6.. => format!("{} s", format_number(micros / 1e6)),
+        1e3.. => format!("{} ms", format_number(micros / 1e3)),
+        _ => format!("{} µs", format_number(micros)),
     }
 }
 
@@ -95,10 +95,17 @@ fn write_memory(text: &mut String, memory: &Memory, bytes: u64) -> std::fmt::Res
     let Memory { used, resident } = memory;
     let used = used.map(|used| {
         let each = used as f64 / bytes.max(1) as f64;
-        format!("{}B used, {each:.2} per value byte", figure(used as f64))
+        format!(
+            "{}B used, {each:.2} per value byte",
+            format_number(used as f64)
+        )
     });
-    let resident =
-        resident.map(|it| format!("{}B resident in the server process", figure(it as f64)));
+    let resident = resident.map(|it| {
+        format!(
+            "{}B resident in the server process",
+            format_number(it as f64)
+        )
+    });
     let parts: Vec<String> = [used, resident].into_iter().flatten().collect();
     if parts.is_empty() {
         Ok(())
@@ -122,8 +129,7 @@ fn write_failures(text: &mut String, total: &RoundDocument) -> std::fmt::Result 
 }
 
 /// Formats a number with about three significant digits: `0.123`, `12.3`, `123`, `12.3M`.
-// RENAME figure format_number
-pub fn figure(number: f64) -> String {
+pub fn format_number(number: f64) -> String {
     let (number, unit) = match number.abs() {
         size if size >= 1e9 => (number / 1e9, "G"),
         size if size >= 1e6 => (number / 1e6, "M"),
@@ -181,7 +187,7 @@ mod tests {
             (12_345.0, "12.3k"),
             (1.5e9, "1.50G"),
         ] {
-            assert_eq!(figure(number), text);
+            assert_eq!(format_number(number), text);
         }
     }
 }

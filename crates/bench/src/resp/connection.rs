@@ -19,8 +19,7 @@ use crate::{
 };
 
 /// Size of the read buffer, small enough to stay in the L2 cache.
-// RENAME READ READ_BUFFER
-const READ: usize = 256 << 10;
+const READ_BUFFER: usize = 256 << 10;
 
 /// Values of at least this size are sent without copying. Smaller ones are copied, so that a whole
 /// pipeline goes out in one write.
@@ -45,7 +44,7 @@ impl RespConnection {
         stream.set_nodelay(true)?;
         let mut connection = Self {
             stream,
-            replies: Replies::new(READ),
+            replies: Replies::new(READ_BUFFER),
             out: Vec::new(),
         };
         if let Some(Login { user, password }) = address.login() {
@@ -109,7 +108,7 @@ impl RespConnection {
         let send = send(&mut writer, out, requests, keys, pattern);
         let receive = async {
             for request in requests {
-                on_result(answer(replies, &mut reader, request, pattern).await?);
+                on_result(read_reply(replies, &mut reader, request, pattern).await?);
             }
             Ok(())
         };
@@ -130,7 +129,7 @@ impl RespConnection {
         self.stream.write_all(&self.out).await?;
         let (mut reader, _) = self.stream.split();
         let size = match self.replies.head(&mut reader).await? {
-            Head::Bulk(size) if size <= READ as u64 / 2 => size,
+            Head::Bulk(size) if size <= READ_BUFFER as u64 / 2 => size,
             Head::Error(text) => return Err(refused(text)),
             _ => return Err(Failure::Protocol),
         };
@@ -176,8 +175,7 @@ async fn send(
 }
 
 /// Reads the reply to `request`. The outer error means that the connection is unusable.
-// RENAME answer read_reply
-async fn answer(
+async fn read_reply(
     replies: &mut Replies,
     reader: &mut ReadHalf<'_>,
     request: &Request,
@@ -196,7 +194,7 @@ async fn answer(
                 }
             };
             replies.value(reader, size, verify).await?;
-            value(request, size, check)
+            get_outcome(request, size, check)
         }
         (Operation::Set, Head::Simple(_) | Head::Integer(_)) => {
             Ok(RequestOutcome::Stored(request.size.unwrap_or(0)))
@@ -207,15 +205,14 @@ async fn answer(
 }
 
 /// Returns the outcome of a GET whose value has been fully read.
-// RENAME value get_outcome
-fn value(
+fn get_outcome(
     request: &Request,
     size: u64,
     check: Option<Check<'_>>,
 ) -> Result<RequestOutcome, Failure> {
     match check {
         _ if request.size.is_some_and(|expected| expected != size) => Err(Failure::WrongLength),
-        Some(check) if !check.is_whole() => Err(Failure::WrongBytes),
+        Some(check) if !check.is_valid() => Err(Failure::WrongBytes),
         _ => Ok(RequestOutcome::Hit(size)),
     }
 }

@@ -27,14 +27,13 @@ use super::{faults::Faults, node::NodeHandle, nodes::Activator};
 /// Returns the fault injection routes.
 pub(super) fn pages(activator: Arc<Activator>) -> Router {
     Router::new()
-        .route("/faults/{node}", post(harm))
+        .route("/faults/{node}", post(set_faults))
         .route("/replace/{node}", post(replace))
         .route("/replace", post(replace_all))
         .with_state(activator)
 }
 
-// RENAME harm set_faults
-async fn harm(
+async fn set_faults(
     State(activator): State<Arc<Activator>>,
     Path(name): Path<String>,
     Json(faults): Json<Faults>,
@@ -43,7 +42,7 @@ async fn harm(
         .nodes
         .get(&name)
         .map_or(StatusCode::NOT_FOUND, |node| {
-            node.harm(faults);
+            node.set_faults(faults);
             StatusCode::NO_CONTENT
         })
 }

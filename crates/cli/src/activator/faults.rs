@@ -68,8 +68,7 @@ pub enum Wakes {
 
 impl Wakes {
     /// Returns the injected response to a request for `path`, or `None` to forward the request.
-    // RENAME answer injected_response
-    pub(super) async fn answer(self, path: &str) -> Option<Response<Body>> {
+    pub(super) async fn injected_response(self, path: &str) -> Option<Response<Body>> {
         if path != WAKE {
             return None;
         }
@@ -103,11 +102,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_wakes_are_intercepted() {
-        assert!(Wakes::Refused.answer("/healthz").await.is_none());
-        assert!(Wakes::Forwarded.answer("/wake").await.is_none());
-        let refused = Wakes::Refused.answer("/wake").await.unwrap();
+        assert!(Wakes::Refused.injected_response("/healthz").await.is_none());
+        assert!(Wakes::Forwarded.injected_response("/wake").await.is_none());
+        let refused = Wakes::Refused.injected_response("/wake").await.unwrap();
         assert_eq!(refused.status(), StatusCode::INTERNAL_SERVER_ERROR);
-        let garbage = Wakes::Garbage.answer("/wake").await.unwrap();
+        let garbage = Wakes::Garbage.injected_response("/wake").await.unwrap();
         assert_eq!(garbage.status(), StatusCode::OK);
     }
 }

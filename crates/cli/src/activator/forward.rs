@@ -31,12 +31,10 @@ use crate::http::{self, HttpError};
 ///
 /// A process that was just killed refuses connections shortly before its exit is reported.
 /// Nothing has been sent at that point, so the request can safely wait for the next process.
-// RENAME LOOKING CONNECT_TIMEOUT
-const LOOKING: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval between connection attempts.
-// RENAME PAUSE RETRY_INTERVAL
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The timeout for the readiness probe. A process stopped by SIGSTOP does not respond, and the
 /// request is forwarded to it anyway.
@@ -57,7 +55,7 @@ pub(super) async fn forward(
         return text(StatusCode::NOT_FOUND, format!("unknown node {name:?}"));
     };
     *request.uri_mut() = uri;
-    if let Some(answer) = node.wakes().answer(request.uri().path()).await {
+    if let Some(answer) = node.wakes().injected_response(request.uri().path()).await {
         return answer;
     }
     strip_hop_by_hop(request.headers_mut());
@@ -75,10 +73,10 @@ async fn exchange(
     request: Request,
     deadline: Duration,
 ) -> Result<Response<Body>, Failure> {
-    let (admission, stream) = reach(node).await?;
+    let (admission, stream) = connect_to_node(node).await?;
     let answer = time::timeout(deadline, http::exchange(stream, request))
         .await
-        .map_err(|_| HttpError::Late(deadline))??;
+        .map_err(|_| HttpError::TimedOut(deadline))??;
     let mut response = answer.map(|body| {
         Body::new(Counted {
             body,
@@ -93,9 +91,8 @@ async fn exchange(
 ///
 /// A process that got SIGTERM from elsewhere is replaced. That happens at most once per request,
 /// so that a program that is never ready cannot cause an endless series of starts.
-// RENAME reach connect_to_node
-async fn reach(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
-    let deadline = Instant::now() + LOOKING;
+async fn connect_to_node(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut is_successor = false;
     loop {
         let admission = node.admit().await?;
@@ -110,7 +107,7 @@ async fn reach(node: &NodeHandle) -> Result<(Admission, TcpStream), Failure> {
             Err(_) => {}
         }
         drop(admission);
-        time::sleep(PAUSE).await;
+        time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -132,7 +129,7 @@ enum Failure {
 impl Failure {
     fn response(&self) -> Response<Body> {
         let status = match self {
-            Self::Refused(Refusal::Late(_)) | Self::Http(HttpError::Late(_)) => {
+            Self::Refused(Refusal::StartTimeout(_)) | Self::Http(HttpError::TimedOut(_)) => {
                 StatusCode::GATEWAY_TIMEOUT
             }
             Self::Refused(Refusal::Busy(_) | Refusal::Stopping) => StatusCode::SERVICE_UNAVAILABLE,

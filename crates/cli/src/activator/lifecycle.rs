@@ -97,8 +97,7 @@ pub enum Refusal {
     Failed(String),
     /// The process was not healthy in time, and has been killed.
     #[error("the node process was not healthy within {0:?}")]
-    // RENAME Late StartTimeout
-    Late(Duration),
+    StartTimeout(Duration),
     /// Too many requests are in flight.
     #[error("too many requests in flight (limit {0})")]
     Busy(usize),
@@ -186,8 +185,7 @@ impl NodeProcesses {
     }
 
     /// Returns whether shutdown was requested and all processes have exited.
-    // RENAME is_over is_stopped
-    pub fn is_over(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stopping && self.processes.is_empty()
     }
 
@@ -250,7 +248,7 @@ impl NodeProcesses {
             ProcessPhase::Starting { until, .. } if until <= now => {
                 *phase = ProcessPhase::Killed;
                 actions.push(ProcessAction::Kill(*serial));
-                self.refuse(Refusal::Late(start), actions);
+                self.refuse(Refusal::StartTimeout(start), actions);
             }
             ProcessPhase::Starting {
                 healthy_at: Some(at),

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use super::{
     faults::{Faults, Wakes},
     lifecycle::{NodeProcesses, ProcessAction, ProcessEvent, ProcessTimings, Refusal, Serial},
-    process::{self, News, Port},
+    process::{self, Port, WatchEvent},
     status::{NodeStatus, ProcessStatus},
 };
 use crate::launcher::Launcher;
@@ -126,19 +126,18 @@ impl NodeHandle {
 
     /// Stops all processes, and refuses further requests.
     pub fn stop(&self) {
-        self.tell(ProcessEvent::Stop);
+        self.send_event(ProcessEvent::Stop);
     }
 
     /// Replaces the serving process with a new one, if there is one.
     pub fn replace(&self) {
-        self.tell(ProcessEvent::Replace);
+        self.send_event(ProcessEvent::Replace);
     }
 
     /// Sets the faults that are injected into this node.
-    // RENAME harm set_faults
-    pub fn harm(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: Faults) {
         self.wakes.send_replace(faults.wakes);
-        self.tell(ProcessEvent::Starts(faults.start));
+        self.send_event(ProcessEvent::Starts(faults.start));
     }
 
     /// Returns the current wake fault.
@@ -146,8 +145,7 @@ impl NodeHandle {
         *self.wakes.borrow()
     }
 
-    // RENAME tell send_event
-    fn tell(&self, event: ProcessEvent) {
+    fn send_event(&self, event: ProcessEvent) {
         // Fails only if the node's task has ended.
         let _ = self.mailbox.send(Message::Event(event));
     }
@@ -159,8 +157,7 @@ impl NodeHandle {
 }
 
 /// The address and signal channel of a running process.
-// RENAME Handle ProcessHandle
-struct Handle {
+struct ProcessHandle {
     pid: Option<u32>,
     address: SocketAddr,
     signals: mpsc::UnboundedSender<Signal>,
@@ -171,17 +168,17 @@ struct NodeTask {
     launcher: Launcher,
     processes: NodeProcesses,
     waiters: Vec<Waiter>,
-    handles: BTreeMap<Serial, Handle>,
+    handles: BTreeMap<Serial, ProcessHandle>,
     mailbox: mpsc::UnboundedSender<Message>,
     publish: watch::Sender<NodeStatus>,
 }
 
 impl NodeTask {
     async fn run(mut self, mut mail: mpsc::UnboundedReceiver<Message>) {
-        while !self.processes.is_over() {
+        while !self.processes.is_stopped() {
             let due = self.processes.deadline().map(Instant::from_std);
             let actions = tokio::select! {
-                Some(message) = mail.recv() => self.take(message),
+                Some(message) = mail.recv() => self.handle_message(message),
                 () = sleep_until(due) => self.processes.tick(Instant::now().into_std()),
             };
             for action in actions {
@@ -191,8 +188,7 @@ impl NodeTask {
         }
     }
 
-    // RENAME take handle_message
-    fn take(&mut self, message: Message) -> Vec<ProcessAction> {
+    fn handle_message(&mut self, message: Message) -> Vec<ProcessAction> {
         let event = match message {
             Message::Request(waiter) => {
                 self.waiters.push(waiter);
@@ -248,13 +244,13 @@ impl NodeTask {
         let mailbox = self.mailbox.clone();
         let report = move |news| {
             let event = match news {
-                News::Healthy => ProcessEvent::Healthy(serial),
-                News::Exited(why) => ProcessEvent::Exited(serial, why),
+                WatchEvent::Healthy => ProcessEvent::Healthy(serial),
+                WatchEvent::Exited(why) => ProcessEvent::Exited(serial, why),
             };
             let _ = mailbox.send(Message::Event(event));
         };
         tokio::spawn(process::watch(child, port, incoming, report));
-        let handle = Handle {
+        let handle = ProcessHandle {
             pid,
             address,
             signals,

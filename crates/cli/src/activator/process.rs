@@ -22,8 +22,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_m
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An event from the task that watches a process.
-// RENAME News WatchEvent
-pub(super) enum News {
+pub(super) enum WatchEvent {
     /// The process passed its health check.
     Healthy,
     /// The process exited, with this status.
@@ -37,7 +36,7 @@ pub(super) async fn watch(
     mut child: Child,
     port: Port,
     mut signals: mpsc::UnboundedReceiver<Signal>,
-    report: impl Fn(News),
+    report: impl Fn(WatchEvent),
 ) {
     let healthy = healthy(port.address());
     tokio::pin!(healthy);
@@ -52,13 +51,13 @@ pub(super) async fn watch(
             },
             () = &mut healthy, if !is_healthy => {
                 is_healthy = true;
-                report(News::Healthy);
+                report(WatchEvent::Healthy);
             }
         }
     };
     // Release the port first, so that the next process can use it.
     drop(port);
-    report(News::Exited(match status {
+    report(WatchEvent::Exited(match status {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     }));

@@ -18,8 +18,7 @@ use super::{
 };
 
 /// Responds with the status of all nodes.
-// RENAME show serve_status
-pub(super) async fn show(State(activator): State<Arc<Activator>>) -> Json<Value> {
+pub(super) async fn serve_status(State(activator): State<Arc<Activator>>) -> Json<Value> {
     let nodes = activator
         .nodes
         .iter()

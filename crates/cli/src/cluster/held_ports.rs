@@ -75,8 +75,8 @@ impl HeldPorts {
                 waiting: doorman.waiting.clone(),
             };
             let door = Door::new(Arc::new(port), login, &doorman.lobby);
-            let same = adopt(listener.try_clone()?, Keepalive::PROMPT)?;
-            let attending = attend(door, same, served_since.subscribe(), requires_password);
+            let same = adopt(listener.try_clone()?, Keepalive::INTERNAL)?;
+            let attending = run_doorman(door, same, served_since.subscribe(), requires_password);
             doors.push(AbortOnDropHandle::new(tokio::spawn(attending)));
             listeners.push(listener);
         }
@@ -122,8 +122,7 @@ impl HeldPorts {
 }
 
 /// Accepts clients at `door` whenever the proxy does not.
-// RENAME attend run_doorman
-async fn attend(
+async fn run_doorman(
     door: Door,
     listener: Listener,
     mut served_since: watch::Receiver<Option<Instant>>,

@@ -32,8 +32,7 @@ use super::{
 use crate::http;
 
 /// The interval between checks of whether the cache is idle.
-// RENAME ASKING POLL_INTERVAL
-const ASKING: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The timeout for one such check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -141,7 +140,9 @@ impl Hibernation {
         }
         // If a value was stored at the last moment, only a proxy keeps its nodes alive.
         if self.are_nodes_asleep().await {
-            proxies.iter_mut().for_each(ProxyProcess::forget);
+            proxies
+                .iter_mut()
+                .for_each(ProxyProcess::skip_next_recovery);
             self.until_needed().await;
         }
         info!(
@@ -160,7 +161,7 @@ impl Hibernation {
     /// Waits until the cache may sleep. Returns the index of the leader.
     async fn until_idle(&self) -> usize {
         loop {
-            time::sleep(ASKING).await;
+            time::sleep(POLL_INTERVAL).await;
             if let Some(leader) = self.idle_leader().await {
                 return leader;
             }

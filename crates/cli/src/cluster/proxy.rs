@@ -32,12 +32,10 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// The uptime after which a proxy counts as started successfully, which resets the backoff.
-// RENAME SETTLED STABLE_UPTIME
-const SETTLED: Duration = Duration::from_secs(30);
+const STABLE_UPTIME: Duration = Duration::from_secs(30);
 
 /// The interval between readiness probes.
-// RENAME ASKING PROBE_INTERVAL
-const ASKING: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The timeout for one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,13 +49,12 @@ pub(super) struct ProxyProcess {
     child: Option<Child>,
     /// True if an earlier process may have left data on the nodes.
     started: bool,
-    seen: Arc<Seen>,
+    seen: Arc<ProxyState>,
 }
 
 /// The state of a proxy that the activator serves at `GET /proxies`.
 #[derive(Default)]
-// RENAME Seen ProxyState
-struct Seen {
+struct ProxyState {
     /// The PID, or 0 while there is no process.
     pid: AtomicU32,
     restarts: AtomicU64,
@@ -67,7 +64,7 @@ struct Seen {
 /// for all of them, and `/proxy` for the first.
 pub(super) fn pages(proxies: &[ProxyProcess]) -> Router {
     let entry = |it: &ProxyProcess| (it.replica.clone(), it.seen.clone());
-    let proxies: Arc<[(Replica, Arc<Seen>)]> = proxies.iter().map(entry).collect();
+    let proxies: Arc<[(Replica, Arc<ProxyState>)]> = proxies.iter().map(entry).collect();
     let first = proxies[0].clone();
     let all = move || async move {
         Json(
@@ -85,7 +82,7 @@ pub(super) fn pages(proxies: &[ProxyProcess]) -> Router {
         .route("/proxies", routing::get(all))
 }
 
-impl Seen {
+impl ProxyState {
     fn describe(&self, replica: &Replica) -> Value {
         let pid = Some(self.pid.load(Relaxed)).filter(|pid| *pid != 0);
         json!({
@@ -157,7 +154,7 @@ impl ProxyProcess {
                 }
             }
             self.until_exited().await?;
-            if since.elapsed() >= SETTLED {
+            if since.elapsed() >= STABLE_UPTIME {
                 failures = 0;
             }
             // If the random number generator fails, only the jitter is lost.
@@ -228,8 +225,7 @@ impl ProxyProcess {
     }
 
     /// Records that no node holds data, so that the next process can skip recovery.
-    // RENAME forget skip_next_recovery
-    pub(super) fn forget(&mut self) {
+    pub(super) fn skip_next_recovery(&mut self) {
         self.started = false;
     }
 
@@ -260,7 +256,7 @@ pub(super) async fn until_ok(admin: SocketAddr, path: &str) {
         http::get(admin, path, PROBE_TIMEOUT).await,
         Ok((StatusCode::OK, _))
     ) {
-        time::sleep(ASKING).await;
+        time::sleep(PROBE_INTERVAL).await;
     }
 }
 

@@ -73,7 +73,7 @@ impl Replicas {
             });
         }
         let directory = if count > 1 {
-            Some(begin_witness().await?)
+            Some(create_witness().await?)
         } else {
             None
         };
@@ -153,8 +153,7 @@ fn file(directory: &std::path::Path) -> PathBuf {
 }
 
 /// Creates a witness that records an empty pool. Returns its directory.
-// RENAME begin_witness create_witness
-async fn begin_witness() -> Result<PathBuf> {
+async fn create_witness() -> Result<PathBuf> {
     let random = getrandom::u64().context("cannot generate a random directory name")?;
     let name = format!("infinicache-{}-{random:x}", process::id());
     let directory = std::env::temp_dir().join(name);

@@ -81,7 +81,7 @@ async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) {
             return;
         }
         () = time::sleep(timeout.saturating_add(PROXY_GRACE)) => {}
-        () = until_silent(admin) => {}
+        () = until_unresponsive(admin) => {}
     }
     interrupt(leader).await;
 }
@@ -108,8 +108,7 @@ async fn find_leader(proxies: &[ProxyProcess]) -> usize {
 }
 
 /// Completes when a proxy has not responded to its health check for a full grace period.
-// RENAME until_silent until_unresponsive
-async fn until_silent(admin: SocketAddr) {
+async fn until_unresponsive(admin: SocketAddr) {
     let answer = async || {
         while http::get(admin, "/healthz", PROXY_GRACE).await.is_err() {
             time::sleep(PROBE_INTERVAL).await;

@@ -12,7 +12,7 @@ use infinicache_tiers::{Bucket, Provider, TierError};
 use tokio::time;
 use tracing::warn;
 
-use crate::exit::Ending;
+use crate::exit::ExitReason;
 
 const FOLDER: &str = "claims";
 
@@ -52,7 +52,7 @@ impl StoreClaim {
     /// # Errors
     ///
     /// [`ExitReason::StoreTaken`], which is the only way in which it returns.
-    pub(super) async fn hold(&self) -> Result<Infallible, Ending> {
+    pub(super) async fn hold(&self) -> Result<Infallible, ExitReason> {
         let Some((store, _)) = &self.store else {
             return pending().await;
         };
@@ -72,7 +72,7 @@ impl StoreClaim {
         }
         loop {
             time::sleep(INTERVAL).await;
-            self.look_for_successor().await?;
+            self.check_for_newer_claim().await?;
         }
     }
 
@@ -81,13 +81,12 @@ impl StoreClaim {
     /// # Errors
     ///
     /// [`ExitReason::StoreTaken`] if one has.
-    pub(super) async fn check(&self) -> Result<(), Ending> {
-        let checked = time::timeout(CHECK_TIMEOUT, self.look_for_successor()).await;
+    pub(super) async fn check(&self) -> Result<(), ExitReason> {
+        let checked = time::timeout(CHECK_TIMEOUT, self.check_for_newer_claim()).await;
         checked.unwrap_or(Ok(()))
     }
 
-    // RENAME look_for_successor check_for_newer_claim
-    async fn look_for_successor(&self) -> Result<(), Ending> {
+    async fn check_for_newer_claim(&self) -> Result<(), ExitReason> {
         match (&self.store, self.number.get()) {
             (Some((store, location)), Some(number))
                 if store
@@ -95,7 +94,7 @@ impl StoreClaim {
                     .await
                     .is_ok() =>
             {
-                Err(Ending::StoreTaken(location.clone()))
+                Err(ExitReason::StoreTaken(location.clone()))
             }
             _ => Ok(()),
         }

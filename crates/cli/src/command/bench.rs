@@ -16,7 +16,7 @@ use infinicache_bench::{
 use infinicache_daemon::{ByteSize, parse_duration};
 
 use super::target::TargetArgs;
-use crate::{connect::time_span, exit, temporary::TemporaryCache};
+use crate::{connect::positive_duration, exit, temporary::TemporaryCache};
 
 const EXAMPLES: &str = "  \
   infinicache bench --size 10MiB --mix get
@@ -71,7 +71,7 @@ pub struct Bench {
     rate: Option<f64>,
 
     /// Duration of a round
-    #[arg(long, short, default_value = "5s", value_name = "TIME", value_parser = time_span)]
+    #[arg(long, short, default_value = "5s", value_name = "TIME", value_parser = positive_duration)]
     duration: Duration,
 
     /// End a round early after this many requests
@@ -91,7 +91,7 @@ pub struct Bench {
     verify: f64,
 
     /// Timeout for a request or a pipeline
-    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = time_span)]
+    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = positive_duration)]
     timeout: Duration,
 
     /// Client threads; by default 1 for the Redis protocol and 1 per core for the native one
@@ -131,7 +131,7 @@ impl Bench {
             self.target.resolve_without_environment()?
         };
         let mut measured = Vec::new();
-        for nodes in each(&self.nodes) {
+        for nodes in each_or_none(&self.nodes) {
             let cache = nodes.map(TemporaryCache::start).transpose()?;
             let target = match &cache {
                 Some(cache) => selected.at(cache.address()),
@@ -140,7 +140,7 @@ impl Bench {
             let plan = self.plan(target, nodes);
             let report_step = |step| {
                 if !self.quiet {
-                    exit::say(step);
+                    exit::notice(step);
                 }
             };
             let failed = || format!("cannot benchmark {}", plan.targets[0]);
@@ -177,7 +177,7 @@ impl Bench {
         let mut workloads = Vec::new();
         for sizes in &self.size {
             for mix in &self.mix {
-                for keys in each(&self.keys) {
+                for keys in each_or_none(&self.keys) {
                     for connections in &self.connections {
                         for pipeline in &self.pipeline {
                             workloads.push(Workload {
@@ -217,8 +217,7 @@ impl Bench {
 }
 
 /// Wraps each number in `Some`. Returns a single `None` for an empty list.
-// RENAME each each_or_none
-fn each(numbers: &[u64]) -> Vec<Option<u64>> {
+fn each_or_none(numbers: &[u64]) -> Vec<Option<u64>> {
     match numbers {
         [] => vec![None],
         _ => numbers.iter().copied().map(Some).collect(),

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use infinicache_operator::caches::{self, CacheName};
 use kube::Client;
 
-use self::{create::Create, refusal::explained};
+use self::{create::Create, refusal::explain_api_error};
 use crate::{exit, kubeconfig};
 
 const EXAMPLES: &str = "  \
@@ -93,11 +93,11 @@ impl Task {
             Self::Create(create) => create.run(client).await,
             Self::List { namespace } => {
                 let caches = caches::list(client, namespace.as_deref()).await;
-                exit::print(&text::list(&caches.map_err(explained)?))
+                exit::print(&text::list(&caches.map_err(explain_api_error)?))
             }
             Self::Status { cache } => {
                 let found = caches::get(client, &cache).await;
-                exit::print(&text::status(&found.map_err(explained)?))
+                exit::print(&text::status(&found.map_err(explain_api_error)?))
             }
             Self::Scale {
                 cache,
@@ -107,14 +107,16 @@ impl Task {
             Self::Credentials { cache } => {
                 let found = caches::credentials(client, &cache)
                     .await
-                    .map_err(explained)?;
+                    .map_err(explain_api_error)?;
                 let credentials = found.with_context(|| {
                     format!("{cache} has no credentials yet; check that the operator is running")
                 })?;
                 exit::print(&format!("{}\n", credentials.uri))
             }
             Self::Delete { cache } => {
-                caches::delete(client, &cache).await.map_err(explained)?;
+                caches::delete(client, &cache)
+                    .await
+                    .map_err(explain_api_error)?;
                 exit::print(&format!("{cache} is being deleted with all its data\n"))
             }
         }

@@ -7,7 +7,7 @@ use infinicache_client::Client;
 
 use crate::{
     connect::Servers,
-    exit::{self, Ending},
+    exit::{self, ExitReason},
     human,
     key::{Key, escape},
     listing::{self, BATCH},
@@ -60,7 +60,7 @@ impl Del {
         // An unset shell variable must not empty the cache.
         ensure!(
             self.all || !prefix.as_ref().is_empty(),
-            Ending::Invalid("--prefix is empty: use --all to delete every key".into())
+            ExitReason::Invalid("--prefix is empty: use --all to delete every key".into())
         );
         let delete = async |client: &Client| {
             if self.dry_run {
@@ -86,9 +86,13 @@ impl Del {
             return Ok(());
         };
         for key in others {
-            exit::say(format_args!("{}: {}", self.failed(key), Ending::NoSuchKey));
+            exit::notice(format_args!(
+                "{}: {}",
+                self.failed(key),
+                ExitReason::NoSuchKey
+            ));
         }
-        Err(Ending::NoSuchKey).with_context(|| self.failed(last))
+        Err(ExitReason::NoSuchKey).with_context(|| self.failed(last))
     }
 
     /// Deletes while scanning, so that memory does not grow with the number of keys.

@@ -7,7 +7,10 @@ use clap::Args;
 use kube::Client;
 
 use crate::{
-    doctor::{Finding, Level, Place, check, check_caches, examine, examine_caches, sum_up},
+    doctor::{
+        ExamineOptions, Finding, Level, check, check_caches, examine, examine_caches,
+        merge_findings,
+    },
     exit, kubeconfig,
 };
 
@@ -74,7 +77,7 @@ impl Doctor {
             exit::print(&format!("{}\n", serde_json::to_string_pretty(&findings)?))?;
             findings
         } else {
-            let findings = sum_up(findings);
+            let findings = merge_findings(findings);
             exit::print(&text(&findings))?;
             findings
         };
@@ -91,7 +94,7 @@ impl Doctor {
         if self.caches {
             return Ok(check_caches(&examine_caches(&client).await));
         }
-        let place = Place {
+        let place = ExamineOptions {
             namespace: self.namespace.clone(),
             selector: self.selector.clone(),
             name: self.name.clone(),

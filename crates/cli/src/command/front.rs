@@ -11,7 +11,7 @@ use infinicache_socket::Keepalive;
 use tokio::runtime::Builder;
 use tracing::info;
 
-use crate::connect::{Servers, time_span};
+use crate::connect::{Servers, positive_duration};
 
 #[derive(Args)]
 // The clients of a front select their own database.
@@ -32,7 +32,7 @@ pub struct Front {
         env = "INFINICACHE_FAILOVER_WAIT",
         default_value = "10s",
         value_name = "TIME",
-        value_parser = time_span
+        value_parser = positive_duration
     )]
     failover_wait: Duration,
 
@@ -45,7 +45,7 @@ pub struct Front {
 
 impl Front {
     pub fn run(self) -> Result<()> {
-        memory::decay();
+        memory::enable_decay();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             let stop = signals::stop()?;
@@ -55,7 +55,7 @@ impl Front {
             if let Some(secret) = secret {
                 task::spawn(self.secret.follow(secret));
             }
-            let listener = infinicache_socket::listen(self.listen, Keepalive::PROMPT).await?;
+            let listener = infinicache_socket::listen(self.listen, Keepalive::INTERNAL).await?;
             info!(address = %listener.local_addr()?, proxy = %first, "serving");
             let options = FrontOptions {
                 failover_wait: self.failover_wait,

@@ -14,7 +14,7 @@ use crate::{
     connect::Servers,
     destination::Destination,
     directory::{batch::Concurrency, download},
-    exit::{self, Ending},
+    exit::{self, ExitReason},
     key::Key,
     progress::Progress,
     transfer,
@@ -74,7 +74,7 @@ impl Get {
                         && (self.key.as_ref().ends_with(b"/")
                             || output.is_some_and(Path::is_dir)) =>
                 {
-                    return Err(Ending::NotRecursive.into());
+                    return Err(ExitReason::NotRecursive.into());
                 }
                 download => download?,
             };
@@ -92,7 +92,7 @@ impl Get {
     }
 
     fn get_directory(&self, output: Option<&Path>) -> Result<()> {
-        let missing = || Ending::Invalid("--recursive requires an output directory".into());
+        let missing = || ExitReason::Invalid("--recursive requires an output directory".into());
         let output = output.filter(|path| *path != "-").ok_or_else(missing)?;
         let prefix = self.key.to_directory_prefix();
         let get = async |client: &Client| {

@@ -13,8 +13,8 @@ pub struct Node {
 
 impl Node {
     pub fn run(self) -> Result<()> {
-        leash::put_on()?;
-        launcher::take_name();
+        leash::die_with_parent()?;
+        launcher::set_process_name();
         infinicache_node::run_process(self.config)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     connect::Servers,
     exit, human,
     table::{
-        Side::{Left, Right},
+        Align::{Left, Right},
         table,
     },
 };
@@ -161,7 +161,7 @@ fn nodes(view: &PoolStatus) -> String {
             of_process(human::bytes(node.capacity)),
             of_process(human::percent(node.used, node.capacity)),
             of_process(node.chunks.to_string()),
-            heard(node),
+            last_seen(node),
         ]
     };
     let columns = [
@@ -191,8 +191,7 @@ fn state(node: &NodeStatus) -> String {
     state
 }
 
-// RENAME heard last_seen
-fn heard(node: &NodeStatus) -> String {
+fn last_seen(node: &NodeStatus) -> String {
     let ago = |millis| format!("{} ago", human::time(Duration::from_millis(millis)));
     node.heard_ms.map_or("-".into(), ago)
 }

@@ -18,8 +18,8 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn run(self) -> Result<()> {
-        leash::put_on()?;
-        launcher::take_name();
+        leash::die_with_parent()?;
+        launcher::set_process_name();
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         let interrupted = self.options.proxy.tiers.interrupted.clone();
         let ended = runtime.block_on(async {

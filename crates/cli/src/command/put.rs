@@ -14,9 +14,9 @@ use infinicache_client::Client;
 use crate::{
     connect::Servers,
     directory::{batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
-    exit::{self, Ending},
+    exit::{self, ExitReason},
     key::Key,
-    pipe::Whole,
+    pipe::FileSnapshot,
     progress::Progress,
     transfer::{self, UploadOptions},
 };
@@ -75,9 +75,9 @@ impl Put {
             let progress = Progress::new(format!("put {}", self.key), size, self.quiet);
             if !transfer::send(client, &self.key, file, snapshot, self.options, &progress).await? {
                 let unmet = if self.options.nx {
-                    Ending::Present
+                    ExitReason::KeyExists
                 } else {
-                    Ending::Absent
+                    ExitReason::KeyMissing
                 };
                 return Err(unmet.into());
             }
@@ -91,7 +91,7 @@ impl Put {
     fn put_directory(&self) -> Result<()> {
         let prefix = self.key.to_directory_prefix();
         let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
-        tree.skipped.iter().for_each(exit::say);
+        tree.skipped.iter().for_each(exit::notice);
         let upload = DirectoryUpload {
             tree: &tree,
             prefix: &prefix,
@@ -108,7 +108,7 @@ impl Put {
 }
 
 /// Opens `path`, or standard input for `-`. Also returns a snapshot if it is a regular file.
-fn open(path: &Path) -> Result<(File, Option<Whole>)> {
+fn open(path: &Path) -> Result<(File, Option<FileSnapshot>)> {
     if path == "-" {
         // Bypass the buffer of `Stdin`, which would only add a copy.
         let file = io::stdin().as_fd().try_clone_to_owned()?.into();
@@ -119,7 +119,7 @@ fn open(path: &Path) -> Result<(File, Option<Whole>)> {
         !file.metadata()?.is_dir(),
         io::Error::from(io::ErrorKind::IsADirectory)
     );
-    let snapshot = Whole::of(&file)?;
+    let snapshot = FileSnapshot::of(&file)?;
     Ok((file, snapshot))
 }
 

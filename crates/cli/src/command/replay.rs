@@ -22,7 +22,7 @@ use infinicache_daemon::ByteSize;
 use tokio::runtime::Builder;
 
 use super::{bench::write, target::TargetArgs};
-use crate::{connect::time_span, exit, http, human};
+use crate::{connect::positive_duration, exit, http, human};
 
 const EXAMPLES: &str = "  \
   infinicache replay crates/cli/data/ibm-docker-registry-dal09.csv --speed 20 --largest 64MiB
@@ -30,8 +30,7 @@ const EXAMPLES: &str = "  \
   infinicache replay trace.csv infinicache://127.0.0.1:6378 --metrics 127.0.0.1:6380 --json out.json";
 
 /// Timeout for scraping the proxy's metrics.
-// RENAME METRICS METRICS_TIMEOUT
-const METRICS: Duration = Duration::from_secs(10);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -67,7 +66,7 @@ pub struct Replay {
     verify: f64,
 
     /// Timeout for a request
-    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = time_span)]
+    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = positive_duration)]
     timeout: Duration,
 
     /// Client threads; by default 1 for the Redis protocol and 1 per core for the native one
@@ -161,7 +160,7 @@ fn page(address: &str) -> Result<String> {
     let first: Option<SocketAddr> = address.to_socket_addrs()?.next();
     let address = first.context("no such host")?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let (status, body) = runtime.block_on(http::get(address, "/metrics", METRICS))?;
+    let (status, body) = runtime.block_on(http::get(address, "/metrics", METRICS_TIMEOUT))?;
     if !status.is_success() {
         bail!("{status}");
     }

@@ -13,7 +13,7 @@ use crate::{
     exit, human,
     key::Key,
     table::{
-        Side::{Left, Right},
+        Align::{Left, Right},
         table,
     },
 };

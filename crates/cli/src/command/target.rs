@@ -7,7 +7,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use infinicache_bench::target::Target;
 use infinicache_remote::Login;
 
-use crate::{connect::read_password, exit::Ending};
+use crate::{connect::read_password, exit::ExitReason};
 
 const DEFAULT_SERVER: &str = "127.0.0.1:6378";
 
@@ -69,13 +69,13 @@ impl TargetArgs {
         let mut target = match &flags.target {
             Some(_) if self.is_server_explicit => {
                 return Err(
-                    Ending::Invalid("pass either TARGET or --server, not both".into()).into(),
+                    ExitReason::Invalid("pass either TARGET or --server, not both".into()).into(),
                 );
             }
             Some(target) => target.clone(),
             None if self.is_server_explicit || use_environment => {
                 Target::from_servers(&flags.server)
-                    .map_err(|error| Ending::Invalid(format!("invalid --server: {error}")))?
+                    .map_err(|error| ExitReason::Invalid(format!("invalid --server: {error}")))?
             }
             None => DEFAULT_SERVER.parse()?,
         };

@@ -166,11 +166,11 @@ fn port() -> clap::builder::RangedI64ValueParser<u16> {
 
 impl Up {
     pub fn run(self, log: String) -> Result<()> {
-        leash::put_on()?;
-        launcher::take_name();
+        leash::die_with_parent()?;
+        launcher::set_process_name();
         let plan = self.plan(log)?;
         if let Some(warning) = plan.warning() {
-            exit::say(warning);
+            exit::notice(warning);
         }
         // Stay on the main thread: a child is killed when the thread that spawned it exits.
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -294,8 +294,7 @@ mod tests {
             .plan("warn".into())
     }
 
-    // RENAME refusal plan_error
-    fn refusal(line: &str) -> String {
+    fn plan_error(line: &str) -> String {
         plan(line).map(drop).expect_err(line).to_string()
     }
 
@@ -335,16 +334,16 @@ mod tests {
 
     #[test]
     fn invalid_flags_are_rejected_with_their_limits() {
-        assert!(refusal("--nodes 2").contains("must be at least 3"));
+        assert!(plan_error("--nodes 2").contains("must be at least 3"));
         let too_large = "18446744073709551615";
         for data in ["0", "256"] {
-            assert!(refusal(&format!("--data {data}")).contains("is not in 1..=255"));
+            assert!(plan_error(&format!("--data {data}")).contains("is not in 1..=255"));
         }
         for parity in ["255", "256"] {
-            assert!(refusal(&format!("--parity {parity}")).contains("is not in 0..255"));
+            assert!(plan_error(&format!("--parity {parity}")).contains("is not in 0..255"));
         }
         for option in ["--data", "--parity"] {
-            let message = refusal(&format!("{option} {too_large}"));
+            let message = plan_error(&format!("{option} {too_large}"));
             assert!(
                 message.contains("too large") && message.contains(option),
                 "{message}"
@@ -365,14 +364,14 @@ mod tests {
             message.contains("254") && message.contains("255"),
             "{message}"
         );
-        assert!(refusal("--nodes 1000").contains("at most 512"));
-        assert!(refusal("--memory 1KiB").contains("at least 1MiB"));
-        assert!(refusal("--memory lots").contains("expected a size such as"));
-        assert!(refusal("--idle-window 0").contains("idle-window"));
-        assert!(refusal("--port 6380").contains("both 6380"));
-        assert!(refusal("--tls-port 6378").contains("--tls-port and --port"));
-        assert!(refusal("--tls-port 6390").contains("--tls-cert-file"));
-        assert!(refusal("--secret short").contains("INFINICACHE_SECRET"));
-        assert!(refusal("--port 0").contains("0 is not in 1..=65535"));
+        assert!(plan_error("--nodes 1000").contains("at most 512"));
+        assert!(plan_error("--memory 1KiB").contains("at least 1MiB"));
+        assert!(plan_error("--memory lots").contains("expected a size such as"));
+        assert!(plan_error("--idle-window 0").contains("idle-window"));
+        assert!(plan_error("--port 6380").contains("both 6380"));
+        assert!(plan_error("--tls-port 6378").contains("--tls-port and --port"));
+        assert!(plan_error("--tls-port 6390").contains("--tls-cert-file"));
+        assert!(plan_error("--secret short").contains("INFINICACHE_SECRET"));
+        assert!(plan_error("--port 0").contains("0 is not in 1..=65535"));
     }
 }

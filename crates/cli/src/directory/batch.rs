@@ -10,7 +10,7 @@ use infinicache_host::backoff::Backoff;
 use tokio::time::{self, Instant};
 
 use crate::{
-    exit::{self, Ending},
+    exit::{self, ExitReason},
     human,
     progress::Progress,
 };
@@ -63,7 +63,7 @@ impl<'a> Batch<'a> {
 
     /// Reports that one file failed.
     pub fn fail(&mut self, error: &Error) {
-        self.progress.say(format_args!("{error:#}"));
+        self.progress.notice(format_args!("{error:#}"));
         self.failed += 1;
         let status = exit::status(error);
         let is_shared = self.status.is_none_or(|earlier| earlier == status);
@@ -93,7 +93,7 @@ impl<'a> Batch<'a> {
             match result {
                 Ok(()) => (self.succeeded, consecutive) = (self.succeeded + 1, 0),
                 Err(error) => {
-                    consecutive += usize::from(is_failure_of_cache(&error));
+                    consecutive += usize::from(is_cache_failure(&error));
                     self.fail(&error);
                 }
             }
@@ -111,7 +111,7 @@ impl<'a> Batch<'a> {
         if abandoned > 0 {
             summary = format!("{summary}; did not transfer the remaining {abandoned}");
         }
-        Err(Ending::Incomplete { summary, status }.into())
+        Err(ExitReason::Incomplete { summary, status }.into())
     }
 }
 
@@ -138,8 +138,7 @@ pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
 }
 
 /// Returns whether `error` is likely to affect the other files too.
-// RENAME is_failure_of_cache is_cache_failure
-fn is_failure_of_cache(error: &Error) -> bool {
+fn is_cache_failure(error: &Error) -> bool {
     let error = error.downcast_ref::<ClientError>();
     error.is_some_and(|it| it.is_retryable() || it.kind() == ErrorKind::Unauthorized)
 }
@@ -179,7 +178,7 @@ mod tests {
     #[tokio::test]
     async fn exit_status_is_shared_by_failures_or_1() {
         let transfer = async |number| match number {
-            0 | 1 => Err(Ending::NoSuchKey.into()),
+            0 | 1 => Err(ExitReason::NoSuchKey.into()),
             2 => Ok(()),
             _ => Err(anyhow!("disk full")),
         };

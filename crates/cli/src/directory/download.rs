@@ -11,7 +11,7 @@ use super::{
     target::{SafePath, TargetDirectory},
 };
 use crate::{
-    exit::Ending,
+    exit::ExitReason,
     key::{Key, escape},
     listing::{self, BATCH},
     progress::Progress,
@@ -31,7 +31,7 @@ pub async fn run(
     quiet: bool,
 ) -> Result<()> {
     let (keys, size) = files(client, prefix.as_ref()).await?;
-    ensure!(!keys.is_empty(), Ending::NoSuchKey);
+    ensure!(!keys.is_empty(), ExitReason::NoSuchKey);
     let target = TargetDirectory::open(directory)?;
     let progress = Progress::new(format!("get {prefix}"), Some(size), quiet);
     let save = async |key: &Bytes| {

@@ -10,11 +10,11 @@ use super::{
     source::{self, SourceFile, SourceTree},
 };
 use crate::{
-    exit::{self, Ending},
+    exit::{self, ExitReason},
     human,
     key::Key,
     listing::BATCH,
-    pipe::Whole,
+    pipe::FileSnapshot,
     progress::Progress,
     transfer::{self, UploadOptions},
 };
@@ -43,7 +43,7 @@ impl DirectoryUpload<'_> {
     pub async fn run(&self, client: &Client) -> Result<()> {
         let SourceTree { files, errors, .. } = self.tree;
         if files.is_empty() && errors.is_empty() {
-            exit::say("the directory has no files to upload");
+            exit::notice("the directory has no files to upload");
         }
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
@@ -62,7 +62,7 @@ impl DirectoryUpload<'_> {
         if skipped > 0 && !self.quiet {
             let flag = if xx { "--xx" } else { "--nx" };
             let skipped = human::count(skipped, "file");
-            progress.say(format_args!("skipped {skipped} because of {flag}"));
+            progress.notice(format_args!("skipped {skipped} because of {flag}"));
         }
         // In a directory larger than the cache, later files evict earlier ones and no put fails.
         let never_stored = if xx { skipped } else { 0 };
@@ -76,7 +76,7 @@ impl DirectoryUpload<'_> {
                  the cache or its quota may be too small"
             );
             let status = exit::REFUSED;
-            return Err(Ending::Incomplete { summary, status }.into());
+            return Err(ExitReason::Incomplete { summary, status }.into());
         }
         progress.finish();
         Ok(())
@@ -91,7 +91,7 @@ impl DirectoryUpload<'_> {
             return Ok(false);
         }
         let file = source::open(&self.tree.root.join(&file.relative))?;
-        let snapshot = Whole::of(&file)?;
+        let snapshot = FileSnapshot::of(&file)?;
         transfer::send(client, &key, file, snapshot, self.options, progress).await
     }
 

@@ -16,8 +16,8 @@ use kube::{
 
 use super::{
     checks::unseen::unseen,
-    examine::in_time,
-    facts::{Condition, Seen, condition, text_at},
+    examine::with_timeout,
+    facts::{Condition, Fetched, condition, text_at},
     finding::Finding,
 };
 use crate::human;
@@ -30,9 +30,9 @@ const PROGRAMS: &str = "app.kubernetes.io/part-of=infinicache,\
 #[derive(Clone, Debug)]
 pub struct CacheFacts {
     /// The Deployments of the operator and the doorman, in any namespace.
-    pub(super) programs: Seen<Vec<DynamicObject>>,
+    pub(super) programs: Fetched<Vec<DynamicObject>>,
     /// All caches of the cluster.
-    pub(super) caches: Seen<Vec<DynamicObject>>,
+    pub(super) caches: Fetched<Vec<DynamicObject>>,
 }
 
 /// Fetches the operator's Deployments and all caches.
@@ -40,7 +40,7 @@ pub async fn examine_caches(client: &Client) -> CacheFacts {
     let list = async |resource: ApiResource, labels: &str| {
         let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
         let which = ListParams::default().labels(labels);
-        Ok(in_time(api.list(&which)).await?.items)
+        Ok(with_timeout(api.list(&which)).await?.items)
     };
     CacheFacts {
         programs: list(Kind::DEPLOYMENT.resource(), PROGRAMS).await,
@@ -77,7 +77,11 @@ pub fn check_caches(facts: &CacheFacts) -> Vec<Finding> {
 
 /// Checks that the Deployment `name` is available. `impact` describes the effect of its absence,
 /// and is `None` if it is optional.
-fn program(programs: &Seen<Vec<DynamicObject>>, name: &str, impact: Option<&str>) -> Vec<Finding> {
+fn program(
+    programs: &Fetched<Vec<DynamicObject>>,
+    name: &str,
+    impact: Option<&str>,
+) -> Vec<Finding> {
     let programs = match programs {
         Ok(programs) => programs,
         Err(error) => return unseen(name, error, || Finding::bad(name, "is not installed", "")),
@@ -147,7 +151,8 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
             advice,
         )];
     }
-    let if_true = |aspect: &str| told(cache, aspect).filter(|(status, _)| status == "True");
+    let if_true =
+        |aspect: &str| condition_status(cache, aspect).filter(|(status, _)| status == "True");
     let mut findings = Vec::new();
     if let Some(age) = text_at(cache, "/status/observedAt").and_then(|it| staleness(&it)) {
         let found = format!(
@@ -170,7 +175,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         let advice = "see docs/operator.md for the meaning of each reason";
         findings.push(Finding::bad(&subject, format!("is stalled: {why}"), advice));
     }
-    let ready = told(cache, "Ready");
+    let ready = condition_status(cache, "Ready");
     let ready_why = ready.as_ref().map_or("no Ready condition", |(_, why)| why);
     if ready.as_ref().is_none_or(|(status, _)| status != "True") {
         let advice = "unless it is also Stalled, wait for it: kubectl wait --for=condition=Ready";
@@ -180,7 +185,9 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
             advice,
         ));
     }
-    if let Some((_, why)) = told(cache, STORE_REACHABLE).filter(|(status, _)| status == "False") {
+    if let Some((_, why)) =
+        condition_status(cache, STORE_REACHABLE).filter(|(status, _)| status == "False")
+    {
         let advice = "check spec.store, its Secret and the network policies";
         findings.push(Finding::bad(&subject, why, advice));
     }
@@ -209,8 +216,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
 }
 
 /// Returns the status of the condition of type `aspect`, and its `reason: message`.
-// RENAME told condition_status
-fn told(cache: &DynamicObject, aspect: &str) -> Option<(String, String)> {
+fn condition_status(cache: &DynamicObject, aspect: &str) -> Option<(String, String)> {
     let conditions = cache.data.pointer("/status/conditions")?.as_array()?;
     let found = conditions.iter().find(|it| it["type"] == aspect)?;
     let text = |name: &str| found[name].as_str().unwrap_or_default();

@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         proxy::node_service(&facts.node_service),
         nodes::pool(&facts.nodes),
         nodes::each(&facts.nodes, &facts.pods, &facts.events),
-        nodes::kept(&facts.nodes, &facts.configuration),
+        nodes::idle_window(&facts.nodes, &facts.configuration),
         nodes::wakes(&facts.wakes),
     ]
     .concat()

@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time;
 
 use super::{
-    facts::{Facts, Seen, Unseen, WakeSeen, text_at},
+    facts::{Facts, FetchError, Fetched, WakeOutcome, text_at},
     wake::try_wake,
 };
 
@@ -20,8 +20,7 @@ use super::{
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum number of objects per list request.
-// RENAME MOST LIST_LIMIT
-const MOST: u32 = 1000;
+const LIST_LIMIT: u32 = 1000;
 
 /// The namespace of Knative Serving.
 const SERVING: &str = "knative-serving";
@@ -52,8 +51,7 @@ const RIGHTS: [(&str, &str, &str); 6] = [
 
 /// The cache to examine, and how.
 #[derive(Clone, Debug)]
-// RENAME Place ExamineOptions
-pub struct Place {
+pub struct ExamineOptions {
     /// The namespace of the pool.
     pub namespace: String,
     /// The label selector for the nodes' Services.
@@ -67,8 +65,8 @@ pub struct Place {
 }
 
 /// Fetches everything that the checks need.
-pub async fn examine(client: &Client, place: &Place) -> Facts {
-    let fetcher = Asking { client, place };
+pub async fn examine(client: &Client, place: &ExamineOptions) -> Facts {
+    let fetcher = Fetcher { client, place };
     let ours = Some(&*place.namespace);
     let proxy = fetcher.get("apps", "Deployment", ours, &place.name).await;
     let pool = labelled(&place.selector);
@@ -113,13 +111,12 @@ fn labelled(labels: &str) -> ListParams {
 }
 
 /// A Kubernetes client that fetches objects for one cache.
-// RENAME Asking Fetcher
-struct Asking<'a> {
+struct Fetcher<'a> {
     client: &'a Client,
-    place: &'a Place,
+    place: &'a ExamineOptions,
 }
 
-impl Asking<'_> {
+impl Fetcher<'_> {
     fn api(&self, group: &str, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
         match namespace {
@@ -134,8 +131,8 @@ impl Asking<'_> {
         kind: &str,
         namespace: Option<&str>,
         name: &str,
-    ) -> Seen<DynamicObject> {
-        in_time(self.api(group, kind, namespace).get(name)).await
+    ) -> Fetched<DynamicObject> {
+        with_timeout(self.api(group, kind, namespace).get(name)).await
     }
 
     async fn list(
@@ -144,18 +141,20 @@ impl Asking<'_> {
         kind: &str,
         namespace: Option<&str>,
         which: &ListParams,
-    ) -> Seen<Vec<DynamicObject>> {
-        let which = which.clone().limit(MOST);
-        let list = in_time(self.api(group, kind, namespace).list(&which)).await?;
+    ) -> Fetched<Vec<DynamicObject>> {
+        let which = which.clone().limit(LIST_LIMIT);
+        let list = with_timeout(self.api(group, kind, namespace).list(&which)).await?;
         Ok(list.items)
     }
 
-    async fn version(&self) -> Seen<String> {
-        Ok(in_time(self.client.apiserver_version()).await?.git_version)
+    async fn version(&self) -> Fetched<String> {
+        Ok(with_timeout(self.client.apiserver_version())
+            .await?
+            .git_version)
     }
 
     /// Checks each required permission for the proxy's service account.
-    async fn rights(&self, proxy: &Seen<DynamicObject>) -> Vec<(String, Seen<bool>)> {
+    async fn rights(&self, proxy: &Fetched<DynamicObject>) -> Vec<(String, Fetched<bool>)> {
         let account = proxy.as_ref().ok();
         let account = account.and_then(|it| text_at(it, "/spec/template/spec/serviceAccountName"));
         let account = account.unwrap_or_else(|| format!("{}-proxy", self.place.name));
@@ -170,7 +169,7 @@ impl Asking<'_> {
         rights
     }
 
-    async fn right(&self, account: &str, group: &str, resource: &str, verb: &str) -> Seen<bool> {
+    async fn right(&self, account: &str, group: &str, resource: &str, verb: &str) -> Fetched<bool> {
         let namespace = &self.place.namespace;
         // The namespaced review, which a namespace administrator is also allowed to create.
         let kind = "LocalSubjectAccessReview";
@@ -200,21 +199,26 @@ impl Asking<'_> {
             },
             data: json!({ "spec": spec }),
         };
-        let review = in_time(api.create(&PostParams::default(), &review)).await?;
+        let review = with_timeout(api.create(&PostParams::default(), &review)).await?;
         Ok(text_at(&review, "/status/allowed").as_deref() == Some("true"))
     }
 }
 
 /// Tries to wake each node that has a URL. There are few, so all are tried concurrently.
-async fn wakes(nodes: &Seen<Vec<DynamicObject>>, place: &Place) -> BTreeMap<String, WakeSeen> {
+async fn wakes(
+    nodes: &Fetched<Vec<DynamicObject>>,
+    place: &ExamineOptions,
+) -> BTreeMap<String, WakeOutcome> {
     let nodes = nodes.iter().flatten().filter_map(|node| {
         let url = text_at(node, "/status/address/url").or_else(|| text_at(node, "/status/url"))?;
         Some((node.name_any(), url))
     });
     let wake = async |(node, url): (String, String)| {
         let seen = match (place.wakes, place.inside) {
-            (false, _) => WakeSeen::NotTried("--no-wake was given"),
-            (true, false) => WakeSeen::NotTried("their names do not resolve outside the cluster"),
+            (false, _) => WakeOutcome::NotTried("--no-wake was given"),
+            (true, false) => {
+                WakeOutcome::NotTried("their names do not resolve outside the cluster")
+            }
             (true, true) => try_wake(&node, &url).await,
         };
         (node, seen)
@@ -222,16 +226,17 @@ async fn wakes(nodes: &Seen<Vec<DynamicObject>>, place: &Place) -> BTreeMap<Stri
     join_all(nodes.map(wake)).await.into_iter().collect()
 }
 
-// RENAME in_time with_timeout
-pub(super) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Seen<T> {
+pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Fetched<T> {
     match time::timeout(DEADLINE, call).await {
         Ok(Ok(seen)) => Ok(seen),
         Ok(Err(Error::Api(status))) => Err(match status.code {
-            404 => Unseen::Missing,
-            401 | 403 => Unseen::Forbidden,
-            code => Unseen::Failed(format!("{code} {}", status.message)),
+            404 => FetchError::Missing,
+            401 | 403 => FetchError::Forbidden,
+            code => FetchError::Failed(format!("{code} {}", status.message)),
         }),
-        Ok(Err(error)) => Err(Unseen::Failed(error.to_string())),
-        Err(_) => Err(Unseen::Failed(format!("no response within {DEADLINE:?}"))),
+        Ok(Err(error)) => Err(FetchError::Failed(error.to_string())),
+        Err(_) => Err(FetchError::Failed(format!(
+            "no response within {DEADLINE:?}"
+        ))),
     }
 }

@@ -6,13 +6,11 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 
 /// The result of fetching an object.
-// RENAME Seen Fetched
-pub type Seen<T> = Result<T, Unseen>;
+pub type Fetched<T> = Result<T, FetchError>;
 
 /// The reason why an object could not be fetched.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME Unseen FetchError
-pub enum Unseen {
+pub enum FetchError {
     /// The object does not exist.
     #[error("does not exist")]
     Missing,
@@ -26,11 +24,9 @@ pub enum Unseen {
 
 /// The result of waking a node without the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME WakeSeen WakeOutcome
-pub enum WakeSeen {
+pub enum WakeOutcome {
     /// The node requires authentication, as it should.
-    // RENAME AsksForProof RequiresAuth
-    AsksForProof,
+    RequiresAuth,
     /// An unexpected response: its status and the start of its body.
     Answered(u16, String),
     /// There was no response, for this reason.
@@ -47,33 +43,33 @@ pub struct Facts {
     /// The name of the Secret.
     pub secret_name: String,
     /// The version of the API server, such as `v1.32.1`.
-    pub kubernetes: Seen<String>,
+    pub kubernetes: Fetched<String>,
     /// The Deployments of Knative Serving.
-    pub serving: Seen<Vec<DynamicObject>>,
+    pub serving: Fetched<Vec<DynamicObject>>,
     /// The Deployments in `kourier-system`.
-    pub kourier: Seen<Vec<DynamicObject>>,
+    pub kourier: Fetched<Vec<DynamicObject>>,
     /// ConfigMaps of Knative Serving, by name.
-    pub settings: BTreeMap<&'static str, Seen<DynamicObject>>,
+    pub settings: BTreeMap<&'static str, Fetched<DynamicObject>>,
     /// Each permission that the proxy needs, and whether it is granted.
-    pub rights: Vec<(String, Seen<bool>)>,
+    pub rights: Vec<(String, Fetched<bool>)>,
     /// The Secret of the pool.
-    pub secret: Seen<DynamicObject>,
+    pub secret: Fetched<DynamicObject>,
     /// The network policies of the namespace.
-    pub policies: Seen<Vec<DynamicObject>>,
+    pub policies: Fetched<Vec<DynamicObject>>,
     /// The proxy's Deployment.
-    pub proxy: Seen<DynamicObject>,
+    pub proxy: Fetched<DynamicObject>,
     /// The proxy's ConfigMap.
-    pub configuration: Seen<DynamicObject>,
+    pub configuration: Fetched<DynamicObject>,
     /// The Service that nodes connect to.
-    pub node_service: Seen<DynamicObject>,
+    pub node_service: Fetched<DynamicObject>,
     /// The nodes' Knative Services.
-    pub nodes: Seen<Vec<DynamicObject>>,
+    pub nodes: Fetched<Vec<DynamicObject>>,
     /// The pods of the nodes and the proxy.
-    pub pods: Seen<Vec<DynamicObject>>,
+    pub pods: Fetched<Vec<DynamicObject>>,
     /// The warning events about pods in the namespace.
-    pub events: Seen<Vec<DynamicObject>>,
+    pub events: Fetched<Vec<DynamicObject>>,
     /// The result of waking each node that has a URL, by node name.
-    pub wakes: BTreeMap<String, WakeSeen>,
+    pub wakes: BTreeMap<String, WakeOutcome>,
 }
 
 /// Returns the string, number or boolean at the JSON pointer `path`, as text.

@@ -13,8 +13,7 @@ use super::finding::Finding;
 /// Merges findings that differ only in their subject, keeping the order of first occurrence.
 ///
 /// In a merged finding about nodes, the node's name in the text is replaced with `*`.
-// RENAME sum_up merge_findings
-pub fn sum_up(findings: Vec<Finding>) -> Vec<Finding> {
+pub fn merge_findings(findings: Vec<Finding>) -> Vec<Finding> {
     let mut groups: Vec<(Finding, Vec<Finding>)> = Vec::new();
     for finding in findings {
         let nameless = nameless(&finding);
@@ -28,7 +27,7 @@ pub fn sum_up(findings: Vec<Finding>) -> Vec<Finding> {
 
 /// Returns `finding` without its subject, as the key for grouping.
 fn nameless(finding: &Finding) -> Finding {
-    let found = match divided(&finding.subject) {
+    let found = match split_subject(&finding.subject) {
         ("node" | "wake of", name) => finding.found.replace(name, "*"),
         _ => finding.found.clone(),
     };
@@ -44,7 +43,7 @@ fn merged((nameless, mut members): (Finding, Vec<Finding>)) -> Finding {
         return members.remove(0);
     }
     let mut kinds: Vec<(&str, Vec<&str>)> = Vec::new();
-    for (kind, name) in members.iter().map(|it| divided(&it.subject)) {
+    for (kind, name) in members.iter().map(|it| split_subject(&it.subject)) {
         match kinds.iter_mut().find(|(known, _)| *known == kind) {
             Some((_, names)) => names.push(name),
             None => kinds.push((kind, vec![name])),
@@ -61,8 +60,7 @@ fn merged((nameless, mut members): (Finding, Vec<Finding>)) -> Finding {
 }
 
 /// Splits a subject into its kind and its name, which is the last word.
-// RENAME divided split_subject
-fn divided(subject: &str) -> (&str, &str) {
+fn split_subject(subject: &str) -> (&str, &str) {
     subject.rsplit_once(' ').unwrap_or(("", subject))
 }
 
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     fn lines(findings: impl IntoIterator<Item = Finding>) -> Vec<String> {
-        let summed = sum_up(findings.into_iter().collect());
+        let summed = merge_findings(findings.into_iter().collect());
         let line = |it: Finding| format!("{} {}: {}", it.level.as_str(), it.subject, it.found);
         summed.into_iter().map(line).collect()
     }

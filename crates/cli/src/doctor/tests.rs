@@ -13,5 +13,5 @@ use self::cluster::Cluster;
 
 #[tokio::test]
 async fn healthy_cluster_has_no_problems() {
-    assert_eq!(Cluster::well().complaints().await, Vec::<String>::new());
+    assert_eq!(Cluster::healthy().complaints().await, Vec::<String>::new());
 }

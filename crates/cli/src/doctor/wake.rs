@@ -10,37 +10,35 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, Uri, header};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use infinicache_wire::{
-    LaterFields, Protocols, RunId,
+    Protocols, RunId, UnknownFields,
     wake::{Lifetimes, Wake},
     wake_answer::{WakeRefusal, WakeRefusalKind},
 };
 use tokio::time;
 
-use super::facts::WakeSeen;
+use super::facts::WakeOutcome;
 use crate::exit::causes;
 
 /// The timeout for a wake. The pod may have to be scheduled and its image pulled.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The maximum size of a response body, in bytes.
-// RENAME MOST MAX_BODY_BYTES
-const MOST: usize = 8 * 1024;
+const MAX_BODY_BYTES: usize = 8 * 1024;
 
 /// The number of characters of an unexpected response to quote.
-// RENAME SHOWN QUOTED_CHARS
-const SHOWN: usize = 120;
+const QUOTED_CHARS: usize = 120;
 
 /// Posts an unauthenticated wake for `node` to `url`.
-pub(super) async fn try_wake(node: &str, url: &str) -> WakeSeen {
+pub(super) async fn try_wake(node: &str, url: &str) -> WakeOutcome {
     let seen = time::timeout(DEADLINE, post(node, url)).await;
-    seen.unwrap_or_else(|_| WakeSeen::Unreachable(format!("no response within {DEADLINE:?}")))
+    seen.unwrap_or_else(|_| WakeOutcome::Unreachable(format!("no response within {DEADLINE:?}")))
 }
 
-async fn post(node: &str, url: &str) -> WakeSeen {
+async fn post(node: &str, url: &str) -> WakeOutcome {
     let target = format!("{}/wake", url.trim_end_matches('/'));
     let target: Uri = match target.parse() {
         Ok(target) => target,
-        Err(error) => return WakeSeen::Unreachable(format!("{url}: {error}")),
+        Err(error) => return WakeOutcome::Unreachable(format!("{url}: {error}")),
     };
     let request = Request::post(target)
         .header(header::CONTENT_TYPE, "application/json")
@@ -49,22 +47,22 @@ async fn post(node: &str, url: &str) -> WakeSeen {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let (head, body) = match client.request(request).await {
         Ok(response) => response.into_parts(),
-        Err(error) => return WakeSeen::Unreachable(causes(&error)),
+        Err(error) => return WakeOutcome::Unreachable(causes(&error)),
     };
-    let body = Limited::new(body, MOST).collect().await;
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     let body = body.map_or_else(|_| Bytes::new(), |body| body.to_bytes());
     read(head.status.as_u16(), &body)
 }
 
 /// Classifies the response to a wake.
-fn read(status: u16, body: &[u8]) -> WakeSeen {
+fn read(status: u16, body: &[u8]) -> WakeOutcome {
     let refusal = WakeRefusal::parse(body);
     let is_forged = |refusal: &WakeRefusal| refusal.refused == WakeRefusalKind::Forged;
     if status == 401 && refusal.as_ref().is_some_and(is_forged) {
-        return WakeSeen::AsksForProof;
+        return WakeOutcome::RequiresAuth;
     }
     let text = String::from_utf8_lossy(body);
-    WakeSeen::Answered(status, text.trim().chars().take(SHOWN).collect())
+    WakeOutcome::Answered(status, text.trim().chars().take(QUOTED_CHARS).collect())
 }
 
 /// Returns a wake that is valid except for its proof.
@@ -78,7 +76,7 @@ fn forged(node: &str) -> Vec<u8> {
         run: RunId::default(),
         lifetimes: Lifetimes::default(),
         dry_run: false,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     };
     serde_json::to_vec(&wake).expect("a wake serializes to JSON")
@@ -93,14 +91,17 @@ mod tests {
     #[test]
     fn only_401_with_forged_refusal_passes() {
         let refusal = WakeRefusal::new(WakeRefusalKind::Forged, "no proof").to_line();
-        assert_eq!(read(401, &refusal), WakeSeen::AsksForProof);
+        assert_eq!(read(401, &refusal), WakeOutcome::RequiresAuth);
         assert_eq!(
             read(401, b"who are you"),
-            WakeSeen::Answered(401, "who are you".into())
+            WakeOutcome::Answered(401, "who are you".into())
         );
-        assert!(matches!(read(200, &refusal), WakeSeen::Answered(200, _)));
+        assert!(matches!(read(200, &refusal), WakeOutcome::Answered(200, _)));
         let other_node = WakeRefusal::new(WakeRefusalKind::OtherNode, "other").to_line();
-        assert!(matches!(read(409, &other_node), WakeSeen::Answered(409, _)));
+        assert!(matches!(
+            read(409, &other_node),
+            WakeOutcome::Answered(409, _)
+        ));
     }
 
     #[test]
@@ -117,13 +118,13 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let port = socket.local_addr().unwrap().port();
         let seen = try_wake("n", &format!("http://127.0.0.1:{port}")).await;
-        let WakeSeen::Unreachable(text) = seen else {
+        let WakeOutcome::Unreachable(text) = seen else {
             panic!("{seen:?}")
         };
         assert!(text.contains("refused"), "{text}");
         assert!(matches!(
             try_wake("n", "not a url").await,
-            WakeSeen::Unreachable(_)
+            WakeOutcome::Unreachable(_)
         ));
     }
 }

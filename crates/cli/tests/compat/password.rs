@@ -85,8 +85,7 @@ impl Proxy {
     }
 
     /// Sends a command over a new connection, and returns the first word of the reply.
-    // RENAME ask send
-    async fn ask(&mut self, command: &str) -> String {
+    async fn send(&mut self, command: &str) -> String {
         let mut stream = poll("the proxy to listen", async || {
             assert_eq!(self.process.try_wait().unwrap(), None, "the proxy exited");
             TcpStream::connect(self.redis).await.ok()
@@ -112,9 +111,9 @@ async fn password_in_secret_is_required() {
     let secret = Secret::with(&[("password", "hunter2\n")]);
     for overrides in [&[][..], &[REQUIRED]] {
         let mut proxy = Proxy::spawn(&secret, overrides).await;
-        assert_eq!(proxy.ask("PING").await, "-NOAUTH");
-        assert_eq!(proxy.ask("AUTH wrong").await, "-WRONGPASS");
-        assert_eq!(proxy.ask("AUTH hunter2").await, "+OK");
+        assert_eq!(proxy.send("PING").await, "-NOAUTH");
+        assert_eq!(proxy.send("AUTH wrong").await, "-WRONGPASS");
+        assert_eq!(proxy.send("AUTH hunter2").await, "+OK");
     }
 }
 
@@ -122,11 +121,11 @@ async fn password_in_secret_is_required() {
 async fn adding_a_password_takes_effect_after_restart() {
     let secret = Secret::with(&[]);
     let mut proxy = Proxy::spawn(&secret, &[]).await;
-    assert_eq!(proxy.ask("PING").await, "+PONG");
+    assert_eq!(proxy.send("PING").await, "+PONG");
     secret.add("password", "hunter2");
     assert!(proxy.exit().await);
     let mut restarted = Proxy::spawn(&secret, &[]).await;
-    assert_eq!(restarted.ask("PING").await, "-NOAUTH");
+    assert_eq!(restarted.send("PING").await, "-NOAUTH");
 }
 
 #[tokio::test]
@@ -135,8 +134,8 @@ async fn acl_file_replaces_password() {
     let secret = Secret::with(&[("password", "hunter2"), ("users", users)]);
     let acl_file = ("INFINICACHE_ACL_FILE", &*format!("{MOUNT}/users"));
     let mut proxy = Proxy::spawn(&secret, &[acl_file]).await;
-    assert_eq!(proxy.ask("PING").await, "-NOAUTH");
-    assert_eq!(proxy.ask("AUTH app secret").await, "+OK");
+    assert_eq!(proxy.send("PING").await, "-NOAUTH");
+    assert_eq!(proxy.send("AUTH app secret").await, "+OK");
 }
 
 #[tokio::test]

@@ -115,14 +115,14 @@ async fn start_operator() -> SocketAddr {
     });
     let condition = serde_json::from_value(condition).unwrap();
     let registry = OperatorMetrics::default();
-    registry.tell("default", "cache", Some(&[condition]));
+    registry.set_conditions("default", "cache", Some(&[condition]));
     harness::serve(metrics::routes(Arc::new(registry))).await
 }
 
 /// Runs the doorman in this process.
 async fn start_doorman() -> SocketAddr {
     let client = harness::kubernetes_client(&MockServer::start().await.url);
-    let listener = infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::PROMPT);
+    let listener = infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL);
     let listener = listener.await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(doorman::run(client, listener, Lobby::default()));

@@ -3,7 +3,7 @@
 use std::{env, fs};
 
 use infinicache_daemon::telemetry;
-use infinicache_operator::events::{self, Happening};
+use infinicache_operator::events::{self, CacheEvent};
 use infinicache_tiers::Provider;
 use redis::AsyncCommands;
 use serde_json::json;
@@ -69,7 +69,7 @@ async fn evaluate(task: &str) -> String {
                 "metadata": { "name": "cache", "namespace": "default" },
                 "spec": { "nodes": { "max": 14 } },
             });
-            let event = Happening {
+            let event = CacheEvent {
                 reason: "Probe".into(),
                 note: String::new(),
                 is_warning: false,

@@ -21,7 +21,7 @@ async fn every_proxy_requires_the_password() {
     let cache = Cache::start(directory, &flags).await;
     cache.write("file", b"value");
     let login = "--password-file password --db 12";
-    cache.done(&format!("put key file {login}")).await;
+    cache.succeeds(&format!("put key file {login}")).await;
 
     let (host, port) = cache.server.split_once(':').unwrap();
     let port: u16 = port.parse().unwrap();
@@ -31,12 +31,12 @@ async fn every_proxy_requires_the_password() {
         assert!(stderr.contains("NOAUTH"), "{stderr}");
         assert_eq!(cache.keys(&format!("ls {server} {login}")).await, ["key"]);
         assert_eq!(
-            cache.done(&format!("get key {server} {login}")).await,
+            cache.succeeds(&format!("get key {server} {login}")).await,
             b"value"
         );
     }
     cache
-        .done(&format!(
+        .succeeds(&format!(
             "bench --size 1KiB --keys 1 -n 1 --warm-up 0s -q {login}"
         ))
         .await;
@@ -67,7 +67,7 @@ async fn password_is_required_after_hibernation() {
     }
     let stderr = cache.fails("ls", 5).await;
     assert!(stderr.contains("NOAUTH"), "{stderr}");
-    cache.done("ls --password-file password --db 12").await;
+    cache.succeeds("ls --password-file password --db 12").await;
 }
 
 #[tokio::test]
@@ -84,12 +84,12 @@ async fn users_and_tenants_see_only_their_keys() {
         ["admin", "app", "acme"].map(|user| format!("--user {user} --password-file pw --db 2"));
     cache.fails("ls", 5).await;
     for key in ["acme:k", "app:k"] {
-        cache.done(&format!("put {key} pw {admin}")).await;
+        cache.succeeds(&format!("put {key} pw {admin}")).await;
     }
     let listed = cache.text(&format!("ls {app}")).await;
     assert_eq!(listed, "           ?  acme:k\n           2  app:k\n");
     assert_eq!(cache.text(&format!("ls {acme}")).await, "           2  k\n");
-    assert_eq!(cache.done(&format!("get k {acme}")).await, b"pw");
+    assert_eq!(cache.succeeds(&format!("get k {acme}")).await, b"pw");
     assert_eq!(
         cache.text(&format!("del --all {acme}")).await,
         "deleted 1 key\n"

@@ -13,18 +13,21 @@ async fn db_selects_the_same_database_as_redis_clients() {
     let value = value(600_000);
     cache.write("tree/file", &value);
     cache.set(&[("key", "zero")]).await;
-    cache.done("put key tree/file --db 3").await;
+    cache.succeeds("put key tree/file --db 3").await;
     assert!(third.get::<_, Vec<u8>>("key").await.unwrap() == value);
-    assert_eq!(cache.done("get key").await, b"zero");
+    assert_eq!(cache.succeeds("get key").await, b"zero");
 
     let url = format!("--server redis://{}/3", cache.server);
-    assert!(cache.done(&format!("get key {url}")).await == value);
-    assert_eq!(cache.done(&format!("get key {url} --db 0")).await, b"zero");
+    assert!(cache.succeeds(&format!("get key {url}")).await == value);
+    assert_eq!(
+        cache.succeeds(&format!("get key {url} --db 0")).await,
+        b"zero"
+    );
     assert_eq!(cache.json("stat key --db 3 --json").await["size"], 600_000);
 
-    cache.done("put t tree --db 3").await;
+    cache.succeeds("put t tree --db 3").await;
     assert_eq!(cache.keys("ls --db 3").await, ["key", "t/file"]);
-    cache.done("get -r t copy --db 3").await;
+    cache.succeeds("get -r t copy --db 3").await;
     assert_eq!(cache.text("del --all --db 3").await, "deleted 2 keys\n");
     assert_eq!(cache.keys("ls").await, ["key"]);
 

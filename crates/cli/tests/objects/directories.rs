@@ -49,16 +49,16 @@ async fn directory_round_trips() {
         .set(&[("model2/other", "x"), ("model/marker/", "")])
         .await;
 
-    cache.done("put model tree --ttl 1h --jobs 2").await;
+    cache.succeeds("put model tree --ttl 1h --jobs 2").await;
     assert!(cache.json("stat model/a/b/large --json").await["expires_at"].is_u64());
-    cache.done("get -r model new/copy").await;
+    cache.succeeds("get -r model new/copy").await;
     assert!(contents(&cache.directory.join("new/copy")) == contents(&tree));
 
     cache.write("tree/empty", b"changed");
     cache.write("tree/added", b"added");
-    cache.done("put -r model/ tree --nx --quiet").await;
-    assert_eq!(cache.done("get model/empty").await, b"");
-    cache.done("get model/added single").await;
+    cache.succeeds("put -r model/ tree --nx --quiet").await;
+    assert_eq!(cache.succeeds("get model/empty").await, b"");
+    cache.succeeds("get model/added single").await;
     assert_eq!(cache.read("single"), b"added");
 
     let stderr = cache.fails("get model -o new", 3).await;
@@ -87,7 +87,7 @@ async fn put_follows_links_and_reports_skipped_files() {
         cache.keys("ls").await,
         ["a/linked/1234", "a/model.bin", "a/plain"]
     );
-    assert_eq!(cache.done("get a/model.bin").await, b"weights");
+    assert_eq!(cache.succeeds("get a/model.bin").await, b"weights");
 
     symlink("nowhere", snapshot.join("dangling")).unwrap();
     let stderr = cache.fails("put b snapshot", 1).await;
@@ -151,7 +151,7 @@ async fn ctrl_c_leaves_no_partial_files() {
     for number in 0..6 {
         cache.write(&format!("tree/{number}"), &value);
     }
-    cache.done("put t tree").await;
+    cache.succeeds("put t tree").await;
 
     let copy = cache.directory.join("copy");
     let get = cache.command("get -r t copy --jobs 2").spawn().unwrap();

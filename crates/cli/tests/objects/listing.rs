@@ -34,7 +34,7 @@ async fn ls_prints_sizes_and_escaped_keys_in_order() {
     );
 
     cache.write("file", b"value");
-    cache.done("put c file --ttl 1h").await;
+    cache.succeeds("put c file --ttl 1h").await;
     let listed = cache.json("ls --json").await;
     assert_eq!(listed[0]["key"], "a\x1b[2J\n");
     assert_eq!(listed[3]["key_hex"], "61ff");
@@ -69,7 +69,7 @@ async fn ls_and_del_cover_several_servers() {
         first.write(&format!("tree/{size}"), &vec![0; size]);
         expected += &format!("{size:>12}  t/{size}\n");
     }
-    first.done(&format!("put t tree {both}")).await;
+    first.succeeds(&format!("put t tree {both}")).await;
     assert_eq!(first.text(&format!("ls {both}")).await, expected);
     assert!((1..30).contains(&first.keys("ls").await.len()));
 
@@ -110,7 +110,7 @@ async fn ls_leaves_parked_values_parked() {
     let deadline = Instant::now() + DEADLINE;
     while cache.json("stat cold --json").await["health"] != "parked" {
         assert!(Instant::now() < deadline, "not parked");
-        cache.done("ls").await;
+        cache.succeeds("ls").await;
         time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(cache.text("ls").await, "           5  cold\n");

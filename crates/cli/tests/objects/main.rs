@@ -124,7 +124,7 @@ impl Shell {
 
     /// Like [`Self::succeeds`], for output that is text.
     async fn text(&self, line: &str) -> String {
-        String::from_utf8(self.done(line).await).unwrap()
+        String::from_utf8(self.succeeds(line).await).unwrap()
     }
 
     /// Returns the keys that an `ls` command line prints.
@@ -154,8 +154,7 @@ impl Shell {
     }
 
     /// Runs a command line that must succeed without a message. Returns its standard output.
-    // RENAME done succeeds
-    async fn done(&self, line: &str) -> Vec<u8> {
+    async fn succeeds(&self, line: &str) -> Vec<u8> {
         let output = self.run(line).await;
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(0), "{line}: {stderr}");
@@ -164,7 +163,7 @@ impl Shell {
     }
 
     async fn json(&self, line: &str) -> Value {
-        serde_json::from_slice(&self.done(line).await).unwrap()
+        serde_json::from_slice(&self.succeeds(line).await).unwrap()
     }
 
     /// Runs a command line that must exit with `status`. Returns its standard error.
@@ -221,15 +220,15 @@ async fn files_and_streams_round_trip() {
     for length in [0, 1, 1000, 3_000_001] {
         let value = value(length);
         cache.write("file", &value);
-        assert!(cache.done("put from-file file").await.is_empty());
-        cache.done("get from-file -o copy").await;
+        assert!(cache.succeeds("put from-file file").await.is_empty());
+        cache.succeeds("get from-file -o copy").await;
         assert!(cache.read("copy") == value, "{length} by file");
 
         let (put, input) = cache.begin_put("from-stream", &value).await;
         drop(input);
         assert_eq!(status_of(put).await, Some(0));
         assert!(
-            cache.done("get from-stream").await == value,
+            cache.succeeds("get from-stream").await == value,
             "{length} by stream"
         );
     }
@@ -241,7 +240,7 @@ async fn get_range_returns_requested_bytes() {
     let cache = Cache::new("range").await;
     let value = value(1_000_000);
     cache.write("file", &value);
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     for (range, expected) in [
         ("0..4", &value[..4]),
         ("300KB..500KB", &value[300_000..500_000]),
@@ -251,7 +250,7 @@ async fn get_range_returns_requested_bytes() {
         ("2MB..3MB", &[]),
     ] {
         assert!(
-            cache.done(&format!("get key --range {range}")).await == expected,
+            cache.succeeds(&format!("get key --range {range}")).await == expected,
             "{range}"
         );
     }
@@ -286,14 +285,14 @@ async fn unmet_conditions_exit_with_3() {
     cache.write("one", b"one");
     cache.write("two", b"two");
     cache.fails("put key one --xx", 3).await;
-    cache.done("put key one --nx").await;
+    cache.succeeds("put key one --nx").await;
     cache.fails("put key two --nx", 3).await;
-    assert_eq!(cache.done("get key").await, b"one");
-    cache.done("put key two --xx").await;
-    assert_eq!(cache.done("get key").await, b"two");
+    assert_eq!(cache.succeeds("get key").await, b"one");
+    cache.succeeds("put key two --xx").await;
+    assert_eq!(cache.succeeds("get key").await, b"two");
     cache.fails("put key two --nx --xx", 2).await;
 
-    cache.done("put other one").await;
+    cache.succeeds("put other one").await;
     let stderr = cache.fails("del a key b other", 3).await;
     assert_eq!(stderr.lines().count(), 2, "{stderr}");
     for key in ["key", "other"] {
@@ -305,7 +304,7 @@ async fn unmet_conditions_exit_with_3() {
 async fn stat_and_pool_agree_on_chunk_locations() {
     let cache = Cache::new("stat").await;
     cache.write("file", &value(3_000_000));
-    cache.done("put key file --ttl 10m").await;
+    cache.succeeds("put key file --ttl 10m").await;
     let stat = cache.json("stat key --json").await;
     assert_eq!(stat["size"], 3_000_000);
     assert_eq!((&stat["data"], &stat["parity"]), (&2.into(), &1.into()));
@@ -326,9 +325,9 @@ async fn stat_and_pool_agree_on_chunk_locations() {
         assert_eq!(node["state"], "active");
         assert!(node["used"].as_u64() >= chunk["bytes"].as_u64());
     }
-    let text = String::from_utf8(cache.done("stat key").await).unwrap();
+    let text = String::from_utf8(cache.succeeds("stat key").await).unwrap();
     assert!(text.contains("3000000 bytes (2.86 MiB)"), "{text}");
-    let text = String::from_utf8(cache.done("pool").await).unwrap();
+    let text = String::from_utf8(cache.succeeds("pool").await).unwrap();
     assert!(text.contains("4 nodes: "), "{text}");
 }
 
@@ -337,7 +336,7 @@ async fn value_expires_after_ttl() {
     let cache = Cache::new("ttl").await;
     cache.write("file", b"value");
     cache.fails("put key file --ttl 0s", 2).await;
-    cache.done("put key file --ttl 1ms").await;
+    cache.succeeds("put key file --ttl 1ms").await;
     let deadline = Instant::now() + DEADLINE;
     while cache.run("get key").await.status.code() != Some(3) {
         assert!(Instant::now() < deadline);
@@ -349,7 +348,7 @@ async fn ctrl_c_keeps_previous_value() {
     let cache = Cache::new("ctrl-c").await;
     let value = value(8_000_000);
     cache.write("file", &value);
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
 
     // More than is read ahead, so that the write has begun.
     let (put, input) = cache.begin_put("key", &[7; 8_000_000]).await;
@@ -363,14 +362,14 @@ async fn ctrl_c_keeps_previous_value() {
     kill(get.id().unwrap().into(), Signal::INT);
     assert_eq!(status_of(get).await, Some(130));
 
-    assert!(cache.done("get key").await == value);
+    assert!(cache.succeeds("get key").await == value);
 }
 
 #[tokio::test]
 async fn get_exits_quietly_on_closed_pipe() {
     let cache = Cache::new("pipe").await;
     cache.write("file", &value(8_000_000));
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     let mut get = cache.command("get key").spawn().unwrap();
     drop(get.stdout.take());
     let output = time::timeout(DEADLINE, get.wait_with_output())
@@ -385,7 +384,7 @@ async fn get_exits_quietly_on_closed_pipe() {
 async fn changing_file_keeps_previous_value() {
     let cache = Cache::new("changing").await;
     cache.write("file", b"before");
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     cache.write("file", &value(8_000_000));
     // `put` opens the file before it connects. A relay changes the file between the two.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -411,14 +410,14 @@ async fn changing_file_keeps_previous_value() {
         "{stderr}"
     );
     assert!(stderr.contains("\"key\""), "{stderr}");
-    assert_eq!(cache.done("get key").await, b"before");
+    assert_eq!(cache.succeeds("get key").await, b"before");
 }
 
 #[tokio::test]
 async fn full_output_fails_and_closed_output_is_quiet() {
     let cache = Cache::new("full").await;
     cache.write("file", &value(1_000_000));
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     let stderr = cache.fails("get key -o /dev/full", 1).await;
     assert!(stderr.contains("cannot write to /dev/full"), "{stderr}");
     fs::write(
@@ -467,11 +466,11 @@ async fn full_output_fails_and_closed_output_is_quiet() {
 async fn server_flag_accepts_redis_urls() {
     let cache = Cache::new("url").await;
     cache.write("file", b"value");
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     for url in ["redis://SERVER", "redis://SERVER/", "redis://SERVER/0"] {
         let url = url.replace("SERVER", &cache.server);
         assert_eq!(
-            cache.done(&format!("get key --server {url}")).await,
+            cache.succeeds(&format!("get key --server {url}")).await,
             b"value"
         );
     }
@@ -512,6 +511,6 @@ async fn exit_status_distinguishes_failure_kinds() {
     let stderr = cache.fails("put key nowhere", 1).await;
     assert!(stderr.contains("nowhere"), "{stderr}");
     cache.write("file", b"value");
-    cache.done("put key file").await;
+    cache.succeeds("put key file").await;
     cache.fails("get key -o no/where", 1).await;
 }

@@ -16,8 +16,7 @@ use crate::{Cache, DEADLINE, Shell, ports, scratch};
 
 const BENCH: &str = "bench --size 1KiB --keys 2 -n 4 --warm-up 0s --quiet";
 
-// RENAME every_command_says_it_is_redis assert_commands_detect_redis
-async fn every_command_says_it_is_redis(shell: &Shell) {
+async fn assert_commands_detect_redis(shell: &Shell) {
     shell.write("tree/file", b"value");
     let native = format!("{BENCH} infinicache://{}", shell.server);
     for (line, status) in [
@@ -70,7 +69,7 @@ async fn mock_redis_is_detected() {
             tokio::spawn(imitate_redis(stream));
         }
     });
-    every_command_says_it_is_redis(&shell).await;
+    assert_commands_detect_redis(&shell).await;
 
     let cache = Cache::new("beside-redis").await;
     let both = format!("del --all --server {},{}", cache.server, shell.server);
@@ -108,12 +107,12 @@ async fn real_redis_is_detected_and_benchmarked() {
         assert!(Instant::now() < deadline, "redis-server did not start");
         time::sleep(Duration::from_millis(10)).await;
     }
-    every_command_says_it_is_redis(&shell).await;
+    assert_commands_detect_redis(&shell).await;
 
     shell.write("trace.csv", b"timestamp_ms,op,key,bytes\n0,GET,a,100\n");
-    shell.done(&format!("{BENCH} --db 3")).await;
+    shell.succeeds(&format!("{BENCH} --db 3")).await;
     shell
-        .done(&format!("replay trace.csv {}", shell.server))
+        .succeeds(&format!("replay trace.csv {}", shell.server))
         .await;
 }
 

@@ -67,8 +67,7 @@ fn thread_states(pid: u64) -> impl Iterator<Item = char> {
 
 /// The number of ports reserved per cache. Its other proxies use ports 10 and 20 higher, which are
 /// unbound while those proxies hibernate or restart.
-// RENAME OF_ONE BLOCK_SIZE
-const OF_ONE: u16 = 32;
+const BLOCK_SIZE: u16 = 32;
 
 /// The number of blocks that one process keeps reserved: more than its concurrent tests use.
 const RESERVED_BLOCKS: usize = 256;
@@ -91,12 +90,12 @@ pub(crate) fn ports<const N: usize>() -> [u16; N] {
     static TRIED: AtomicU32 = AtomicU32::new(0);
     static RESERVED: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
     let (first, end) = PORTS;
-    let blocks = (end - first) / u32::from(OF_ONE);
+    let blocks = (end - first) / u32::from(BLOCK_SIZE);
     let bind = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
     let block = (0..blocks).find_map(|_| {
         let number = process::id() + TRIED.fetch_add(1, Relaxed);
-        let port = first as u16 + (number % blocks) as u16 * OF_ONE;
-        let last = port + OF_ONE - 1;
+        let port = first as u16 + (number % blocks) as u16 * BLOCK_SIZE;
+        let last = port + BLOCK_SIZE - 1;
         let reservation = bind(last)?;
         let is_free = (port..last).all(can_bind);
         is_free.then_some((port, reservation))

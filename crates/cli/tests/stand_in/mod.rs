@@ -41,8 +41,7 @@ use crate::processes::DEADLINE;
 /// A timeout that never expires during a test.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
-// RENAME MANNERS BEHAVIOR
-const MANNERS: &str = "STAND_IN_BEHAVIOR";
+const BEHAVIOR: &str = "STAND_IN_BEHAVIOR";
 
 /// Returns a launcher for a fake node with this `behavior`:
 ///
@@ -52,7 +51,7 @@ const MANNERS: &str = "STAND_IN_BEHAVIOR";
 /// - `mute` never listens;
 /// - `broken` exits with status 3 at startup.
 pub(crate) fn launcher(behavior: &str) -> Launcher {
-    test_function("stand_in").env(MANNERS, behavior)
+    test_function("stand_in").env(BEHAVIOR, behavior)
 }
 
 /// Returns a launcher for the ignored test `name` of this binary.
@@ -67,10 +66,10 @@ pub(crate) fn test_function(name: &str) -> Launcher {
 
 /// Runs the fake node.
 pub(crate) async fn main() {
-    let Ok(behavior) = env::var(MANNERS) else {
+    let Ok(behavior) = env::var(BEHAVIOR) else {
         return; // Started by `--ignored`, not by a test.
     };
-    leash::put_on().unwrap();
+    leash::die_with_parent().unwrap();
     match behavior.as_str() {
         "broken" => std::process::exit(3),
         "mute" => std::future::pending().await,
@@ -130,14 +129,13 @@ async fn describe(request: Request) -> axum::Json<Value> {
 }
 
 /// An activator with the nodes `a` and `b`.
-// RENAME Stage TestActivator
-pub(crate) struct Stage {
+pub(crate) struct TestActivator {
     pub(crate) address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
     served: JoinHandle<std::io::Result<()>>,
 }
 
-impl Stage {
+impl TestActivator {
     /// Starts an activator whose timers never fire, except those that `change` sets.
     pub(crate) async fn new(launcher: Launcher, change: impl FnOnce(&mut ProcessTimings)) -> Self {
         let mut timing = ProcessTimings {
@@ -180,8 +178,7 @@ impl Stage {
     }
 
     /// Sends a POST, and returns the fake node's description of it.
-    // RENAME ask post_json
-    pub(crate) async fn ask(&self, path: &str) -> Value {
+    pub(crate) async fn post_json(&self, path: &str) -> Value {
         let (status, text) = self.post(path).await;
         assert_eq!(status, StatusCode::OK, "{text}");
         serde_json::from_str(&text).unwrap()
@@ -189,12 +186,11 @@ impl Stage {
 
     /// Sends a POST, and returns the PID of the process that responded.
     pub(crate) async fn pid(&self, path: &str) -> u64 {
-        self.ask(path).await["pid"].as_u64().unwrap()
+        self.post_json(path).await["pid"].as_u64().unwrap()
     }
 
     /// Sets the faults that are injected into node `name`.
-    // RENAME harm set_faults
-    pub(crate) async fn harm(&self, name: &str, faults: &str) {
+    pub(crate) async fn set_faults(&self, name: &str, faults: &str) {
         let request = Request::post(format!("/faults/{name}"))
             .header("content-type", "application/json")
             .body(Body::from(faults.to_owned()))

@@ -7,7 +7,7 @@ use infinicache_remote::Overwrite;
 
 use crate::{
     error::{Error, ErrorKind},
-    handle::{Client, no_value},
+    handle::{Client, not_found},
     options::PutOptions,
 };
 
@@ -25,17 +25,17 @@ pub(super) async fn copy(
 ) -> Result<(), Error> {
     let (source, destination) = (client.proxy(from.as_ref()), client.proxy(to.as_ref()));
     if source.address() != destination.address() {
-        return send(client, from, to, overwrite).await;
+        return copy_through_client(client, from, to, overwrite).await;
     }
     let is_same = from == to;
     if !is_same {
         let copied = source.control().copy(from.as_ref(), to.as_ref(), overwrite);
-        if copied.await.map_err(Error::of_change)? {
+        if copied.await.map_err(Error::from_mutation)? {
             return Ok(());
         }
     }
     if !client.exists(from).await? {
-        Err(no_value())
+        Err(not_found())
     } else if is_same && overwrite == Overwrite::Always {
         Ok(())
     } else {
@@ -44,8 +44,12 @@ pub(super) async fn copy(
     }
 }
 
-// RENAME send copy_through_client
-async fn send(client: &Client, from: &str, to: &str, overwrite: Overwrite) -> Result<(), Error> {
+async fn copy_through_client(
+    client: &Client,
+    from: &str,
+    to: &str,
+    overwrite: Overwrite,
+) -> Result<(), Error> {
     let download = client.open(from).await?;
     let metadata = download.metadata();
     let mut options = PutOptions::default().size(metadata.size);

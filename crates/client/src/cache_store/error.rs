@@ -7,8 +7,7 @@ use object_store::{Attributes, Error as StoreError, Result, path::Path};
 use crate::error::{Error, ErrorKind};
 
 /// Converts the error of an operation on the object at `location`.
-// RENAME failed store_error
-pub(super) fn failed(location: &Path, error: Error) -> StoreError {
+pub(super) fn store_error(location: &Path, error: Error) -> StoreError {
     let (path, kind) = (location.to_string(), error.kind());
     let source = error.into();
     match kind {
@@ -26,8 +25,7 @@ pub(super) fn generic(source: impl Into<Box<dyn error::Error + Send + Sync>>) ->
     }
 }
 
-// RENAME without_attributes reject_attributes
-pub(super) fn without_attributes(attributes: &Attributes) -> Result<()> {
+pub(super) fn reject_attributes(attributes: &Attributes) -> Result<()> {
     if attributes.is_empty() {
         return Ok(());
     }

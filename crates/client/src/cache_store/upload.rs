@@ -31,14 +31,13 @@ enum Message {
 }
 
 /// The result of the put, shared by everyone who waits for it.
-// RENAME Ended SharedResult
-type Ended = Shared<BoxFuture<'static, Result<Version, Arc<Error>>>>;
+type SharedResult = Shared<BoxFuture<'static, Result<Version, Arc<Error>>>>;
 
 /// A multipart upload. Dropping it before it completes aborts it.
 pub(super) struct CacheUpload {
     /// `None` once the upload has been completed or aborted.
     parts: Option<UnboundedSender<Message>>,
-    ended: Ended,
+    ended: SharedResult,
 }
 
 impl CacheUpload {
@@ -54,7 +53,7 @@ impl CacheUpload {
         let stopped = |_| io::Error::other("the client's runtime is shutting down");
         let ended = async move {
             let ended = ended.await;
-            ended.unwrap_or_else(|gone| Err(Arc::new(Error::of(stopped(gone).into()))))
+            ended.unwrap_or_else(|gone| Err(Arc::new(Error::from_engine(stopped(gone).into()))))
         };
         Self {
             parts: Some(parts),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use infinicache_engine::{Condition, Error, Expiry, NodeLink, Pool, Terms, Version};
+use infinicache_engine::{Condition, Error, Expiry, NodeLink, Pool, Version, WriteOptions};
 use infinicache_wire::{
     Decoder, MemberId, Request, WriteId,
     control::{CommitReply, Located, NodeState, NodeStatus, PoolStatus},
@@ -25,8 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::support::{FakeFound, FakePool};
 
 /// Offset added to a write's sequence number to form a distinct lease ID.
-// RENAME LEASES LEASE_OFFSET
-pub(crate) const LEASES: u64 = 1_000;
+pub(crate) const LEASE_OFFSET: u64 = 1_000;
 
 /// A handle to a fake proxy, which serves until the runtime shuts down.
 #[derive(Clone)]
@@ -42,8 +41,7 @@ struct Inner {
     silenced: Mutex<Vec<&'static str>>,
     connections: Mutex<CancellationToken>,
     /// Number of connections that the client has closed.
-    // RENAME left closed_connections
-    left: AtomicUsize,
+    closed_connections: AtomicUsize,
 }
 
 impl FakeProxy {
@@ -56,7 +54,7 @@ impl FakeProxy {
             scripted: Mutex::default(),
             silenced: Mutex::default(),
             connections: Mutex::default(),
-            left: AtomicUsize::new(0),
+            closed_connections: AtomicUsize::new(0),
         }));
         let serving = proxy.clone();
         tokio::spawn(async move {
@@ -94,8 +92,7 @@ impl FakeProxy {
     }
 
     /// Waits until the command `word` has been received `times` times.
-    // RENAME receives wait_for_command
-    pub(crate) async fn receives(&self, word: &str, times: usize) {
+    pub(crate) async fn wait_for_command(&self, word: &str, times: usize) {
         while self.received(word).len() < times {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
@@ -121,15 +118,13 @@ impl FakeProxy {
     }
 
     /// Returns the number of connections that the client has closed.
-    // RENAME left closed_connections
-    pub(crate) fn left(&self) -> usize {
-        self.0.left.load(Relaxed)
+    pub(crate) fn closed_connections(&self) -> usize {
+        self.0.closed_connections.load(Relaxed)
     }
 
     /// Waits until the client has closed `times` connections.
-    // RENAME is_left wait_for_closed
-    pub(crate) async fn is_left(&self, times: usize) {
-        while self.left() < times {
+    pub(crate) async fn wait_for_closed(&self, times: usize) {
+        while self.closed_connections() < times {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }
@@ -141,14 +136,14 @@ impl FakeProxy {
 
     async fn serve(&self, mut stream: TcpStream) {
         let mut buffer = BytesMut::new();
-        let mut opened = Opened::new(self.pool());
+        let mut opened = OpenWrites::new(self.pool());
         loop {
             let Some((request, ..)) = decode_bytes_mut(&mut buffer).unwrap() else {
                 match stream.read_buf(&mut buffer).await {
                     Ok(1..) => continue,
                     _ => {
                         drop(opened);
-                        self.0.left.fetch_add(1, Relaxed);
+                        self.0.closed_connections.fetch_add(1, Relaxed);
                         return;
                     }
                 }
@@ -198,7 +193,7 @@ impl FakeProxy {
         }
     }
 
-    async fn answer(&self, words: &[&str], opened: &mut Opened) -> Result<BytesFrame, Error> {
+    async fn answer(&self, words: &[&str], opened: &mut OpenWrites) -> Result<BytesFrame, Error> {
         let pool = &self.0.pool;
         let ok = Ok(BytesFrame::SimpleString("OK".into()));
         Ok(match *words {
@@ -218,7 +213,7 @@ impl FakeProxy {
                 document(&pool.replace(id(write), index.parse().unwrap()).await?)
             }
             ["IC.COMMIT", write, size, ref options @ ..] => {
-                let terms = Terms {
+                let terms = WriteOptions {
                     condition: match options {
                         _ if options.contains(&"NX") => Some(Condition::Absent),
                         _ if options.contains(&"XX") => Some(Condition::Present),
@@ -299,13 +294,12 @@ impl FakeProxy {
 }
 
 /// The writes opened on a connection. They are aborted when it closes.
-// RENAME Opened OpenWrites
-struct Opened {
+struct OpenWrites {
     pool: FakePool,
     writes: Vec<WriteId>,
 }
 
-impl Opened {
+impl OpenWrites {
     fn new(pool: &FakePool) -> Self {
         Self {
             pool: pool.clone(),
@@ -314,7 +308,7 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for OpenWrites {
     fn drop(&mut self) {
         let open = self
             .writes
@@ -339,7 +333,7 @@ fn located(found: &FakeFound) -> Located {
         data: code.data() as u8,
         parity: code.parity() as u8,
         ttl_ms: None,
-        lease: (found.geometry.stripes() > 1).then_some(found.write.sequence + LEASES),
+        lease: (found.geometry.stripes() > 1).then_some(found.write.sequence + LEASE_OFFSET),
         members: found.members.clone(),
         routes: Vec::new(),
     }

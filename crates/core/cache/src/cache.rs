@@ -55,8 +55,8 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, Source, Terms, Upload,
-    overwrite, upload,
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, MuxLink, Pool, Source, Upload,
+    WriteOptions, overwrite, upload,
 };
 use infinicache_erasure::Code;
 use infinicache_host::{fail_point, watch};
@@ -107,30 +107,30 @@ const BATCH: usize = 1_000;
 /// How the cache is set up.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub(crate) code: Code,
-    pub(crate) max_object_bytes: u64,
+    pub code: Code,
+    pub max_object_bytes: u64,
     pub epoch: Epoch,
     /// What a node is thought to hold before one has told.
-    pub(crate) presumed_capacity: u64,
+    pub presumed_capacity: u64,
     /// The fewest nodes that values are kept on. `None` means the full width of the code.
-    pub(crate) min_nodes: Option<usize>,
+    pub min_nodes: Option<usize>,
     /// How long a write may wait for the pool to grow before it evicts.
-    pub(crate) scale_up_wait: Duration,
+    pub scale_up_wait: Duration,
     /// How long placing a write may take, wakes and all.
-    pub(crate) place_deadline: Duration,
+    pub place_deadline: Duration,
     /// The longest value that is stored in one exchange, and kept in the hot cache.
-    pub(crate) small_value: u64,
+    pub small_value: u64,
     /// Bytes of the hot cache.
-    pub(crate) hot_cache_bytes: u64,
+    pub hot_cache_bytes: u64,
     /// The proxies of the pool, if there are several.
-    pub(crate) proxies: watch::Receiver<Vec<ProxyStatus>>,
-    pub(crate) policies: Arc<Policies>,
+    pub proxies: watch::Receiver<Vec<ProxyStatus>>,
+    pub policies: Arc<Policies>,
     /// That of the backing store.
-    pub(crate) log: Option<Arc<Log>>,
+    pub log: Option<Arc<Log>>,
     /// The metrics that `log` and the origins of `policies` count their requests in.
-    pub(crate) tier_metrics: TierMetrics,
+    pub tier_metrics: TierMetrics,
     /// The limit on memory for values in transit.
-    pub(crate) buffer_bytes: usize,
+    pub buffer_bytes: usize,
 }
 
 /// A handle to the cache. Clones share the same cache.
@@ -574,7 +574,7 @@ impl Pool for Cache {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         self.shared
             .commits

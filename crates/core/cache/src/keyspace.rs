@@ -11,7 +11,7 @@ mod watch;
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Terms, Upload};
+use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Upload, WriteOptions};
 use infinicache_wire::{Version, write_reference::WriteReference};
 use parking_lot::Mutex;
 
@@ -240,7 +240,12 @@ impl Keyspace {
     }
 
     /// Makes `value` the one of a key, under these terms.
-    pub async fn put(&self, key: &[u8], value: Bytes, terms: Terms) -> Result<SetOutcome, Error> {
+    pub async fn put(
+        &self,
+        key: &[u8],
+        value: Bytes,
+        terms: WriteOptions,
+    ) -> Result<SetOutcome, Error> {
         let key = self.keys.stored(key);
         check_writable(&self.cache, &key)?;
         self.cache.put(&key, value, &terms).await

@@ -163,7 +163,7 @@ async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
     });
     let mut inventories = ChunkInventories::default();
     for (member, pages) in join_all(asking).await.into_iter().flatten() {
-        inventories.found(member, pages);
+        inventories.add(member, pages);
     }
     let now_ms = nodes.clock().unix_ms();
     off_workers(move || Losses::of_empty_start(inventories.decide(now_ms), keys_before, now_ms))
@@ -330,7 +330,7 @@ async fn restore(
             warn!(member = %member.id, "member told nothing of what it holds");
             continue;
         };
-        inventories.found(member.id, pages);
+        inventories.add(member.id, pages);
         heard.push(member);
     }
     let now_ms = nodes.clock().unix_ms();

@@ -25,19 +25,19 @@ const PARALLEL_REPAIRS: u64 = 2;
 #[derive(Clone, Copy, Debug)]
 pub struct MaintenanceSettings {
     /// The maximum rate of repair.
-    pub(crate) repair_bytes_per_second: u64,
+    pub repair_bytes_per_second: u64,
     /// How long the pool must be too small for a value's code before the value is re-encoded.
-    pub(crate) reencode_after: Duration,
+    pub reencode_after: Duration,
     /// The number of concurrent evacuations. Must not be 0.
-    pub(crate) evacuations: u64,
+    pub evacuations: u64,
     /// The maximum rate of all evacuations together.
-    pub(crate) evacuation_bytes_per_second: u64,
+    pub evacuation_bytes_per_second: u64,
     /// The maximum rate of rebalancing and re-encoding. 0 disables both.
-    pub(crate) rebalance_bytes_per_second: u64,
+    pub rebalance_bytes_per_second: u64,
     /// The rate of scrubbing. 0 disables it.
-    pub(crate) scrub_bytes_per_second: u64,
+    pub scrub_bytes_per_second: u64,
     /// When to drain nodes that the pool no longer needs.
-    pub(crate) scale_down: Policy,
+    pub scale_down: Policy,
 }
 
 impl Cache {

@@ -7,7 +7,7 @@ use clap::Args;
 use infinicache_daemon::{ByteSize, LastGood, parse_duration};
 use infinicache_tiers::{
     Bucket, Provider,
-    policy::{KeyPolicy, parse_delay, parse_unit_min, show_delay},
+    policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -100,22 +100,25 @@ impl TierOptions {
             ("INFINICACHE_STORE", self.store.clone()),
             (
                 "INFINICACHE_DEMOTION_WAIT",
-                Some(show_delay(self.demotion_wait)),
+                Some(format_delay(self.demotion_wait)),
             ),
             (
                 "INFINICACHE_BACKUP_AFTER",
-                Some(show_delay(self.backup_after)),
+                Some(format_delay(self.backup_after)),
             ),
             (
                 "INFINICACHE_BACKUP_WAIT",
-                Some(show_delay(self.backup_wait)),
+                Some(format_delay(self.backup_wait)),
             ),
             (
                 "INFINICACHE_FINAL_BACKUP_TIMEOUT",
-                Some(show_delay(self.final_backup_timeout)),
+                Some(format_delay(self.final_backup_timeout)),
             ),
             ("INFINICACHE_UNIT_MIN", Some(self.unit_min.to_string())),
-            ("INFINICACHE_PARK_AFTER", Some(show_delay(self.park_after))),
+            (
+                "INFINICACHE_PARK_AFTER",
+                Some(format_delay(self.park_after)),
+            ),
             (
                 "INFINICACHE_STORE_MAX_BYTES",
                 Some(self.store_max_bytes.to_string()),

@@ -20,19 +20,15 @@ const FACTOR: u32 = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// The timeout while there are no recent samples.
-    // RENAME first initial
-    pub first: Duration,
+    pub initial: Duration,
     /// The minimum timeout.
-    // RENAME least min
-    pub least: Duration,
+    pub min: Duration,
     /// The maximum timeout.
-    // RENAME most max
-    pub most: Duration,
+    pub max: Duration,
     /// The maximum number of samples.
     pub window: usize,
     /// The age at which a sample is ignored.
-    // RENAME recent max_age
-    pub recent: Duration,
+    pub max_age: Duration,
 }
 
 /// A timeout that follows recent latencies.
@@ -53,8 +49,7 @@ impl AdaptiveTimeout {
     }
 
     /// Records the latency of a reply.
-    // RENAME answered record
-    pub fn answered(&mut self, now: Instant, latency: Duration) {
+    pub fn record(&mut self, now: Instant, latency: Duration) {
         if self.latencies.len() == self.bounds.window {
             self.latencies.pop_front();
         }
@@ -63,16 +58,16 @@ impl AdaptiveTimeout {
 
     /// Returns the current timeout. Runs in time linear in the window size.
     pub fn timeout(&self, now: Instant) -> Duration {
-        let since = now.checked_sub(self.bounds.recent);
+        let since = now.checked_sub(self.bounds.max_age);
         let is_recent = |at: Instant| since.is_none_or(|since| at > since);
         let recent = self.latencies.iter().filter(|(at, _)| is_recent(*at));
         let mut recent: Vec<Duration> = recent.map(|(_, latency)| *latency).collect();
         if recent.is_empty() {
-            return self.bounds.first;
+            return self.bounds.initial;
         }
         let rank = recent.len() * PERCENTILE / 100;
         let (_, latency, _) = recent.select_nth_unstable(rank);
-        (*latency * FACTOR).clamp(self.bounds.least, self.bounds.most)
+        (*latency * FACTOR).clamp(self.bounds.min, self.bounds.max)
     }
 }
 
@@ -81,11 +76,11 @@ mod tests {
     use super::*;
 
     const BOUNDS: Bounds = Bounds {
-        first: Duration::from_secs(1),
-        least: Duration::from_millis(300),
-        most: Duration::from_secs(2),
+        initial: Duration::from_secs(1),
+        min: Duration::from_millis(300),
+        max: Duration::from_secs(2),
         window: 128,
-        recent: Duration::from_secs(60),
+        max_age: Duration::from_secs(60),
     };
 
     fn millis(millis: u64) -> Duration {
@@ -95,7 +90,7 @@ mod tests {
     fn after(latencies: impl IntoIterator<Item = u64>) -> (AdaptiveTimeout, Instant) {
         let (mut timeout, now) = (AdaptiveTimeout::new(BOUNDS), Instant::now());
         for latency in latencies {
-            timeout.answered(now, millis(latency));
+            timeout.record(now, millis(latency));
         }
         (timeout, now)
     }
@@ -106,10 +101,10 @@ mod tests {
             let (timeout, now) = after(latencies);
             timeout.timeout(now)
         };
-        assert_eq!(timeout(vec![]), BOUNDS.first);
-        assert_eq!(timeout(vec![1; 50]), BOUNDS.least);
+        assert_eq!(timeout(vec![]), BOUNDS.initial);
+        assert_eq!(timeout(vec![1; 50]), BOUNDS.min);
         assert_eq!(timeout(vec![200; 50]), millis(800));
-        assert_eq!(timeout(vec![5_000; 50]), BOUNDS.most);
+        assert_eq!(timeout(vec![5_000; 50]), BOUNDS.max);
     }
 
     #[test]
@@ -122,15 +117,15 @@ mod tests {
     fn grows_under_load_and_shrinks_afterwards() {
         let (mut timeout, start) = after([1; 200]);
         for second in 1..=10 {
-            timeout.answered(start + Duration::from_secs(second), millis(250));
+            timeout.record(start + Duration::from_secs(second), millis(250));
         }
         let busy = start + Duration::from_secs(10);
         assert_eq!(timeout.timeout(busy), millis(1000));
         let later = start + Duration::from_secs(71);
-        timeout.answered(later, millis(1));
+        timeout.record(later, millis(1));
         let forgotten = "old latencies are forgotten";
-        assert_eq!(timeout.timeout(later), BOUNDS.least, "{forgotten}");
-        assert_eq!(timeout.timeout(later + BOUNDS.recent), BOUNDS.first);
+        assert_eq!(timeout.timeout(later), BOUNDS.min, "{forgotten}");
+        assert_eq!(timeout.timeout(later + BOUNDS.max_age), BOUNDS.initial);
     }
 
     #[test]

@@ -16,13 +16,13 @@ use crate::adaptive_timeout::{AdaptiveTimeout, Bounds};
 
 /// The bounds of the hedge delay.
 const HEDGE_DELAY: Bounds = Bounds {
-    first: Duration::from_millis(100),
+    initial: Duration::from_millis(100),
     // A shorter delay would hedge on scheduler noise.
-    least: Duration::from_millis(20),
+    min: Duration::from_millis(20),
     // Applies even if all members are slow.
-    most: Duration::from_millis(400),
+    max: Duration::from_millis(400),
     window: 256,
-    recent: Duration::MAX,
+    max_age: Duration::MAX,
 };
 
 /// Replies between recomputations of the hedge delay. It is cached because every read needs it.
@@ -42,8 +42,7 @@ struct LatencyState {
 }
 
 impl LatencyState {
-    // RENAME of level_mut
-    fn of(&mut self, level: u8) -> &mut LevelLatencies {
+    fn level_mut(&mut self, level: u8) -> &mut LevelLatencies {
         &mut self.levels[usize::from(level).min(NodeClass::LEVELS - 1)]
     }
 }
@@ -52,8 +51,7 @@ impl LatencyState {
 struct LevelLatencies {
     latencies: AdaptiveTimeout,
     /// Samples recorded since `hedge_delay` was last computed.
-    // RENAME since new_samples
-    since: usize,
+    new_samples: usize,
     hedge_delay: Duration,
 }
 
@@ -69,8 +67,8 @@ impl Default for LatencyTracker {
         Self(Mutex::new(LatencyState {
             levels: std::array::from_fn(|_| LevelLatencies {
                 latencies: AdaptiveTimeout::new(HEDGE_DELAY),
-                since: 0,
-                hedge_delay: HEDGE_DELAY.first,
+                new_samples: 0,
+                hedge_delay: HEDGE_DELAY.initial,
             }),
             late: IdMap::default(),
         }))
@@ -84,7 +82,7 @@ impl LatencyTracker {
 
     /// Returns how long to wait for a unit before requesting another one instead.
     pub fn hedge_delay(&self, level: u8) -> Duration {
-        self.state().of(level).hedge_delay
+        self.state().level_mut(level).hedge_delay
     }
 
     /// Returns whether `member` should currently be avoided.
@@ -97,17 +95,16 @@ impl LatencyTracker {
     }
 
     /// Records that a unit arrived from `member` after `latency`.
-    // RENAME answered record_reply
-    pub fn answered(&self, level: u8, member: MemberId, latency: Duration, now: Instant) {
+    pub fn record_reply(&self, level: u8, member: MemberId, latency: Duration, now: Instant) {
         let mut state = self.state();
-        if latency < state.of(level).hedge_delay && !state.late.is_empty() {
+        if latency < state.level_mut(level).hedge_delay && !state.late.is_empty() {
             state.late.remove(&member);
         }
-        let state = state.of(level);
-        state.latencies.answered(now, latency);
-        state.since += 1;
-        if state.since == REFRESH {
-            state.since = 0;
+        let state = state.level_mut(level);
+        state.latencies.record(now, latency);
+        state.new_samples += 1;
+        if state.new_samples == REFRESH {
+            state.new_samples = 0;
             state.hedge_delay = state.latencies.timeout(now);
         }
     }
@@ -151,7 +148,7 @@ mod tests {
         latencies.was_late(MEMBER, again);
         assert!(latencies.is_slow(MEMBER, again + AVOIDANCE.first()));
         assert!(!latencies.is_slow(MEMBER, again + AVOIDANCE.first() * 2));
-        latencies.answered(0, MEMBER, Duration::from_millis(1), again);
+        latencies.record_reply(0, MEMBER, Duration::from_millis(1), again);
         latencies.was_late(MEMBER, again);
         assert!(!latencies.is_slow(MEMBER, again + AVOIDANCE.first()));
     }
@@ -171,25 +168,25 @@ mod tests {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         let answers = |millis| {
             for _ in 0..HEDGE_DELAY.window {
-                latencies.answered(0, MEMBER, Duration::from_millis(millis), now);
+                latencies.record_reply(0, MEMBER, Duration::from_millis(millis), now);
             }
             latencies.hedge_delay(0)
         };
-        assert_eq!(answers(0), HEDGE_DELAY.least);
+        assert_eq!(answers(0), HEDGE_DELAY.min);
         assert_eq!(answers(10), Duration::from_millis(40));
-        assert_eq!(answers(9_000), HEDGE_DELAY.most);
+        assert_eq!(answers(9_000), HEDGE_DELAY.max);
     }
 
     #[test]
     fn slow_disks_do_not_affect_memory_hedge_delay() {
         let (latencies, now) = (LatencyTracker::default(), Instant::now());
         for _ in 0..REFRESH {
-            latencies.answered(0, MemberId(1), Duration::from_millis(1), now);
-            latencies.answered(1, MemberId(2), Duration::from_secs(1), now);
+            latencies.record_reply(0, MemberId(1), Duration::from_millis(1), now);
+            latencies.record_reply(1, MemberId(2), Duration::from_secs(1), now);
         }
         assert_eq!(
             [0, 1].map(|it| latencies.hedge_delay(it)),
-            [HEDGE_DELAY.least, HEDGE_DELAY.most]
+            [HEDGE_DELAY.min, HEDGE_DELAY.max]
         );
     }
 }

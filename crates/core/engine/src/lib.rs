@@ -39,7 +39,7 @@ pub use adaptive_timeout::AdaptiveTimeout;
 pub use budget::{Budget, Reservation};
 pub use error::Error;
 pub use infinicache_erasure::Code;
-pub use infinicache_wire::{Condition, Expiry, Terms, Version};
+pub use infinicache_wire::{Condition, Expiry, Version, WriteOptions};
 pub use latency::LatencyTracker;
 pub use link::NodeLink;
 pub use mux::{Mux, MuxLink, ask_at_once};

@@ -19,7 +19,7 @@ use std::{
 };
 
 use infinicache_host::{clock, shared_task::SharedTask};
-use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request, frame::UNANSWERED};
+use infinicache_wire::{Decoder, Frame, MAX_PAYLOAD, MemberId, Reply, Request, frame::NO_REPLY_ID};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
@@ -105,7 +105,7 @@ impl Mux {
 
     /// Returns when data was last received, or when the connection started if none was.
     pub fn heard(&self) -> Instant {
-        self.shared().heard()
+        self.shared().last_read()
     }
 
     /// Returns the latest start time of any request that got a reply, on the
@@ -164,7 +164,7 @@ impl Future for PendingCall {
 impl Drop for PendingCall {
     fn drop(&mut self) {
         if let Some(mux) = &self.mux {
-            mux.shared().slots().leave(self.id);
+            mux.shared().slots().release(self.id);
         }
     }
 }
@@ -185,12 +185,12 @@ impl MuxLink {
 
     /// Like [`NodeLink::call`], but with a custom timeout, for requests that are unusually slow.
     pub async fn call_within(&self, request: Request, deadline: Duration) -> Reply {
-        self.within(request, deadline, || ()).await
+        self.call_with_credit(request, deadline, || ()).await
     }
 
     /// Queues a request. `made` is its start time on the lease clock.
     fn queue(&self, request: Request, made: Instant, deadline: Instant) -> PendingCall {
-        let frame = request.into_frame(UNANSWERED, self.member);
+        let frame = request.into_frame(NO_REPLY_ID, self.member);
         let id = self.mux.shared().slots().begin(frame, made, deadline);
         PendingCall {
             mux: Some(self.mux.clone()),
@@ -198,8 +198,7 @@ impl MuxLink {
         }
     }
 
-    // RENAME within call_with_credit
-    async fn within(
+    async fn call_with_credit(
         &self,
         request: Request,
         deadline: Duration,
@@ -237,7 +236,7 @@ impl MuxLink {
 
 impl NodeLink for MuxLink {
     fn call(&self, request: Request) -> impl Future<Output = Reply> + Send {
-        self.within(request, CALL_DEADLINE, || ())
+        self.call_with_credit(request, CALL_DEADLINE, || ())
     }
 
     fn call_noting(
@@ -245,7 +244,7 @@ impl NodeLink for MuxLink {
         request: Request,
         sent: impl FnOnce() + Send,
     ) -> impl Future<Output = Reply> + Send {
-        self.within(request, CALL_DEADLINE, sent)
+        self.call_with_credit(request, CALL_DEADLINE, sent)
     }
 }
 

@@ -8,7 +8,7 @@ use std::{convert::Infallible, future::Future, time::Instant};
 use infinicache_erasure::Geometry;
 use infinicache_host::clock;
 use infinicache_wire::{
-    ChunkId, MemberId, Terms, Version, WriteId,
+    ChunkId, MemberId, Version, WriteId, WriteOptions,
     control::{CommitReply, Opened, Placed},
 };
 
@@ -199,7 +199,7 @@ pub trait Pool: Clone + Send + Sync + 'static {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> impl Future<Output = Result<CommitOutcome<Self::Value>, Error>> + Send;
 
     /// Aborts a write and frees its chunks in the background.

@@ -63,8 +63,7 @@ type Pending<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 ///
 /// Replies are then handled promptly even if the caller is slow, so members are not wrongly marked
 /// as slow.
-// RENAME beside spawn_fetch
-fn beside<T: Send + 'static>(
+fn spawn_fetch<T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Pending<T> {
     let task = AbortOnDropHandle::new(task::spawn(work));
@@ -97,8 +96,7 @@ impl<P: Pool> StripePart<P> {
     }
 
     /// Waits for all units and returns them.
-    // RENAME whole read_all
-    async fn whole(mut self) -> Result<Vec<Bytes>, Error> {
+    async fn read_all(mut self) -> Result<Vec<Bytes>, Error> {
         let units = self.fetch.rest().await?;
         Ok(self.cut(units))
     }
@@ -124,7 +122,7 @@ impl FirstStripe {
     fn of<P: Pool>(mut part: StripePart<P>) -> Self {
         // Each message has at least one unit, so the channel never fills and sends never wait.
         let (sender, units) = mpsc::channel(part.cuts.len().max(1));
-        let end = beside(async move {
+        let end = spawn_fetch(async move {
             while let Some(units) = part.next().await? {
                 // The receiver is dropped only when this task is about to be aborted.
                 let _ = sender.send(units).await;
@@ -203,7 +201,7 @@ impl<P: Pool> Reader<P> {
             if self.is_eager && !self.stripes.is_empty() {
                 self.first_stripe = Some(FirstStripe::of(part));
             } else {
-                self.arriving.push_back(Box::pin(part.whole()));
+                self.arriving.push_back(Box::pin(part.read_all()));
             }
         }
         let from_first_stripe = match &mut self.first_stripe {
@@ -227,7 +225,7 @@ impl<P: Pool> Reader<P> {
             self.first_stripe = None;
         }
         if self.first_stripe.is_none() {
-            self.look_ahead();
+            self.prefetch();
         }
         Ok(Some(pieces))
     }
@@ -235,14 +233,13 @@ impl<P: Pool> Reader<P> {
     /// Prefetches the following stripes using spare memory.
     ///
     /// This runs only after the current stripe has arrived, because prefetching would delay it.
-    // RENAME look_ahead prefetch
-    fn look_ahead(&mut self) {
+    fn prefetch(&mut self) {
         let bytes = stripe_memory(&self.geometry);
         while self.arriving.len() < window(&self.geometry) - 1 && !self.stripes.is_empty() {
             let Some(memory) = self.pool.budget().reserve_spare(bytes) else {
                 return;
             };
-            let arriving = beside(self.part(memory).whole());
+            let arriving = spawn_fetch(self.part(memory).read_all());
             self.arriving.push_back(arriving);
         }
     }

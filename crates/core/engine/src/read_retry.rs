@@ -16,18 +16,16 @@ use crate::error::Error;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
 /// The maximum number of delayed retries per read.
-// RENAME MOST_PAUSES MAX_PAUSES
-const MOST_PAUSES: u32 = 5;
+const MAX_PAUSES: u32 = 5;
 
 /// Returns the delays between attempts to read a value whose nodes are unreachable. A broken link
 /// reconnects, and an exited node is replaced, within a second or two.
 pub fn retry_pauses() -> impl ExactSizeIterator<Item = Duration> {
-    (0..MOST_PAUSES).map(|before| BACKOFF.wait(before))
+    (0..MAX_PAUSES).map(|before| BACKOFF.wait(before))
 }
 
 /// The maximum number of retries for a value that keeps being replaced.
-// RENAME MOST_REPLACED MAX_REPLACED
-const MOST_REPLACED: u32 = 16;
+const MAX_REPLACED: u32 = 16;
 
 /// The reason a read failed before returning any data, with the error to report if it is final.
 #[derive(Debug)]
@@ -35,8 +33,7 @@ pub enum ReadError {
     /// The value is no longer current. The key may have a newer one.
     Replaced(Error),
     /// The value was not available at its recorded location, which may be temporary.
-    // RENAME Unsettled Transient
-    Unsettled(Error),
+    Transient(Error),
     /// Retrying would not help.
     Final(Error),
 }
@@ -45,7 +42,7 @@ impl From<Error> for ReadError {
     /// Treats unreachable nodes as transient, and all other errors as final.
     fn from(error: Error) -> Self {
         match error {
-            Error::Unreachable(_) | Error::Connection { .. } => Self::Unsettled(error),
+            Error::Unreachable(_) | Error::Connection { .. } => Self::Transient(error),
             error => Self::Final(error),
         }
     }
@@ -69,7 +66,7 @@ pub struct ReadRetry {
 impl Default for ReadRetry {
     /// Creates a policy that retries a replaced value a fixed number of times.
     fn default() -> Self {
-        Self::new(RetryLimit::Times(MOST_REPLACED))
+        Self::new(RetryLimit::Times(MAX_REPLACED))
     }
 }
 
@@ -105,7 +102,7 @@ impl ReadRetry {
                 }
                 Ok(Duration::ZERO)
             }
-            ReadError::Unsettled(error) => {
+            ReadError::Transient(error) => {
                 let pause = retry_pauses().nth(self.paused).ok_or(error)?;
                 self.paused += 1;
                 Ok(pause)
@@ -143,7 +140,7 @@ mod tests {
     #[test]
     fn replaced_value_is_retried_immediately_up_to_limit() {
         let (mut retry, now) = (ReadRetry::default(), Instant::now());
-        for _ in 0..MOST_REPLACED {
+        for _ in 0..MAX_REPLACED {
             assert_eq!(retry.after(replaced(), now).unwrap(), Duration::ZERO);
         }
         let result = retry.after(replaced(), now);
@@ -155,7 +152,7 @@ mod tests {
         let now = Instant::now();
         let deadline = now + Duration::from_secs(1);
         let mut retry = ReadRetry::until(deadline);
-        for _ in 0..10 * MOST_REPLACED {
+        for _ in 0..10 * MAX_REPLACED {
             assert_eq!(retry.after(replaced(), now).unwrap(), Duration::ZERO);
         }
         assert!(retry.after(replaced(), deadline).is_err());

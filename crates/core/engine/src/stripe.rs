@@ -12,16 +12,13 @@ enum Unit {
     /// Not requested yet. If `slow` is set, it is requested last.
     Untried { slow: bool },
     /// Requested, and late from `late_at` on.
-    // RENAME Asked Requested
-    Asked { late_at: Instant },
+    Requested { late_at: Instant },
     /// Requested and overdue. It may still arrive.
     Late,
     /// Received. Empty units are always in this state.
-    // RENAME Here Received
-    Here,
+    Received,
     /// Cannot be retrieved.
-    // RENAME Gone Unavailable
-    Gone,
+    Unavailable,
 }
 
 /// The caller's knowledge of the member that holds a unit.
@@ -49,8 +46,7 @@ pub(crate) struct FetchPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FetchStatus {
     /// All wanted units have arrived.
-    // RENAME Whole Complete
-    Whole,
+    Complete,
     /// Enough units have arrived to reconstruct the wanted ones.
     Reconstructible,
     /// More units are required.
@@ -68,8 +64,8 @@ impl FetchPlan {
         let units = holders
             .iter()
             .map(|holder| match holder {
-                Holder::Nobody => Unit::Gone,
-                Holder::Empty => Unit::Here,
+                Holder::Nobody => Unit::Unavailable,
+                Holder::Empty => Unit::Received,
                 Holder::Quick => Unit::Untried { slow: false },
                 Holder::Slow => Unit::Untried { slow: true },
             })
@@ -82,24 +78,23 @@ impl FetchPlan {
     }
 
     /// Returns the units to request now, and marks them as requested with the deadline `late_at`.
-    // RENAME asks next_requests
-    pub(crate) fn asks(&mut self, late_at: Instant) -> Vec<usize> {
+    pub(crate) fn next_requests(&mut self, late_at: Instant) -> Vec<usize> {
         let mut asks: Vec<usize> = Vec::new();
         let direct = |unit: Unit| {
             matches!(
                 unit,
-                Unit::Untried { slow: false } | Unit::Asked { .. } | Unit::Here
+                Unit::Untried { slow: false } | Unit::Requested { .. } | Unit::Received
             )
         };
         if self.wanted.iter().all(|&index| direct(self.units[index])) {
             asks.extend(self.wanted.iter().filter(|&&index| self.is_untried(index)));
         } else {
-            let promising = |unit: &&Unit| matches!(unit, Unit::Asked { .. } | Unit::Here);
+            let promising = |unit: &&Unit| matches!(unit, Unit::Requested { .. } | Unit::Received);
             let promised = self.units.iter().filter(promising).count();
             asks.extend(self.candidates().take(self.need.saturating_sub(promised)));
         }
         for &index in &asks {
-            self.units[index] = Unit::Asked { late_at };
+            self.units[index] = Unit::Requested { late_at };
         }
         asks
     }
@@ -123,20 +118,18 @@ impl FetchPlan {
     }
 
     /// Records that a valid unit arrived.
-    // RENAME came received
-    pub(crate) fn came(&mut self, index: usize) {
-        self.units[index] = Unit::Here;
+    pub(crate) fn received(&mut self, index: usize) {
+        self.units[index] = Unit::Received;
     }
 
     /// Records that a unit cannot be retrieved.
     pub(crate) fn failed(&mut self, index: usize) {
-        self.units[index] = Unit::Gone;
+        self.units[index] = Unit::Unavailable;
     }
 
     /// Marks and returns the units that have become late by `now`.
-    // RENAME late mark_late
-    pub(crate) fn late(&mut self, now: Instant) -> Vec<usize> {
-        let is_late = |unit: &Unit| matches!(unit, Unit::Asked { late_at } if *late_at <= now);
+    pub(crate) fn mark_late(&mut self, now: Instant) -> Vec<usize> {
+        let is_late = |unit: &Unit| matches!(unit, Unit::Requested { late_at } if *late_at <= now);
         let late: Vec<usize> = (0..self.units.len())
             .filter(|&index| is_late(&self.units[index]))
             .collect();
@@ -149,28 +142,26 @@ impl FetchPlan {
     /// Returns the earliest time at which a requested unit becomes late.
     pub(crate) fn next_late(&self) -> Option<Instant> {
         let late_at = |unit: &Unit| match unit {
-            Unit::Asked { late_at } => Some(*late_at),
+            Unit::Requested { late_at } => Some(*late_at),
             _ => None,
         };
         self.units.iter().filter_map(late_at).min()
     }
 
     /// Returns whether a unit has arrived.
-    // RENAME is_here is_received
-    pub(crate) fn is_here(&self, index: usize) -> bool {
-        self.units[index] == Unit::Here
+    pub(crate) fn is_received(&self, index: usize) -> bool {
+        self.units[index] == Unit::Received
     }
 
     /// Returns the plan's progress.
-    // RENAME standing status
-    pub(crate) fn standing(&self) -> FetchStatus {
-        if self.wanted.iter().all(|&index| self.is_here(index)) {
-            return FetchStatus::Whole;
+    pub(crate) fn status(&self) -> FetchStatus {
+        if self.wanted.iter().all(|&index| self.is_received(index)) {
+            return FetchStatus::Complete;
         }
         if self
             .units
             .iter()
-            .filter(|unit| **unit == Unit::Here)
+            .filter(|unit| **unit == Unit::Received)
             .count()
             >= self.need
         {
@@ -179,12 +170,12 @@ impl FetchPlan {
         let have = self
             .units
             .iter()
-            .filter(|unit| **unit != Unit::Gone)
+            .filter(|unit| **unit != Unit::Unavailable)
             .count();
         let wanted_may_come = self
             .wanted
             .iter()
-            .all(|&index| self.units[index] != Unit::Gone);
+            .all(|&index| self.units[index] != Unit::Unavailable);
         if have < self.need && !wanted_may_come {
             return FetchStatus::Lost { have };
         }
@@ -193,13 +184,13 @@ impl FetchPlan {
 
     /// Returns the first `need` received units, from which the others can be reconstructed.
     pub(crate) fn basis(&self) -> Vec<usize> {
-        let here = (0..self.units.len()).filter(|&index| self.is_here(index));
+        let here = (0..self.units.len()).filter(|&index| self.is_received(index));
         here.take(self.need).collect()
     }
 
     /// Returns the wanted units that have not arrived.
     pub(crate) fn missing(&self) -> Vec<usize> {
-        let is_missing = |index: &usize| !self.is_here(*index);
+        let is_missing = |index: &usize| !self.is_received(*index);
         self.wanted.iter().copied().filter(is_missing).collect()
     }
 }
@@ -225,13 +216,13 @@ mod tests {
     #[test]
     fn healthy_stripe_requests_only_data_units() {
         let mut plan = plan([Holder::Quick; 6]);
-        assert_eq!(plan.asks(soon()), DATA);
+        assert_eq!(plan.next_requests(soon()), DATA);
         for index in DATA {
-            assert_eq!(plan.standing(), FetchStatus::Waiting);
-            plan.came(index);
-            assert_eq!(plan.asks(soon()), [0; 0]);
+            assert_eq!(plan.status(), FetchStatus::Waiting);
+            plan.received(index);
+            assert_eq!(plan.next_requests(soon()), [0; 0]);
         }
-        assert_eq!(plan.standing(), FetchStatus::Whole);
+        assert_eq!(plan.status(), FetchStatus::Complete);
     }
 
     #[test]
@@ -244,11 +235,11 @@ mod tests {
             Holder::Quick,
             Holder::Quick,
         ]);
-        assert_eq!(plan.asks(soon()), [0, 2, 3, 4]);
+        assert_eq!(plan.next_requests(soon()), [0, 2, 3, 4]);
         for index in [0, 2, 3, 4] {
-            plan.came(index);
+            plan.received(index);
         }
-        assert_eq!(plan.standing(), FetchStatus::Reconstructible);
+        assert_eq!(plan.status(), FetchStatus::Reconstructible);
         assert_eq!(plan.basis(), [0, 2, 3, 4]);
         assert_eq!(plan.missing(), [1]);
     }
@@ -257,16 +248,16 @@ mod tests {
     fn late_unit_is_hedged_but_may_still_arrive() {
         let mut plan = plan([Holder::Quick; 6]);
         let late_at = soon();
-        plan.asks(late_at);
+        plan.next_requests(late_at);
         for index in [0, 1, 2] {
-            plan.came(index);
+            plan.received(index);
         }
-        assert_eq!(plan.late(late_at - Duration::from_millis(1)), [0; 0]);
+        assert_eq!(plan.mark_late(late_at - Duration::from_millis(1)), [0; 0]);
         assert_eq!(plan.next_late(), Some(late_at));
-        assert_eq!(plan.late(late_at), [3]);
-        assert_eq!(plan.asks(soon()), [4]);
-        plan.came(3);
-        assert_eq!(plan.standing(), FetchStatus::Whole);
+        assert_eq!(plan.mark_late(late_at), [3]);
+        assert_eq!(plan.next_requests(soon()), [4]);
+        plan.received(3);
+        assert_eq!(plan.status(), FetchStatus::Complete);
     }
 
     #[test]
@@ -279,17 +270,17 @@ mod tests {
             Holder::Quick,
             Holder::Nobody,
         ]);
-        assert_eq!(plan.asks(soon()), [1, 2, 3, 4]);
+        assert_eq!(plan.next_requests(soon()), [1, 2, 3, 4]);
         plan.failed(4);
-        assert_eq!(plan.asks(soon()), [0]);
+        assert_eq!(plan.next_requests(soon()), [0]);
     }
 
     #[test]
     fn partial_read_widens_only_after_failure() {
         let mut plan = FetchPlan::new(&[Holder::Quick; 6], &[2], 4);
-        assert_eq!(plan.asks(soon()), [2]);
+        assert_eq!(plan.next_requests(soon()), [2]);
         plan.failed(2);
-        assert_eq!(plan.asks(soon()), [0, 1, 3, 4]);
+        assert_eq!(plan.next_requests(soon()), [0, 1, 3, 4]);
     }
 
     #[test]
@@ -302,23 +293,23 @@ mod tests {
             Holder::Quick,
             Holder::Quick,
         ]);
-        assert_eq!(plan.asks(soon()), [0]);
+        assert_eq!(plan.next_requests(soon()), [0]);
         plan.failed(0);
-        assert_eq!(plan.asks(soon()), [4]);
-        plan.came(4);
-        assert_eq!(plan.standing(), FetchStatus::Reconstructible);
+        assert_eq!(plan.next_requests(soon()), [4]);
+        plan.received(4);
+        assert_eq!(plan.status(), FetchStatus::Reconstructible);
     }
 
     #[test]
     fn too_many_failures_lose_the_stripe() {
         let mut plan = plan([Holder::Quick; 6]);
-        plan.asks(soon());
+        plan.next_requests(soon());
         plan.failed(0);
         plan.failed(1);
-        plan.asks(soon());
-        assert_eq!(plan.standing(), FetchStatus::Waiting);
+        plan.next_requests(soon());
+        assert_eq!(plan.status(), FetchStatus::Waiting);
         plan.failed(5);
-        assert_eq!(plan.standing(), FetchStatus::Lost { have: 3 });
+        assert_eq!(plan.status(), FetchStatus::Lost { have: 3 });
     }
 
     proptest! {
@@ -341,24 +332,24 @@ mod tests {
             let mut asked = Vec::new();
             for _round in 0..20 {
                 let now = Instant::now();
-                let asks = plan.asks(now);
-                plan.late(now);
+                let asks = plan.next_requests(now);
+                plan.mark_late(now);
                 for index in asks {
                     prop_assert!(!asked.contains(&index), "unit requested twice");
                     asked.push(index);
                     match fates[index].0 {
                         1 => plan.failed(index),
                         2 => {} // stays late
-                        _ => plan.came(index),
+                        _ => plan.received(index),
                     }
                 }
-                match plan.standing() {
+                match plan.status() {
                     FetchStatus::Waiting => continue,
                     FetchStatus::Lost { have } => {
                         prop_assert!(have < 4);
                         return Ok(());
                     }
-                    FetchStatus::Whole | FetchStatus::Reconstructible => return Ok(()),
+                    FetchStatus::Complete | FetchStatus::Reconstructible => return Ok(()),
                 }
             }
             // The plan may still be waiting only if some units are late.

@@ -36,7 +36,7 @@ pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
     let link = pool.link(member);
     async move {
         match link {
-            Some(link) => ask_to_keep(&link, request, sent).await,
+            Some(link) => store_with_retry(&link, request, sent).await,
             None => Reply::Unreachable,
         }
     }
@@ -44,8 +44,7 @@ pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
 
 /// Sends a request that stores data, and retries while the node is full. Capacity was reserved, but
 /// the request may arrive just before the evicted chunks are freed.
-// RENAME ask_to_keep store_with_retry
-pub(crate) async fn ask_to_keep(
+pub(crate) async fn store_with_retry(
     link: &impl NodeLink,
     request: Request,
     sent: impl FnOnce() + Send,

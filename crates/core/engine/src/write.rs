@@ -76,7 +76,7 @@ pub async fn upload<P: Pool, S: Source>(
     send(pool, key, size, false, source).await
 }
 
-/// Like [`upload`], for a [blind](crate::WriteOptions::are_blind) write, which does not depend on
+/// Like [`upload`], for a [blind](crate::WriteOptions::is_blind) write, which does not depend on
 /// the key's current value. That value is removed first if both do not fit.
 ///
 /// # Errors
@@ -113,11 +113,11 @@ async fn send<P: Pool, S: Source>(
     let size = head.len();
     if size < full {
         let mut upload = Upload::open(pool, key, Some(size as u64), blind).await?;
-        upload.pay_ahead(size, memory);
+        upload.adopt_reservation(size, memory);
         return upload.send_sized(size as u64, head).await;
     }
     let mut upload = Upload::open(pool, key, None, blind).await?;
-    upload.pay_ahead(size, memory);
+    upload.adopt_reservation(size, memory);
     upload.send_unsized(Chained { head, tail: source }).await
 }
 
@@ -135,8 +135,7 @@ pub struct Upload<P: Pool> {
     /// The number of upcoming stripes whose memory is already reserved, and that reservation.
     ahead: Option<(usize, Reservation)>,
     /// True if enough chunks may be complete for a newer leader to recover the value.
-    // RENAME may_be_found may_be_recovered
-    may_be_found: bool,
+    may_be_recovered: bool,
     settled: bool,
 }
 
@@ -156,13 +155,11 @@ struct Chunk {
     /// The next stripe to send.
     next: u32,
     /// The first stripe from which `member` has, or will be sent, every unit.
-    // RENAME whole_from complete_from
-    whole_from: u32,
+    complete_from: u32,
     /// True if the member failed and has not been replaced yet.
     down: bool,
     /// The time of the first failure since a unit was last acknowledged.
-    // RENAME failing failing_since
-    failing: Option<Instant>,
+    failing_since: Option<Instant>,
     /// Units sent but not acknowledged, by stripe.
     unacknowledged: BTreeMap<u32, Bytes>,
 }
@@ -172,22 +169,20 @@ impl Chunk {
         Self {
             member,
             next: 0,
-            whole_from: 0,
+            complete_from: 0,
             down: false,
-            failing: None,
+            failing_since: None,
             unacknowledged: BTreeMap::new(),
         }
     }
 
     /// Returns whether some of the chunk's units must be rebuilt.
-    // RENAME is_lacking needs_rebuild
-    fn is_lacking(&self) -> bool {
-        self.whole_from > 0
+    fn needs_rebuild(&self) -> bool {
+        self.complete_from > 0
     }
 
     /// Returns whether the member still has to acknowledge a unit.
-    // RENAME is_late awaits_ack
-    fn is_late(&self) -> bool {
+    fn awaits_ack(&self) -> bool {
         !self.down && !self.unacknowledged.is_empty()
     }
 
@@ -202,13 +197,13 @@ impl Chunk {
             }
             whole_from = *stripe;
         }
-        self.whole_from = whole_from;
+        self.complete_from = whole_from;
         self.unacknowledged = self.unacknowledged.split_off(&whole_from);
     }
 
     /// Drops the buffered units, so everything sent so far must be rebuilt.
     fn release_sent(&mut self) {
-        self.whole_from = self.next;
+        self.complete_from = self.next;
         self.unacknowledged.clear();
     }
 }
@@ -267,7 +262,7 @@ impl<P: Pool> Upload<P> {
             unsent: Arc::default(),
             reserved: opened.reserved,
             ahead: None,
-            may_be_found: false,
+            may_be_recovered: false,
             settled: false,
         };
         if upload.chunks.len() == code.width() {
@@ -282,8 +277,7 @@ impl<P: Pool> Upload<P> {
     /// Keeps the part of `memory` that covers the stripes of the first `bytes`, and frees the rest.
     ///
     /// With more parity than data chunks, `memory` may be too small. The write proceeds anyway.
-    // RENAME pay_ahead adopt_reservation
-    fn pay_ahead(&mut self, bytes: usize, mut memory: Reservation) {
+    fn adopt_reservation(&mut self, bytes: usize, mut memory: Reservation) {
         let stripes = bytes.div_ceil(self.geometry.stripe().max(1));
         let memory = memory.split(stripes * stripe_memory(&self.geometry));
         self.ahead = Some((stripes, memory));
@@ -331,7 +325,7 @@ impl<P: Pool> Upload<P> {
             (sent..units.len()).for_each(|index| self.send(index, stripe, units[index].clone()));
             self.send_parity(stripe, &units, memory);
         }
-        self.hand_over().await?;
+        self.prepare_commit().await?;
         Ok(self)
     }
 
@@ -363,7 +357,7 @@ impl<P: Pool> Upload<P> {
                 break;
             }
         }
-        self.hand_over().await?;
+        self.prepare_commit().await?;
         Ok(self)
     }
 
@@ -419,7 +413,7 @@ impl<P: Pool> Upload<P> {
     /// Drops units buffered for replacements if they can be rebuilt. Returns whether it did.
     fn release_sent(&mut self) -> bool {
         let keeps = |chunk: &Chunk| chunk.down && !chunk.unacknowledged.is_empty();
-        let would_lack = |chunk: &&Chunk| chunk.is_lacking() || keeps(chunk);
+        let would_lack = |chunk: &&Chunk| chunk.needs_rebuild() || keeps(chunk);
         let lacking = self.chunks.iter().filter(would_lack).count();
         if lacking > self.geometry.code().parity() || !self.chunks.iter().any(keeps) {
             return false;
@@ -487,7 +481,7 @@ impl<P: Pool> Upload<P> {
         loop {
             tokio::select! {
                 biased;
-                Some(step) = self.steps.next() => self.take(step)?,
+                Some(step) = self.steps.next() => self.handle_step(step)?,
                 output = &mut other => return Ok(output),
             }
         }
@@ -496,25 +490,25 @@ impl<P: Pool> Upload<P> {
     /// Waits for one step. Replaces the stragglers if at most p members are delaying the write.
     async fn next_step(&mut self) -> Result<(), Error> {
         match time::timeout(STRAGGLER_TIMEOUT, self.steps.next()).await {
-            Ok(Some(step)) => return self.take(step),
+            Ok(Some(step)) => return self.handle_step(step),
             Ok(None) => return Ok(()),
             Err(_) => {}
         }
         let late: Vec<usize> = (0..self.chunks.len())
-            .filter(|&index| self.chunks[index].is_late())
+            .filter(|&index| self.chunks[index].awaits_ack())
             .collect();
-        let holds_up = |chunk: &&Chunk| chunk.is_lacking() || chunk.down || chunk.is_late();
+        let holds_up = |chunk: &&Chunk| chunk.needs_rebuild() || chunk.down || chunk.awaits_ack();
         if self.chunks.iter().filter(holds_up).count() <= self.geometry.code().parity() {
             let now = clock::now();
             return late.into_iter().try_for_each(|index| {
                 self.pool
                     .latencies()
                     .was_late(self.chunks[index].member, now);
-                self.take_down(index)
+                self.replace_member(index)
             });
         }
         match time::timeout(STALL_TIMEOUT, self.steps.next()).await {
-            Ok(Some(step)) => self.take(step),
+            Ok(Some(step)) => self.handle_step(step),
             Ok(None) => Ok(()),
             Err(_) => Err(Error::TimedOut(
                 "too many nodes did not acknowledge the write".into(),
@@ -522,8 +516,7 @@ impl<P: Pool> Upload<P> {
         }
     }
 
-    // RENAME take handle_step
-    fn take(&mut self, step: Step) -> Result<(), Error> {
+    fn handle_step(&mut self, step: Step) -> Result<(), Error> {
         match step {
             Step::Put {
                 index,
@@ -537,13 +530,13 @@ impl<P: Pool> Upload<P> {
                 match reply {
                     Reply::Done { .. } => {
                         chunk.unacknowledged.remove(&stripe);
-                        chunk.failing = None;
+                        chunk.failing_since = None;
                         Ok(())
                     }
                     reply => {
                         let member = chunk.member;
                         debug!(write = %self.write, index, %member, ?reply, "node failed to store chunk");
-                        self.take_down(index)
+                        self.replace_member(index)
                     }
                 }
             }
@@ -561,20 +554,19 @@ impl<P: Pool> Upload<P> {
     }
 
     /// Marks a chunk's member as failed and requests a replacement.
-    // RENAME take_down replace_member
-    fn take_down(&mut self, index: usize) -> Result<(), Error> {
+    fn replace_member(&mut self, index: usize) -> Result<(), Error> {
         let chunk = &mut self.chunks[index];
         if chunk.down {
             return Ok(());
         }
         chunk.fail();
         let now = clock::now();
-        let fails_again = chunk.failing.is_some();
-        if now >= *chunk.failing.get_or_insert(now) + STALL_TIMEOUT {
+        let fails_again = chunk.failing_since.is_some();
+        if now >= *chunk.failing_since.get_or_insert(now) + STALL_TIMEOUT {
             let text = "a chunk kept failing on every replacement node";
             return Err(Error::Unreachable(text.into()));
         }
-        let lacking = self.chunks.iter().filter(|chunk| chunk.is_lacking());
+        let lacking = self.chunks.iter().filter(|chunk| chunk.needs_rebuild());
         let lacking = lacking.count();
         if lacking > self.geometry.code().parity() {
             return Err(Error::Unreachable(format!(
@@ -608,13 +600,12 @@ impl<P: Pool> Upload<P> {
     }
 
     /// Waits for all in-flight units, and rebuilds the units that replaced chunks are missing.
-    // RENAME make_whole complete_chunks
-    async fn make_whole(&mut self) -> Result<(), Error> {
+    async fn complete_chunks(&mut self) -> Result<(), Error> {
         loop {
             while self.unacknowledged() > 0 || self.chunks.iter().any(|chunk| chunk.down) {
                 self.next_step().await?;
             }
-            let lacking = |index: &usize| self.chunks[*index].is_lacking();
+            let lacking = |index: &usize| self.chunks[*index].needs_rebuild();
             let lacking: Vec<usize> = (0..self.chunks.len()).filter(lacking).collect();
             if lacking.is_empty() {
                 return Ok(());
@@ -629,25 +620,25 @@ impl<P: Pool> Upload<P> {
                 members: self
                     .chunks
                     .iter()
-                    .map(|chunk| (chunk.whole_from == 0).then_some(chunk.member))
+                    .map(|chunk| (chunk.complete_from == 0).then_some(chunk.member))
                     .collect(),
             };
             let lacked = self
                 .chunks
                 .iter()
-                .map(|chunk| chunk.whole_from)
+                .map(|chunk| chunk.complete_from)
                 .max()
                 .unwrap_or(0);
             let failed = rebuild(&self.pool, &whole, &targets, 0..lacked).await?;
             for index in lacking {
                 let chunk = &mut self.chunks[index];
-                chunk.whole_from = 0;
+                chunk.complete_from = 0;
                 if !failed.contains(&index) {
-                    chunk.failing = None;
+                    chunk.failing_since = None;
                 }
             }
             for index in failed {
-                self.take_down(index)?;
+                self.replace_member(index)?;
             }
         }
     }

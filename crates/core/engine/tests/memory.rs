@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use infinicache_engine::{Pool, Reader, Source, upload};
 use infinicache_erasure::UNIT_MAX;
-use support::{FakePool, Mood, assert_nothing_buffered, commit, get, put, stripe, value};
+use support::{Behavior, FakePool, assert_nothing_buffered, commit, get, put, stripe, value};
 use tokio::time::{Instant, timeout};
 
 /// The size of a full 4+2 stripe in bytes, including parity.
@@ -65,7 +65,7 @@ async fn large_transfer_uses_at_most_one_window() {
 #[tokio::test(start_paused = true)]
 async fn frozen_node_does_not_increase_write_memory() {
     let pool = FakePool::new("4+2", 1);
-    pool.nodes()[0].set_after(3, Mood::Frozen);
+    pool.nodes()[0].set_after(3, Behavior::Frozen);
     put(&pool, "key", &value(40 * stripe(4))).await.unwrap();
     assert!(
         pool.state().most_used <= WINDOW,
@@ -147,7 +147,7 @@ async fn unsized_uploads_do_not_deadlock() {
 async fn minimal_budget_replaces_frozen_node() {
     for units in [0, 1, 4] {
         let pool = FakePool::with_budget("4+2", 2, STRIPE);
-        pool.nodes()[1].set_after(units, Mood::Frozen);
+        pool.nodes()[1].set_after(units, Behavior::Frozen);
         let begun = Instant::now();
         let value = value(5 * stripe(4) + 9);
         let found = put(&pool, "key", &value).await.unwrap();
@@ -166,7 +166,7 @@ async fn minimal_budget_survives_repeated_failure_of_all_nodes() {
     for failing in [3, 6, 12] {
         let pool = FakePool::with_budget("4+2", failing, STRIPE);
         let nodes = pool.nodes()[..failing].iter();
-        nodes.for_each(|node| node.set_after(0, Mood::Dead));
+        nodes.for_each(|node| node.set_after(0, Behavior::Dead));
         let value = value(5 * stripe(4) + 9);
         let found = put(&pool, "key", &value).await.unwrap();
         pool.assert_exact(&found, &value);
@@ -180,7 +180,7 @@ async fn minimal_budget_reads_around_frozen_node() {
     let pool = FakePool::with_budget("4+2", 0, STRIPE);
     let value = value(5 * stripe(4) + 9);
     let found = put(&pool, "key", &value).await.unwrap();
-    pool.nodes()[1].set(Mood::Frozen);
+    pool.nodes()[1].set(Behavior::Frozen);
     let begun = Instant::now();
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use infinicache_engine::{Error, Holders, Incident, Pool, Reader};
 use proptest::prelude::*;
 use support::{
-    FakeFound, FakePool, Mood, assert_nothing_buffered, get, get_range, put, stripe, value,
+    Behavior, FakeFound, FakePool, assert_nothing_buffered, get, get_range, put, stripe, value,
 };
 use tokio::time::Instant;
 
@@ -83,10 +83,10 @@ async fn dead_nodes_are_read_around() {
         let pool = FakePool::new("4+2", 0);
         let found = put(&pool, "key", &value).await.unwrap();
         dead.iter()
-            .for_each(|&node| pool.nodes()[node].set(Mood::Dead));
+            .for_each(|&node| pool.nodes()[node].set(Behavior::Dead));
         assert_eq!(get(&pool, &found).await.unwrap(), value, "without {dead:?}");
         let data_lost = dead.iter().any(|node| *node < 4);
-        assert_eq!(pool.noted(Incident::Degraded) > 0, data_lost);
+        assert_eq!(pool.incident_count(Incident::Degraded) > 0, data_lost);
     }
 }
 
@@ -108,10 +108,10 @@ async fn corrupt_unit_is_reconstructed_and_reported() {
     pool.nodes()[2].state().corrupt.insert(2);
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert_eq!(
-        pool.noted(Incident::Corrupt(found.chunk(2), found.holder(2).unwrap())),
+        pool.incident_count(Incident::Corrupt(found.chunk(2), found.holder(2).unwrap())),
         1
     );
-    assert_eq!(pool.noted(Incident::Degraded), 1);
+    assert_eq!(pool.incident_count(Incident::Degraded), 1);
 
     pool.nodes()[0].state().corrupt.insert(0);
     assert_eq!(
@@ -150,7 +150,7 @@ async fn missing_chunk_is_reconstructed_and_reported() {
     pool.nodes()[1].lose(found.chunk(1));
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert_eq!(
-        pool.noted(Incident::Missing(found.chunk(1), found.holder(1).unwrap())),
+        pool.incident_count(Incident::Missing(found.chunk(1), found.holder(1).unwrap())),
         2,
         "once for each stripe"
     );
@@ -161,7 +161,7 @@ async fn frozen_node_is_hedged_once_then_avoided() {
     let pool = FakePool::new("10+2", 0);
     let value = value(6 * stripe(10) + 5);
     let found = put(&pool, "key", &value).await.unwrap();
-    pool.nodes()[3].set(Mood::Frozen);
+    pool.nodes()[3].set(Behavior::Frozen);
 
     let hedge_delay = pool.latencies().hedge_delay(0);
     let begun = Instant::now();
@@ -171,7 +171,7 @@ async fn frozen_node_is_hedged_once_then_avoided() {
         "{:?}",
         begun.elapsed()
     );
-    assert!(pool.noted(Incident::Hedged) > 0);
+    assert!(pool.incident_count(Incident::Hedged) > 0);
 
     let (begun, gets) = (Instant::now(), pool.nodes()[3].state().gets);
     for _ in 0..10 {
@@ -192,7 +192,7 @@ async fn two_frozen_nodes_are_tolerated_but_not_three() {
     let found = put(&pool, "key", &value).await.unwrap();
     pool.nodes()[..2]
         .iter()
-        .for_each(|node| node.set(Mood::Frozen));
+        .for_each(|node| node.set(Behavior::Frozen));
     let begun = Instant::now();
     assert_eq!(get(&pool, &found).await.unwrap(), value);
     assert!(
@@ -201,7 +201,7 @@ async fn two_frozen_nodes_are_tolerated_but_not_three() {
         begun.elapsed()
     );
 
-    pool.nodes()[4].set(Mood::Frozen);
+    pool.nodes()[4].set(Behavior::Frozen);
     let failed = get(&pool, &found).await;
     assert!(
         matches!(failed, Err(Error::Unreachable(_) | Error::TimedOut(_))),
@@ -222,7 +222,7 @@ async fn read_succeeds_when_all_nodes_are_slow() {
     let found = put(&pool, "key", &value).await.unwrap();
     pool.nodes()
         .iter()
-        .for_each(|node| node.set(Mood::Slow(Duration::from_secs(2))));
+        .for_each(|node| node.set(Behavior::Slow(Duration::from_secs(2))));
     assert_eq!(get(&pool, &found).await.unwrap(), value);
 }
 
@@ -243,7 +243,7 @@ async fn eager_reader_yields_first_units_early() {
     let pool = FakePool::new("4+2", 0);
     let value = value(3 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
-    pool.nodes()[2].set(Mood::Slow(Duration::from_millis(5)));
+    pool.nodes()[2].set(Behavior::Slow(Duration::from_millis(5)));
     let begun = Instant::now();
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX).eager();
     let first = reader.next().await.unwrap().unwrap().concat();
@@ -260,10 +260,10 @@ async fn eager_read_within_one_stripe_is_all_or_nothing() {
     let found = put(&pool, "key", &value).await.unwrap();
     let range = 5..stripe(4) as u64 - 5;
     let reader = || Reader::new(pool.clone(), found.clone(), range.clone()).eager();
-    pool.nodes()[2].set(Mood::Slow(Duration::from_millis(5)));
+    pool.nodes()[2].set(Behavior::Slow(Duration::from_millis(5)));
     let read = reader().next().await.unwrap().unwrap();
     assert_eq!(read.concat(), value[5..stripe(4) - 5]);
-    (1..4).for_each(|node| pool.nodes()[node].set(Mood::Dead));
+    (1..4).for_each(|node| pool.nodes()[node].set(Behavior::Dead));
     let read = reader().next().await;
     assert!(matches!(read, Err(Error::Unreachable(_))), "{read:?}");
 }
@@ -272,7 +272,9 @@ async fn eager_read_within_one_stripe_is_all_or_nothing() {
 async fn stalled_eager_reader_does_not_mark_members_slow() {
     let pool = FakePool::new("4+2", 0);
     let found = put(&pool, "key", &value(10 * stripe(4))).await.unwrap();
-    (1..4).for_each(|node| pool.nodes()[node].set(Mood::Slow(Duration::from_millis(node as u64))));
+    (1..4).for_each(|node| {
+        pool.nodes()[node].set(Behavior::Slow(Duration::from_millis(node as u64)))
+    });
     let mut reader = Reader::new(pool.clone(), found, 0..u64::MAX).eager();
     while reader.next().await.unwrap().is_some() {
         tokio::time::sleep(Duration::from_secs(1)).await;

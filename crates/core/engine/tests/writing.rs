@@ -8,7 +8,9 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Source, Stream, duplicate, take_over, upload};
 use infinicache_wire::MemberId;
 use proptest::{collection::vec, prelude::*};
-use support::{FakeNode, FakePool, Mood, assert_nothing_buffered, commit, get, put, stripe, value};
+use support::{
+    Behavior, FakeNode, FakePool, assert_nothing_buffered, commit, get, put, stripe, value,
+};
 use tokio::time::{Instant, timeout};
 
 const CODES: [&str; 2] = ["10+2", "4+2"];
@@ -89,7 +91,7 @@ async fn unsized_upload_adapts_to_shrunken_pool() {
         let pool = FakePool::new("10+2", 0);
         pool.nodes()[..asleep]
             .iter()
-            .for_each(|node| node.set(Mood::Dead));
+            .for_each(|node| node.set(Behavior::Dead));
         for size in [0, 1, stripe(10) - 1, stripe(10), 3 * stripe(10) + 100_000] {
             let value = value(size);
             commit(upload(&pool, b"key", None, stream(&value)).await.unwrap())
@@ -105,7 +107,7 @@ async fn unsized_upload_adapts_to_shrunken_pool() {
 #[tokio::test(start_paused = true)]
 async fn node_failing_mid_write_is_replaced_and_rebuilt() {
     let value = value(6 * stripe(4) + 1234);
-    for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [Behavior::Dead, Behavior::Frozen, Behavior::Full] {
         for units in 0..7 {
             for chunk in [0, 3, 5] {
                 for pool in both("4+2", 1) {
@@ -131,7 +133,7 @@ async fn node_failing_mid_write_is_replaced_and_rebuilt() {
 #[tokio::test(start_paused = true)]
 async fn commit_waits_for_acks_only_on_unordered_links() {
     for (pool, waits) in both("4+2", 0).into_iter().zip([true, false]) {
-        let slow = Mood::Slow(Duration::from_millis(50));
+        let slow = Behavior::Slow(Duration::from_millis(50));
         pool.nodes().iter().for_each(|node| node.set(slow));
         let value = value(stripe(4));
         let size = Some(value.len() as u64);
@@ -148,7 +150,7 @@ async fn commit_is_retried_after_late_unit() {
     let value = value(2 * stripe(4));
     for late in [0, 3, 5] {
         let pool = FakePool::new("4+2", 1).in_order();
-        pool.nodes()[late].set(Mood::Slow(Duration::from_millis(50)));
+        pool.nodes()[late].set(Behavior::Slow(Duration::from_millis(50)));
         let found = put(&pool, "key", &value).await.unwrap();
         pool.assert_exact(&found, &value);
         assert_eq!(pool.state().commits, 2);
@@ -160,13 +162,13 @@ async fn commit_is_retried_after_late_unit() {
 async fn commit_is_retried_after_briefly_full_node() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
-    pool.nodes()[2].set(Mood::Full);
+    pool.nodes()[2].set(Behavior::Full);
     let upload = upload(&pool, b"key", Some(value.len() as u64), value.clone());
     let upload = upload.await.unwrap();
     let freed = pool.nodes()[2].clone();
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(30)).await;
-        freed.set(Mood::Well);
+        freed.set(Behavior::Healthy);
     });
     commit(upload).await.unwrap();
     pool.assert_exact(&pool.found("key").unwrap(), &value);
@@ -179,8 +181,8 @@ async fn completed_chunk_is_kept_despite_lost_acks() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
     let [soon, late] = [20, 50].map(Duration::from_millis);
-    pool.nodes()[2].set(Mood::Unheard(soon));
-    pool.nodes()[4].set(Mood::Slow(late));
+    pool.nodes()[2].set(Behavior::LosesAck(soon));
+    pool.nodes()[4].set(Behavior::Slow(late));
     let found = put(&pool, "key", &value).await.unwrap();
     pool.assert_exact(&found, &value);
     assert_eq!(pool.state().commits, 2);
@@ -191,11 +193,11 @@ async fn completed_chunk_is_kept_despite_lost_acks() {
 async fn commit_waits_only_once_for_frozen_member() {
     let value = value(stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
-    pool.nodes()[1].set(Mood::Frozen);
+    pool.nodes()[1].set(Behavior::Frozen);
     let began = Instant::now();
     let found = put(&pool, "key", &value).await.unwrap();
     assert!(
-        began.elapsed() < FakePool::PATIENCE * 3 / 2,
+        began.elapsed() < FakePool::COMMIT_TIMEOUT * 3 / 2,
         "{:?}",
         began.elapsed()
     );
@@ -207,9 +209,9 @@ async fn commit_waits_only_once_for_frozen_member() {
 async fn slow_members_are_kept_when_another_is_frozen() {
     let value = value(2 * stripe(4));
     let pool = FakePool::new("4+2", 1).in_order();
-    pool.nodes()[1].set(Mood::Frozen);
+    pool.nodes()[1].set(Behavior::Frozen);
     for late in [0, 2, 5] {
-        pool.nodes()[late].set(Mood::Slow(Duration::from_millis(50)));
+        pool.nodes()[late].set(Behavior::Slow(Duration::from_millis(50)));
     }
     let found = put(&pool, "key", &value).await.unwrap();
     pool.assert_exact(&found, &value);
@@ -220,8 +222,8 @@ async fn slow_members_are_kept_when_another_is_frozen() {
 async fn member_failing_during_commit_is_replaced_once() {
     let value = value(2 * stripe(4));
     let pool = FakePool::new("4+2", 2).in_order();
-    pool.nodes()[1].set(Mood::Frozen);
-    pool.nodes()[2].set(Mood::Breaking(Duration::from_millis(20)));
+    pool.nodes()[1].set(Behavior::Frozen);
+    pool.nodes()[2].set(Behavior::LosesUnit(Duration::from_millis(20)));
     let found = put(&pool, "key", &value).await.unwrap();
     pool.assert_exact(&found, &value);
     let mut replaced = pool.state().replaced.clone();
@@ -232,7 +234,7 @@ async fn member_failing_during_commit_is_replaced_once() {
 #[tokio::test(start_paused = true)]
 async fn write_survives_failures_up_to_parity() {
     let value = value(5 * stripe(4) + 77);
-    for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [Behavior::Dead, Behavior::Frozen, Behavior::Full] {
         for (first, second) in [(0, 0), (0, 3), (2, 1), (3, 3)] {
             for pool in both("4+2", 2) {
                 pool.nodes()[1].set_after(first, mood);
@@ -251,7 +253,7 @@ async fn write_survives_failures_up_to_parity() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_replacement_is_replaced() {
-    for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [Behavior::Dead, Behavior::Frozen, Behavior::Full] {
         for (first, second) in [(0, 0), (1, 1), (2, 3), (4, 1)] {
             let pool = FakePool::new("4+2", 3);
             pool.nodes()[2].set_after(first, mood);
@@ -271,8 +273,8 @@ async fn failed_replacement_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn single_parity_waits_once_for_frozen_replacement() {
     let pool = FakePool::new("4+1", 3);
-    pool.nodes()[2].set_after(1, Mood::Frozen);
-    pool.nodes()[5].set_after(0, Mood::Frozen);
+    pool.nodes()[2].set_after(1, Behavior::Frozen);
+    pool.nodes()[5].set_after(0, Behavior::Frozen);
     let begun = Instant::now();
     let value = value(6 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -288,7 +290,7 @@ async fn single_parity_waits_once_for_frozen_replacement() {
 #[tokio::test(start_paused = true)]
 async fn frozen_node_delays_write_by_straggler_timeout() {
     let pool = FakePool::new("4+2", 1);
-    pool.nodes()[0].set_after(2, Mood::Frozen);
+    pool.nodes()[0].set_after(2, Behavior::Frozen);
     let begun = Instant::now();
     put(&pool, "key", &value(20 * stripe(4))).await.unwrap();
     assert!(
@@ -300,9 +302,9 @@ async fn frozen_node_delays_write_by_straggler_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn any_number_of_nodes_may_fail_before_first_ack() {
-    for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [Behavior::Dead, Behavior::Frozen, Behavior::Full] {
         // Each frozen node costs a timeout.
-        let most = if mood == Mood::Frozen { 6 } else { 12 };
+        let most = if mood == Behavior::Frozen { 6 } else { 12 };
         for failing in [3, 6, most] {
             for size in [1, stripe(4), 2 * stripe(4), 9 * stripe(4) + 5] {
                 for pool in both("4+2", failing) {
@@ -322,7 +324,7 @@ async fn any_number_of_nodes_may_fail_before_first_ack() {
 #[tokio::test(start_paused = true)]
 async fn unacknowledged_units_are_resent_not_rebuilt() {
     for pool in both("4+2", 1) {
-        pool.nodes()[2].set_after(0, Mood::Dead);
+        pool.nodes()[2].set_after(0, Behavior::Dead);
         let value = value(2 * stripe(4));
         let found = put(&pool, "key", &value).await.unwrap();
         pool.assert_exact(&found, &value);
@@ -333,10 +335,12 @@ async fn unacknowledged_units_are_resent_not_rebuilt() {
 #[tokio::test(start_paused = true)]
 async fn chunk_failing_on_every_node_fails_the_write() {
     for pool in both("4+2", 500) {
-        pool.nodes().iter().for_each(|node| node.set(Mood::Full));
+        pool.nodes()
+            .iter()
+            .for_each(|node| node.set(Behavior::Full));
         pool.nodes()[..5]
             .iter()
-            .for_each(|node| node.set(Mood::Well));
+            .for_each(|node| node.set(Behavior::Healthy));
         let value = value(stripe(4));
         let ended = timeout(Duration::from_secs(120), put(&pool, "key", &value)).await;
         let failed = ended.expect("the write should not hang");
@@ -348,7 +352,7 @@ async fn chunk_failing_on_every_node_fails_the_write() {
 
 #[tokio::test(start_paused = true)]
 async fn failures_beyond_parity_abort_the_write() {
-    for mood in [Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [Behavior::Dead, Behavior::Frozen, Behavior::Full] {
         // Acknowledged units are lost with their nodes.
         for units in [1, 3] {
             let pool = FakePool::new("4+2", 6);
@@ -358,7 +362,9 @@ async fn failures_beyond_parity_abort_the_write() {
             let failed = put(&pool, "key", &value(5 * stripe(4))).await;
             let expected = matches!(failed, Err(Error::Unreachable(_) | Error::TimedOut(_)));
             assert!(expected, "{mood:?} after {units}: {failed:?}");
-            pool.nodes().iter().for_each(|node| node.set(Mood::Well));
+            pool.nodes()
+                .iter()
+                .for_each(|node| node.set(Behavior::Healthy));
             pool.assert_empty();
             assert_eq!(pool.state().aborted.len(), 1);
             assert_nothing_buffered(&pool).await;
@@ -369,7 +375,7 @@ async fn failures_beyond_parity_abort_the_write() {
 #[tokio::test]
 async fn failure_without_spare_node_aborts_the_write() {
     let pool = FakePool::new("4+2", 0);
-    pool.nodes()[1].set_after(2, Mood::Full);
+    pool.nodes()[1].set_after(2, Behavior::Full);
     let failed = put(&pool, "key", &value(5 * stripe(4))).await;
     assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
     pool.assert_empty();
@@ -379,10 +385,10 @@ async fn failure_without_spare_node_aborts_the_write() {
 async fn unit_is_retried_on_briefly_full_node() {
     let pool = FakePool::new("4+2", 0);
     let node = pool.nodes()[1].clone();
-    node.set_after(2, Mood::Full);
+    node.set_after(2, Behavior::Full);
     let relief = tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        node.set(Mood::Well);
+        node.set(Behavior::Healthy);
     });
     let value = value(5 * stripe(4));
     let found = put(&pool, "key", &value).await.unwrap();
@@ -394,7 +400,7 @@ async fn unit_is_retried_on_briefly_full_node() {
 async fn waiting_for_replacement_times_out() {
     let pool = FakePool::new("4+2", 2);
     pool.state().never_replaces = true;
-    pool.nodes()[1].set_after(2, Mood::Full);
+    pool.nodes()[1].set_after(2, Behavior::Full);
     let ended = timeout(
         Duration::from_secs(120),
         put(&pool, "key", &value(5 * stripe(4))),
@@ -525,12 +531,12 @@ async fn commit_missing_too_many_chunks_leaves_nothing() {
         .unwrap();
     pool.nodes()[..3]
         .iter()
-        .for_each(|node| node.set(Mood::Dead));
+        .for_each(|node| node.set(Behavior::Dead));
     let failed = commit(uploaded).await;
     assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
     pool.nodes()[..3]
         .iter()
-        .for_each(|node| node.set(Mood::Well));
+        .for_each(|node| node.set(Behavior::Healthy));
     pool.nodes()[3..]
         .iter()
         .for_each(|node| assert!(node.is_empty()));
@@ -541,7 +547,7 @@ async fn commit_missing_too_many_chunks_leaves_nothing() {
 async fn empty_value_survives_member_failure_at_commit() {
     let pool = FakePool::new("4+2", 1);
     let uploaded = upload(&pool, b"key", Some(0), Bytes::new()).await.unwrap();
-    pool.nodes()[1].set(Mood::Dead);
+    pool.nodes()[1].set(Behavior::Dead);
     commit(uploaded).await.unwrap();
     let found = pool.found("key").unwrap();
     assert_eq!(get(&pool, &found).await.unwrap(), b"");
@@ -577,22 +583,22 @@ async fn evicts_only_for_fully_received_stripes() {
 }
 
 /// Generates a permanent node failure.
-fn failing() -> impl Strategy<Value = Mood> {
+fn failing() -> impl Strategy<Value = Behavior> {
     prop_oneof![
-        Just(Mood::Dead),
-        Just(Mood::Frozen),
-        Just(Mood::Full),
-        moment().prop_map(Mood::Unheard),
-        moment().prop_map(Mood::Breaking),
+        Just(Behavior::Dead),
+        Just(Behavior::Frozen),
+        Just(Behavior::Full),
+        moment().prop_map(Behavior::LosesAck),
+        moment().prop_map(Behavior::LosesUnit),
     ]
 }
 
 /// Generates a node behavior that delays a write temporarily.
-fn hesitant() -> impl Strategy<Value = Mood> {
+fn hesitant() -> impl Strategy<Value = Behavior> {
     prop_oneof![
-        Just(Mood::Well),
-        Just(Mood::Full),
-        moment().prop_map(Mood::Slow),
+        Just(Behavior::Healthy),
+        Just(Behavior::Full),
+        moment().prop_map(Behavior::Slow),
     ]
 }
 
@@ -611,10 +617,10 @@ proptest! {
         for pool in both("4+2", 2) {
             for (node, &(mood, units)) in pool.nodes().iter().zip(&hesitant) {
                 node.set(mood);
-                node.set_after(units, Mood::Well);
+                node.set_after(units, Behavior::Healthy);
             }
             for &(node, mood, units) in &failing {
-                pool.nodes()[node].set(Mood::Well);
+                pool.nodes()[node].set(Behavior::Healthy);
                 pool.nodes()[node].set_after(units, mood);
             }
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -665,13 +671,18 @@ async fn duplicate_transfers_no_data() {
 #[tokio::test(start_paused = true)]
 async fn failed_duplicate_is_rebuilt_elsewhere() {
     let value = value(70 * stripe(4) + 1234);
-    for mood in [Mood::Well, Mood::Dead, Mood::Frozen, Mood::Full] {
+    for mood in [
+        Behavior::Healthy,
+        Behavior::Dead,
+        Behavior::Frozen,
+        Behavior::Full,
+    ] {
         for turns in 0..2 {
             let pool = FakePool::new("4+2", 2);
             let found = put(&pool, "key", &value).await.unwrap();
             match mood {
-                Mood::Well if turns == 0 => pool.nodes()[1].lose_unit(found.chunk(1), 69),
-                Mood::Well => drop(pool.nodes()[1].state().corrupt.insert(1)),
+                Behavior::Healthy if turns == 0 => pool.nodes()[1].lose_unit(found.chunk(1), 69),
+                Behavior::Healthy => drop(pool.nodes()[1].state().corrupt.insert(1)),
                 mood => pool.nodes()[1].set_after(turns, mood),
             }
             pool.nodes()[5].set_after(turns, mood);

@@ -10,8 +10,7 @@
 pub struct DeleteQuorum<M> {
     /// The number of chunks required to recover the value (k).
     data: usize,
-    // RENAME left pending
-    left: Vec<(u8, M)>,
+    pending: Vec<(u8, M)>,
 }
 
 impl<M: Copy + PartialEq> DeleteQuorum<M> {
@@ -19,22 +18,22 @@ impl<M: Copy + PartialEq> DeleteQuorum<M> {
     pub fn new(data: usize, holders: impl IntoIterator<Item = (u8, M)>) -> Self {
         Self {
             data,
-            left: holders.into_iter().collect(),
+            pending: holders.into_iter().collect(),
         }
     }
 
     /// Records that a member applied the change to its chunk.
     pub fn acknowledged(&mut self, index: u8, member: M) {
-        self.left.retain(|it| *it != (index, member));
+        self.pending.retain(|it| *it != (index, member));
     }
 
     /// Returns whether the old state is unrecoverable from the holders that `may_be_member`.
     pub fn is_reached(&self, may_be_member: impl Fn(M) -> bool) -> bool {
-        if self.left.len() < self.data {
+        if self.pending.len() < self.data {
             return true;
         }
         let left = self
-            .left
+            .pending
             .iter()
             .filter(|(_, member)| may_be_member(*member));
         let mut indexes: Vec<u8> = left.map(|(index, _)| *index).collect();
@@ -50,7 +49,7 @@ impl<M: Copy + PartialEq> DeleteQuorum<M> {
 
     /// Returns the chunk indexes and members that have not acknowledged.
     pub fn outstanding(&self) -> impl Iterator<Item = (u8, M)> {
-        self.left.iter().copied()
+        self.pending.iter().copied()
     }
 }
 

@@ -22,8 +22,7 @@ pub struct Epoch(Arc<AtomicU64>);
 
 impl Epoch {
     /// Creates the epoch for a term that starts at `now_ms`.
-    // RENAME beginning new
-    pub fn beginning(now_ms: u64, random: u16) -> Self {
+    pub fn new(now_ms: u64, random: u16) -> Self {
         Self(Arc::new(AtomicU64::new(now_ms << 16 | u64::from(random))))
     }
 
@@ -48,7 +47,7 @@ mod tests {
 
     #[test]
     fn raise_exceeds_every_observed_epoch() {
-        let epoch = Epoch::beginning(10, 7);
+        let epoch = Epoch::new(10, 7);
         let before = epoch.get();
         assert!(!epoch.raise_above(before - 1));
         assert_eq!(epoch.get(), before);
@@ -60,8 +59,8 @@ mod tests {
 
     #[test]
     fn epochs_raised_above_the_same_value_differ() {
-        let [one, other] = [1, 2].map(|random| Epoch::beginning(10, random));
-        let observed = Epoch::beginning(99, 3).get();
+        let [one, other] = [1, 2].map(|random| Epoch::new(10, random));
+        let observed = Epoch::new(99, 3).get();
         assert!(one.raise_above(observed) && other.raise_above(observed));
         assert_ne!(one.get(), other.get());
     }

@@ -15,24 +15,21 @@ impl FinishQuorum {
     }
 
     /// Records a member's reply: whether its chunk is complete.
-    // RENAME answered record_reply
-    pub fn answered(&mut self, index: u8, complete: bool) {
+    pub fn record_reply(&mut self, index: u8, complete: bool) {
         self.answers[usize::from(index)] = Some(complete);
     }
 
     /// Returns the chunks whose members have not replied.
-    // RENAME silent unanswered
-    pub fn silent(&self) -> impl Iterator<Item = u8> {
-        self.those(|answer| answer.is_none())
+    pub fn unanswered(&self) -> impl Iterator<Item = u8> {
+        self.indexes_where(|answer| answer.is_none())
     }
 
     /// Returns the chunks that are not known to be complete.
     pub fn incomplete(&self) -> Vec<u8> {
-        self.those(|answer| answer != Some(true)).collect()
+        self.indexes_where(|answer| answer != Some(true)).collect()
     }
 
-    // RENAME those indexes_where
-    fn those(&self, predicate: impl Fn(Option<bool>) -> bool) -> impl Iterator<Item = u8> {
+    fn indexes_where(&self, predicate: impl Fn(Option<bool>) -> bool) -> impl Iterator<Item = u8> {
         let answers = (0u8..).zip(&self.answers);
         answers.filter_map(move |(index, answer)| predicate(*answer).then_some(index))
     }
@@ -46,28 +43,28 @@ mod tests {
     fn complete_once_all_members_finish() {
         let mut quorum = FinishQuorum::new(3);
         for index in 0..3 {
-            assert_eq!(quorum.silent().count(), 3 - usize::from(index));
-            quorum.answered(index, true);
+            assert_eq!(quorum.unanswered().count(), 3 - usize::from(index));
+            quorum.record_reply(index, true);
         }
-        assert!(quorum.silent().next().is_none());
+        assert!(quorum.unanswered().next().is_none());
         assert!(quorum.incomplete().is_empty());
     }
 
     #[test]
     fn unanswered_chunks_are_incomplete() {
         let mut quorum = FinishQuorum::new(4);
-        quorum.answered(0, true);
-        quorum.answered(3, true);
+        quorum.record_reply(0, true);
+        quorum.record_reply(3, true);
         assert_eq!(quorum.incomplete(), [1, 2]);
-        assert_eq!(quorum.silent().collect::<Vec<_>>(), [1, 2]);
+        assert_eq!(quorum.unanswered().collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
     fn rejected_chunk_is_incomplete_but_answered() {
         let mut quorum = FinishQuorum::new(2);
-        quorum.answered(0, false);
-        quorum.answered(1, true);
+        quorum.record_reply(0, false);
+        quorum.record_reply(1, true);
         assert_eq!(quorum.incomplete(), [0]);
-        assert_eq!(quorum.silent().count(), 0);
+        assert_eq!(quorum.unanswered().count(), 0);
     }
 }

@@ -41,12 +41,11 @@ pub enum Kind {
 }
 
 /// The number of bytes before the key.
-// RENAME HEAD HEADER_LEN
-const HEAD: usize = 40;
+const HEADER_LEN: usize = 40;
 
 /// Returns the length in bytes of a label for `key`.
 pub fn length(key: &[u8]) -> usize {
-    HEAD + key.len()
+    HEADER_LEN + key.len()
 }
 
 /// Encodes the label of a [`Kind::Value`].
@@ -114,7 +113,7 @@ pub enum LabelError {
 pub fn decode(mut label: Bytes) -> Result<Label, LabelError> {
     match label.first() {
         Some(&format) if format > FORMAT => return Err(LabelError::Newer(format)),
-        _ if label.len() < HEAD => return Err(LabelError::Malformed),
+        _ if label.len() < HEADER_LEN => return Err(LabelError::Malformed),
         _ => {}
     }
     let (first, size) = (label.get_u32().to_be_bytes(), label.get_u64_le());
@@ -180,7 +179,7 @@ mod tests {
         assert_eq!(label[20..28], 4u64.to_le_bytes());
         assert_eq!(label[28..36], 5u64.to_le_bytes());
         assert_eq!(label[36..40], 6u32.to_le_bytes());
-        assert_eq!(&label[HEAD..], b"key");
+        assert_eq!(&label[HEADER_LEN..], b"key");
         assert_eq!(label.len(), length(b"key"));
         let read = Label {
             kind: Kind::Value,
@@ -216,7 +215,7 @@ mod tests {
         assert!(decode(label.clone()).is_ok());
         let malformed = Err(LabelError::Malformed);
         assert_eq!(decode(Bytes::new()), malformed);
-        assert_eq!(decode(label.slice(..HEAD - 1)), malformed);
+        assert_eq!(decode(label.slice(..HEADER_LEN - 1)), malformed);
         for (at, byte) in [(0, 0), (1, 0), (11, 0xff)] {
             let mut changed = label.to_vec();
             changed[at] = byte;
@@ -226,7 +225,7 @@ mod tests {
 
     #[test]
     fn newer_format_is_distinguished_from_malformed() {
-        for label in [&[2][..], &[9; HEAD]] {
+        for label in [&[2][..], &[9; HEADER_LEN]] {
             let newer = Err(LabelError::Newer(label[0]));
             assert_eq!(decode(Bytes::copy_from_slice(label)), newer);
         }

@@ -24,8 +24,7 @@ const RELIED_PERCENT: u32 = 90;
 pub struct LeaderLease<M> {
     duration: Duration,
     /// For each member, the send time of the latest request that it replied to.
-    // RENAME heard last_ack
-    heard: BTreeMap<M, Instant>,
+    last_ack: BTreeMap<M, Instant>,
     /// True if a member was lost and no member has replied to a ping since.
     isolated: bool,
 }
@@ -35,15 +34,14 @@ impl<M: Copy + Ord> LeaderLease<M> {
     pub fn new(duration: Duration) -> Self {
         Self {
             duration: duration * RELIED_PERCENT / 100,
-            heard: BTreeMap::new(),
+            last_ack: BTreeMap::new(),
             isolated: false,
         }
     }
 
     /// Records that `member` replied to a ping sent at `sent`.
-    // RENAME heard record_ping
-    pub fn heard(&mut self, member: M, sent: Instant) {
-        let last = self.heard.entry(member).or_insert(sent);
+    pub fn record_ping(&mut self, member: M, sent: Instant) {
+        let last = self.last_ack.entry(member).or_insert(sent);
         *last = sent.max(*last);
         self.isolated = false;
     }
@@ -51,21 +49,20 @@ impl<M: Copy + Ord> LeaderLease<M> {
     /// Records that a known member replied to another request sent at `sent`. This shows that it
     /// still follows this leader, but does not end isolation.
     pub fn renewed(&mut self, member: M, sent: Instant) {
-        if let Some(last) = self.heard.get_mut(&member) {
+        if let Some(last) = self.last_ack.get_mut(&member) {
             *last = sent.max(*last);
         }
     }
 
     /// Returns whether `member` replied so recently that it cannot be following another leader.
-    // RENAME hears is_follower
-    pub fn hears(&self, member: M, now: Instant) -> bool {
-        let sent = self.heard.get(&member);
+    pub fn is_follower(&self, member: M, now: Instant) -> bool {
+        let sent = self.last_ack.get(&member);
         sent.is_some_and(|sent| now < *sent + self.duration)
     }
 
     /// Removes a member that left gracefully.
     pub fn forget(&mut self, member: M) {
-        self.heard.remove(&member);
+        self.last_ack.remove(&member);
     }
 
     /// Records that all known members may have switched to another leader.
@@ -86,7 +83,7 @@ impl<M: Copy + Ord> LeaderLease<M> {
     {
         let mut acks: Vec<Option<Instant>> = members
             .into_iter()
-            .map(|member| self.heard.get(member).copied())
+            .map(|member| self.last_ack.get(member).copied())
             .collect();
         let Some(needed) = majority(acks.len()).checked_sub(1) else {
             return if self.isolated {
@@ -126,13 +123,13 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut lease = LeaderLease::new(DURATION);
         for member in 0..5 {
-            lease.heard(member, at(member));
+            lease.record_ping(member, at(member));
         }
         assert_eq!(
             lease.status(&[0, 1, 2, 3, 4]),
             LeaseStatus::Until(at(2) + RELIED)
         );
-        lease.heard(0, at(7));
+        lease.record_ping(0, at(7));
         assert_eq!(
             lease.status(&[0, 1, 2, 3, 4]),
             LeaseStatus::Until(at(3) + RELIED)
@@ -154,13 +151,13 @@ mod tests {
     fn isolated_leader_has_no_lease_until_a_reply() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.heard(1, start);
+        lease.record_ping(1, start);
         lease.forget(1);
         assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded, "graceful exit");
-        lease.heard(2, start);
+        lease.record_ping(2, start);
         lease.lost(2);
         assert_eq!(lease.status(&[]), LeaseStatus::None);
-        lease.heard(3, start);
+        lease.record_ping(3, start);
         assert_eq!(lease.status(&[3]), LeaseStatus::Until(start + RELIED));
         lease.forget(3);
         assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded);
@@ -170,16 +167,16 @@ mod tests {
     fn member_counts_as_follower_for_relied_duration() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        assert!(!lease.hears(1, start));
-        lease.heard(1, start);
-        assert!(lease.hears(1, start) && !lease.hears(1, start + RELIED));
+        assert!(!lease.is_follower(1, start));
+        lease.record_ping(1, start);
+        assert!(lease.is_follower(1, start) && !lease.is_follower(1, start + RELIED));
     }
 
     #[test]
     fn renewal_applies_only_to_known_members() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.heard(1, start);
+        lease.record_ping(1, start);
         lease.renewed(1, start + DURATION);
         lease.renewed(2, start);
         let until = start + DURATION + RELIED;
@@ -194,7 +191,7 @@ mod tests {
     fn members_that_never_replied_grant_no_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.heard(1, start);
+        lease.record_ping(1, start);
         assert_eq!(lease.status(&[1, 2, 3]), LeaseStatus::None);
     }
 
@@ -202,8 +199,8 @@ mod tests {
     fn reordered_reply_does_not_shorten_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.heard(1, start + DURATION);
-        lease.heard(1, start);
+        lease.record_ping(1, start + DURATION);
+        lease.record_ping(1, start);
         assert_eq!(
             lease.status(&[1]),
             LeaseStatus::Until(start + DURATION + RELIED)

@@ -118,8 +118,7 @@ impl Prepare {
     }
 
     /// Records that an instance follows this leader, and what it promised to previous ones.
-    // RENAME heard record_promise
-    pub fn heard(
+    pub fn record_promise(
         &mut self,
         node: &str,
         pod: &str,
@@ -137,14 +136,14 @@ impl Prepare {
             pod: pod.to_owned(),
             view: promise.view,
             lease_ends,
-            heard: now,
+            replied_at: now,
         };
         self.responders.insert(instance, responder);
     }
 
     /// Records that a node reported being in contact with another leader.
     pub fn other_leader(&mut self, now: Instant) {
-        self.other_leader.heard_of(now);
+        self.other_leader.record_report(now);
     }
 
     /// Records that a node has no protocol version in common with this leader.
@@ -263,7 +262,7 @@ impl Prepare {
                 .map_or(lease_ends, |last| last.min(end));
             let settled = lease_ends.max(stragglers_end);
             // Count from the first reply, since the other nodes may start just as slowly.
-            let first = self.responders.all().map(|it| it.heard).min();
+            let first = self.responders.all().map(|it| it.replied_at).min();
             let timeout = if !self.timeouts.has_members {
                 self.timeouts.deadline
             } else if heard + self.parity < expected {
@@ -310,7 +309,7 @@ impl Prepare {
             (false, _) if now >= give_up_at => PrepareStatus::NoQuorum,
             _ => {
                 let ends = [end, give_up_at].into_iter().filter(|at| *at > now);
-                let next = ends.fold(self.next_look(now), Instant::min);
+                let next = ends.fold(self.next_check(now), Instant::min);
                 PrepareStatus::Wait(next)
             }
         }
@@ -350,14 +349,13 @@ impl Prepare {
     fn is_replaced(&self, member: &ViewMember, now: Instant) -> bool {
         let straggler_grace = self.timeouts.straggler_grace;
         let successors = || self.responders.successors(member);
-        let is_succeeded = || successors().any(|it| now >= it.heard + straggler_grace);
-        let is_gone = || self.are_pods_heard(&member.node) || is_succeeded();
+        let is_succeeded = || successors().any(|it| now >= it.replied_at + straggler_grace);
+        let is_gone = || self.all_pods_replied(&member.node) || is_succeeded();
         !self.responders.contains(member.instance) && is_gone()
     }
 
     /// Returns whether every pod of `node` has replied.
-    // RENAME are_pods_heard all_pods_replied
-    fn are_pods_heard(&self, node: &str) -> bool {
+    fn all_pods_replied(&self, node: &str) -> bool {
         let was_heard = |pod: &String| {
             let mut responders = self.responders.all();
             responders.any(|it| it.node == node && it.pod == *pod)
@@ -367,8 +365,7 @@ impl Prepare {
     }
 
     /// Returns when the next straggler's grace period ends.
-    // RENAME next_look next_check
-    fn next_look(&self, now: Instant) -> Instant {
+    fn next_check(&self, now: Instant) -> Instant {
         let next = self.straggler_deadlines().filter(|&at| at > now).min();
         next.unwrap_or(now + self.timeouts.straggler_grace)
     }
@@ -381,8 +378,8 @@ impl Prepare {
     fn straggler_deadlines(&self) -> impl Iterator<Item = Instant> {
         let straggler_grace = self.timeouts.straggler_grace;
         let responders = self.responders.all();
-        let succeed = responders.filter(|it| !self.are_pods_heard(&it.node));
-        succeed.map(move |it| it.heard + straggler_grace)
+        let succeed = responders.filter(|it| !self.all_pods_replied(&it.node));
+        succeed.map(move |it| it.replied_at + straggler_grace)
     }
 }
 

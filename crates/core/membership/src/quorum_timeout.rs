@@ -14,8 +14,7 @@ pub const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSED: Duration = Duration::from_millis(100);
 
 /// The maximum number of restarts, so that a caller that keeps being paused still times out.
-// RENAME MOST_RESTARTS MAX_RESTARTS
-const MOST_RESTARTS: u8 = 5;
+const MAX_RESTARTS: u8 = 5;
 
 /// The timeout of the whole call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,8 +24,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct QuorumTimeout {
     began: Instant,
     /// The time of the last reply.
-    // RENAME heard last_reply
-    heard: Instant,
+    last_reply: Instant,
     /// The number of restarts so far.
     restarts: u8,
 }
@@ -36,20 +34,19 @@ impl QuorumTimeout {
     pub fn new(now: Instant) -> Self {
         Self {
             began: now,
-            heard: now,
+            last_reply: now,
             restarts: 0,
         }
     }
 
     /// Records a reply.
-    // RENAME heard record_reply
-    pub fn heard(&mut self, now: Instant) {
-        self.heard = now;
+    pub fn record_reply(&mut self, now: Instant) {
+        self.last_reply = now;
     }
 
     /// Returns whether the timeout due at `end` counts. If the caller was paused, it restarts.
     pub fn is_over(&mut self, now: Instant, end: Instant) -> bool {
-        let should_restart = now > end + PAUSED && self.restarts < MOST_RESTARTS;
+        let should_restart = now > end + PAUSED && self.restarts < MAX_RESTARTS;
         if should_restart {
             *self = Self {
                 restarts: self.restarts + 1,
@@ -60,11 +57,10 @@ impl QuorumTimeout {
     }
 
     /// Returns the deadline for `pending` members, if the loss of `spare` members is tolerable.
-    // RENAME ends deadline
-    pub fn ends(&self, pending: usize, spare: usize) -> Instant {
+    pub fn deadline(&self, pending: usize, spare: usize) -> Instant {
         let end = self.began + CALL_TIMEOUT;
         if pending <= spare {
-            end.min(self.heard + STRAGGLER_TIMEOUT)
+            end.min(self.last_reply + STRAGGLER_TIMEOUT)
         } else {
             end
         }
@@ -79,20 +75,20 @@ mod tests {
     fn stragglers_time_out_after_last_reply() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
-        assert_eq!(timeout.ends(2, 2), start + STRAGGLER_TIMEOUT);
-        timeout.heard(start + STRAGGLER_TIMEOUT * 3);
-        assert_eq!(timeout.ends(2, 2), start + STRAGGLER_TIMEOUT * 4);
+        assert_eq!(timeout.deadline(2, 2), start + STRAGGLER_TIMEOUT);
+        timeout.record_reply(start + STRAGGLER_TIMEOUT * 3);
+        assert_eq!(timeout.deadline(2, 2), start + STRAGGLER_TIMEOUT * 4);
     }
 
     #[test]
     fn timeout_restarts_after_pause() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
-        let end = timeout.ends(1, 2);
+        let end = timeout.deadline(1, 2);
         assert!(timeout.is_over(end, end));
         let later = end + STRAGGLER_TIMEOUT * 30;
         assert!(!timeout.is_over(later, end));
-        assert_eq!(timeout.ends(1, 2), later + STRAGGLER_TIMEOUT);
+        assert_eq!(timeout.deadline(1, 2), later + STRAGGLER_TIMEOUT);
     }
 
     #[test]
@@ -100,13 +96,13 @@ mod tests {
         let mut now = Instant::now();
         let mut timeout = QuorumTimeout::new(now);
         let should_restart = |_: &usize| {
-            let end = timeout.ends(1, 2);
+            let end = timeout.deadline(1, 2);
             now = end + STRAGGLER_TIMEOUT;
             !timeout.is_over(now, end)
         };
         assert_eq!(
             (0..100).take_while(should_restart).count(),
-            usize::from(MOST_RESTARTS)
+            usize::from(MAX_RESTARTS)
         );
     }
 
@@ -114,8 +110,8 @@ mod tests {
     fn members_beyond_spare_get_the_call_timeout() {
         let start = Instant::now();
         let mut timeout = QuorumTimeout::new(start);
-        assert_eq!(timeout.ends(3, 2), start + CALL_TIMEOUT);
-        timeout.heard(start + CALL_TIMEOUT);
-        assert_eq!(timeout.ends(1, 2), start + CALL_TIMEOUT);
+        assert_eq!(timeout.deadline(3, 2), start + CALL_TIMEOUT);
+        timeout.record_reply(start + CALL_TIMEOUT);
+        assert_eq!(timeout.deadline(1, 2), start + CALL_TIMEOUT);
     }
 }

@@ -83,8 +83,7 @@ impl<M: Copy + Ord> Readmission<M> {
     }
 
     /// Records that a member reconnected. Returns whether to start reconciling it.
-    // RENAME returned reconnected
-    pub fn returned(&mut self, member: M) -> bool {
+    pub fn reconnected(&mut self, member: M) -> bool {
         let is_due = self.returning.insert(member);
         if !is_due {
             self.relinked.insert(member);
@@ -94,8 +93,7 @@ impl<M: Copy + Ord> Readmission<M> {
 
     /// Records a reply from a member, and returns whether to start reconciling it. `may_join` is
     /// true if it is currently outside the view and eligible to join.
-    // RENAME answered record_reply
-    pub fn answered(&mut self, member: M, may_join: bool) -> bool {
+    pub fn record_reply(&mut self, member: M, may_join: bool) -> bool {
         let is_due = may_join || self.unfit.contains(&member);
         let returns = is_due && self.returning.insert(member);
         if returns {
@@ -105,8 +103,7 @@ impl<M: Copy + Ord> Readmission<M> {
     }
 
     /// Records the end of a reconciliation, which succeeded if `fits` is true.
-    // RENAME concluded reconciled
-    pub fn concluded(&mut self, member: M, fits: bool) -> ReadmissionOutcome {
+    pub fn reconciled(&mut self, member: M, fits: bool) -> ReadmissionOutcome {
         if self.relinked.remove(&member) {
             return ReadmissionOutcome::Again;
         }
@@ -124,8 +121,7 @@ impl<M: Copy + Ord> Readmission<M> {
     }
 
     /// Discards the state of a member that is permanently lost.
-    // RENAME gone forget
-    pub fn gone(&mut self, member: M) {
+    pub fn forget(&mut self, member: M) {
         self.out.remove(&member);
         self.returning.remove(&member);
         self.relinked.remove(&member);
@@ -156,7 +152,7 @@ mod tests {
             Err(TooManyRemoved(3))
         );
         assert_eq!(readmission.remove(&[1, 2], |_| NodeClass::Memory), Ok(()));
-        readmission.gone(1);
+        readmission.forget(1);
         assert_eq!(readmission.remove(&[3], |_| NodeClass::Memory), Ok(()));
     }
 
@@ -164,44 +160,47 @@ mod tests {
     fn removed_member_rejoins_after_reconciliation() {
         let mut readmission = Readmission::new(1);
         readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
-        assert!(readmission.answered(1, true));
+        assert!(readmission.record_reply(1, true));
         assert!(readmission.is_returning(1) && readmission.is_out(1));
-        assert!(!readmission.answered(1, true), "it is being reconciled");
-        assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::Joins);
+        assert!(!readmission.record_reply(1, true), "it is being reconciled");
+        assert_eq!(readmission.reconciled(1, true), ReadmissionOutcome::Joins);
         assert!(!readmission.is_returning(1) && !readmission.is_out(1));
     }
 
     #[test]
     fn member_removed_during_reconciliation_stays_out() {
         let mut readmission = Readmission::new(1);
-        assert!(readmission.returned(1));
+        assert!(readmission.reconnected(1));
         readmission.remove(&[1], |_| NodeClass::Memory).unwrap();
-        assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::StaysOut);
+        assert_eq!(
+            readmission.reconciled(1, true),
+            ReadmissionOutcome::StaysOut
+        );
         assert!(readmission.is_out(1));
     }
 
     #[test]
     fn failed_reconciliation_is_retried_on_reply() {
         let mut readmission = Readmission::new(1);
-        assert!(readmission.returned(1));
+        assert!(readmission.reconnected(1));
         assert_eq!(
-            readmission.concluded(1, false),
+            readmission.reconciled(1, false),
             ReadmissionOutcome::StaysOut
         );
-        assert!(readmission.answered(1, false), "it was never removed");
-        assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::Joins);
-        assert!(!readmission.answered(1, false));
+        assert!(readmission.record_reply(1, false), "it was never removed");
+        assert_eq!(readmission.reconciled(1, true), ReadmissionOutcome::Joins);
+        assert!(!readmission.record_reply(1, false));
     }
 
     #[test]
     fn reconnect_invalidates_reconciliation() {
         for fits in [true, false] {
             let mut readmission = Readmission::new(1);
-            assert!(readmission.returned(1));
-            assert!(!readmission.returned(1), "over another link");
-            assert_eq!(readmission.concluded(1, fits), ReadmissionOutcome::Again);
+            assert!(readmission.reconnected(1));
+            assert!(!readmission.reconnected(1), "over another link");
+            assert_eq!(readmission.reconciled(1, fits), ReadmissionOutcome::Again);
             assert!(readmission.is_returning(1));
-            assert_eq!(readmission.concluded(1, true), ReadmissionOutcome::Joins);
+            assert_eq!(readmission.reconciled(1, true), ReadmissionOutcome::Joins);
         }
     }
 

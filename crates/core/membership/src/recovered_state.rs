@@ -77,8 +77,7 @@ impl<M> Default for ChunkInventories<M> {
 
 impl<M: Copy> ChunkInventories<M> {
     /// Adds a member's inventory of complete chunks, which must be sorted by write ID.
-    // RENAME found add
-    pub fn found(&mut self, member: M, pages: Vec<Vec<InventoryEntry>>) {
+    pub fn add(&mut self, member: M, pages: Vec<Vec<InventoryEntry>>) {
         self.0.push((member, pages));
     }
 
@@ -108,7 +107,7 @@ impl<M: Copy> ChunkInventories<M> {
                     *next = head(all);
                 }
             }
-            found.extend(state.join(&chunks));
+            found.extend(state.assemble(&chunks));
             chunks.clear();
         }
         let mut is_value = state.choose(&found, now_ms).into_iter();
@@ -128,7 +127,7 @@ impl<M: Copy> RecoveredState<M> {
     pub fn endangered_keys(&self, absent: usize, now_ms: u64) -> BTreeSet<Box<[u8]>> {
         let was_readable =
             |it: &&RecoveredObject<M>| it.held_by().count() + absent >= it.geometry.code().data();
-        let partial = self.obsolete.iter().filter(|it| !it.is_whole());
+        let partial = self.obsolete.iter().filter(|it| !it.is_readable());
         let is_head = |it: &&RecoveredObject<M>| matches!(it.kind, Kind::Head(_)) && absent > 0;
         let heads = self.recovered.iter().filter(is_head);
         let values = partial.filter(was_readable).chain(heads);
@@ -143,8 +142,7 @@ impl<M: Copy> RecoveredState<M> {
     }
 
     /// Assembles an object from all chunks of one write.
-    // RENAME join assemble
-    fn join(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
+    fn assemble(&mut self, chunks: &[(M, InventoryEntry)]) -> Option<RecoveredObject<M>> {
         let mut object: Option<RecoveredObject<M>> = None;
         let mut last = Expiry::default();
         let mut decoded: Option<(&Bytes, _)> = None;
@@ -199,7 +197,7 @@ impl<M: Copy> RecoveredState<M> {
         // A head and the value merged from its parts share a version, but the parts may be deleted.
         let is_value_itself = |it: &RecoveredObject<M>| it.kind == Kind::Value;
         let rank = |it: &RecoveredObject<M>| (it.version, is_value_itself(it), spare(it), it.write);
-        let is_readable: Vec<bool> = found.iter().map(RecoveredObject::is_whole).collect();
+        let is_readable: Vec<bool> = found.iter().map(RecoveredObject::is_readable).collect();
         let mut versions = Vec::new();
         for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
             versions.extend(
@@ -265,8 +263,7 @@ impl<M: Copy> RecoveredObject<M> {
         self.expires_at.is_some_and(|at| at <= now_ms)
     }
 
-    // RENAME is_whole is_readable
-    fn is_whole(&self) -> bool {
+    fn is_readable(&self) -> bool {
         self.holders.iter().flatten().count() >= self.geometry.code().data()
     }
 }
@@ -322,7 +319,7 @@ mod tests {
     fn decide(entries: impl IntoIterator<Item = (u32, InventoryEntry)>) -> RecoveredState<u32> {
         let mut inventories = ChunkInventories::default();
         for (member, entry) in entries {
-            inventories.found(member, vec![vec![entry]]);
+            inventories.add(member, vec![vec![entry]]);
         }
         inventories.decide(NOW)
     }

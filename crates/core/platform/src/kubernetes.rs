@@ -21,7 +21,7 @@ use kube::{
 use tokio::time;
 
 use self::{
-    cluster::{Cluster, Sort},
+    cluster::{Cluster, ResourceKind},
     lease::LeaseWitness,
     pod::Deadlines,
 };
@@ -31,24 +31,21 @@ use crate::{config::Discovery, observation::Observation, witness::Witness};
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The read timeout, which must exceed the duration of a watch.
-// RENAME SILENCE READ_TIMEOUT
-const SILENCE: Duration = Duration::from_secs(90);
+const READ_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The interval at which pod deadlines are checked.
-// RENAME DEADLINES_EVERY DEADLINE_CHECK_INTERVAL
-const DEADLINES_EVERY: Duration = Duration::from_secs(1);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A watcher for the Services and pods of one pool.
 #[derive(Clone)]
-// RENAME Watched ClusterWatcher
-pub struct Watched {
+pub struct ClusterWatcher {
     client: Client,
     namespace: String,
     selector: String,
     host_dead_after: Duration,
 }
 
-impl Watched {
+impl ClusterWatcher {
     /// Creates an API client from the in-cluster configuration or a kubeconfig.
     ///
     /// No request is sent yet.
@@ -61,7 +58,7 @@ impl Watched {
             .await
             .context("no Kubernetes configuration found: run in a pod or provide a kubeconfig")?;
         config.connect_timeout = Some(CONNECT_DEADLINE);
-        config.read_timeout = Some(SILENCE);
+        config.read_timeout = Some(READ_TIMEOUT);
         // Start the read timeout at each request, not at the connection's last use.
         config.reset_reader_on_write = true;
         let namespace = discovery.namespace.clone();
@@ -96,8 +93,8 @@ impl Watched {
             events.map(move |event| (sort, event)).boxed()
         };
         let mut events = stream::select(
-            watch(Sort::Service, services, &self.selector),
-            watch(Sort::Pod, pods, service::OF_POD),
+            watch(ResourceKind::Service, services, &self.selector),
+            watch(ResourceKind::Pod, pods, service::SERVICE_LABEL),
         );
         let mut cluster = Cluster::default();
         let mut reported = None;
@@ -107,7 +104,7 @@ impl Watched {
                     Some((sort, event)) => cluster.apply(sort, event),
                     None => return,
                 },
-                () = time::sleep(DEADLINES_EVERY), if cluster.has_deadlines() => {}
+                () = time::sleep(DEADLINE_CHECK_INTERVAL), if cluster.has_deadlines() => {}
             }
             let at = Deadlines {
                 now: Timestamp::try_from(SystemTime::now()).unwrap_or_default(),

@@ -32,10 +32,10 @@ mod unavailable;
 pub mod witness;
 
 #[cfg(feature = "kubernetes")]
-pub use self::kubernetes::Watched;
+pub use self::kubernetes::ClusterWatcher;
 #[cfg(not(feature = "kubernetes"))]
 pub use self::unavailable::ClusterWatcher;
 pub use self::{
     config::{Discovery, Platform},
-    observation::{Observation, PodSeen, ServiceSeen, Site},
+    observation::{Observation, ObservedPod, ObservedService, Site},
 };

@@ -9,17 +9,16 @@ use infinicache_wire::NodeClass;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
     /// The nodes of the pool, by name.
-    pub services: BTreeMap<String, ServiceSeen>,
+    pub services: BTreeMap<String, ObservedService>,
     /// The nodes' pods, by name.
-    pub pods: BTreeMap<String, PodSeen>,
+    pub pods: BTreeMap<String, ObservedPod>,
     /// True if `pods` is complete, because a full list has been received.
     pub all_pods: bool,
 }
 
 /// A node's Service, for which Knative starts instances on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME ServiceSeen ObservedService
-pub struct ServiceSeen {
+pub struct ObservedService {
     /// The URL to POST wakes to.
     pub url: Uri,
     /// The node's class.
@@ -32,8 +31,7 @@ pub struct ServiceSeen {
 
 /// A pod that runs an instance of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME PodSeen ObservedPod
-pub struct PodSeen {
+pub struct ObservedPod {
     /// The name of the pod's node (its Service).
     pub node: String,
     /// The pod's location, as far as it is known.

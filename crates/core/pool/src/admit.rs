@@ -6,7 +6,7 @@ use infinicache_engine::{Mux, NodeLink};
 use infinicache_host::{clock, fail_point, task};
 use infinicache_membership::Epoch;
 use infinicache_wire::{
-    ByeReason, LaterFields, Protocols, Reply, Request, RunId, Secret,
+    ByeReason, Protocols, Reply, Request, RunId, Secret, UnknownFields,
     handshake::{Hello, Welcome},
     view::PromiseInfo,
 };
@@ -158,7 +158,7 @@ impl Admission {
             run: self.run,
             lease_ms: self.lease.length_ms(),
             fresh,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         };
         Ok(Admitted {

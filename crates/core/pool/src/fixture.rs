@@ -15,8 +15,8 @@ use hyper::Uri;
 use infinicache_membership::Epoch;
 use infinicache_socket::Keepalive;
 use infinicache_wire::{
-    ByeReason, Decoder, Frame, InstanceId, LaterFields, NodeClass, Outbox, PROTOCOL_VERSION,
-    Protocols, Reply, Request, RunId, Secret, checksum,
+    ByeReason, Decoder, Frame, InstanceId, NodeClass, Outbox, PROTOCOL_VERSION, Protocols, Reply,
+    Request, RunId, Secret, UnknownFields, checksum,
     control::NodeStatus,
     handshake::{Hello, Welcome},
     view::{MembershipView, PromiseInfo, ViewId, ViewMember},
@@ -131,14 +131,14 @@ impl Pool {
     pub(crate) async fn found(timing: LifecycleTimings, configured: bool) -> Self {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = (Ipv4Addr::LOCALHOST, 0).into();
-        let node_listener = infinicache_socket::listen(local, Keepalive::PROMPT);
+        let node_listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
         let (node_listener, platform) = (node_listener.await.unwrap(), bind().await);
         let whims = Arc::new(Whims::default());
         let settings = Settings {
             timing,
             secret: secret(),
             advertise: node_listener.local_addr().unwrap().to_string(),
-            epoch: Epoch::beginning(1, 0),
+            epoch: Epoch::new(1, 0),
             run: RunId(1),
             parity: 0,
             lease: Duration::from_secs(5),
@@ -248,7 +248,7 @@ pub(crate) async fn run_node(platform: TcpListener, whims: Arc<Whims>) {
             session: wake.session.clone(),
             linked,
             held: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         };
         let line = answer.signed(&secret()).to_line();
@@ -294,7 +294,7 @@ pub(crate) async fn dial(wake: Wake, whims: Arc<Whims>) {
         epoch: 0,
         run: RunId::default(),
         removed: None,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     };
     send(&mut stream, hello.signed(&secret()).to_frame()).await;

@@ -46,7 +46,7 @@ async fn admit(
     quiet_links: SharedTask,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut decoder = Decoder::new().off_pages();
+    let mut decoder = Decoder::new().avoid_page_alignment();
     let frame = read_frame(&mut stream, &mut decoder).await?;
     let hello = Hello::from_frame(&frame).map_err(invalid)?;
     let admitted = match admission.admit(&hello) {

@@ -12,7 +12,7 @@ use infinicache_engine::MuxLink;
 use infinicache_host::clock;
 use infinicache_platform::Site;
 use infinicache_wire::{
-    InstanceId, MemberId, NodeClass, Request, Version, frame::UNANSWERED, handshake::Hello,
+    InstanceId, MemberId, NodeClass, Request, Version, frame::NO_REPLY_ID, handshake::Hello,
     message::NodeReport,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -131,7 +131,7 @@ impl Member {
 
     /// Sends it a request ahead of the next one, whichever link that takes; alone at `latest`.
     pub fn piggyback(&self, request: Request, latest: Instant) {
-        lock(&self.link).piggyback(request.into_frame(UNANSWERED, self.id), latest);
+        lock(&self.link).piggyback(request.into_frame(NO_REPLY_ID, self.id), latest);
     }
 
     /// Forgets the link if it is one that has ended; whether it was.

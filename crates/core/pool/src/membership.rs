@@ -288,7 +288,7 @@ impl Membership {
 
     /// A member is linked again, or may have missed something for another reason.
     pub fn returned(&self, member: &Arc<Member>) {
-        if self.state().readmission.returned(member.id) {
+        if self.state().readmission.reconnected(member.id) {
             self.events.tell(PoolEvent::Returned, member);
         }
     }

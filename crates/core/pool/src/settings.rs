@@ -41,22 +41,22 @@ impl FromStr for NodeAddress {
 /// How the pool deals with its nodes.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub(crate) timing: LifecycleTimings,
-    pub(crate) secret: Secret,
+    pub timing: LifecycleTimings,
+    pub secret: Secret,
     /// `host:port` that nodes dial.
-    pub(crate) advertise: String,
+    pub advertise: String,
     pub epoch: Epoch,
     /// This process: nodes follow no other of the same epoch.
-    pub(crate) run: RunId,
+    pub run: RunId,
     /// How many members may be lost at once.
-    pub(crate) parity: usize,
+    pub parity: usize,
     /// How long the proxy may rely on a member that answered.
-    pub(crate) lease: Duration,
+    pub lease: Duration,
     /// Of the sessions that wakes begin.
-    pub(crate) lifetimes: Lifetimes,
-    pub(crate) clock: PoolClock,
+    pub lifetimes: Lifetimes,
+    pub clock: PoolClock,
     /// What says who leads where there are no members, if more than one proxy may.
-    pub(crate) witness: Option<Arc<dyn Witness>>,
+    pub witness: Option<Arc<dyn Witness>>,
 }
 
 #[cfg(test)]

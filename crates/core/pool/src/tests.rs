@@ -13,7 +13,7 @@ use infinicache_wire::{
     MemberId,
     control::{NodeState, WakeFailure},
 };
-use tokio::{io::AsyncReadExt, time};
+use tokio::time;
 
 use super::{fixture::*, member::Member, *};
 use crate::node::lifecycle::LifecycleTimings;

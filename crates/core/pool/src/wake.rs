@@ -172,7 +172,7 @@ impl WakeClient {
     async fn connect(&self, url: &Uri) -> io::Result<Stream> {
         let host = url.host().unwrap_or_default();
         let address = format!("{host}:{}", url.port_u16().unwrap_or(80));
-        let connecting = infinicache_socket::connect(&address, Keepalive::PROMPT, |_| Ok(()));
+        let connecting = infinicache_socket::connect(&address, Keepalive::INTERNAL, |_| Ok(()));
         time::timeout(self.connect_deadline, connecting).await?
     }
 
@@ -185,7 +185,7 @@ impl WakeClient {
             if let Some(epoch) = refusal.led_by(wake, &self.secret) {
                 return WakeError::OtherLeader(epoch);
             }
-            if let Some(protocols) = refusal.speaks(wake, &self.secret) {
+            if let Some(protocols) = refusal.supported_protocols(wake, &self.secret) {
                 return WakeError::Incompatible(protocols);
             }
         }

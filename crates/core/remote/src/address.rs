@@ -79,18 +79,16 @@ impl Address {
     }
 
     /// Returns the name to verify the TLS certificate against.
-    // RENAME name server_name
-    pub(crate) fn name(&self) -> &str {
+    pub(crate) fn server_name(&self) -> &str {
         let host = || self.host_port.rsplit_once(':').map_or("", |(host, _)| host);
         self.name.as_deref().unwrap_or_else(host)
     }
 
     /// Returns the address of another replica of the same cache, keeping credentials and TLS name.
-    // RENAME beside for_replica
-    pub fn beside(&self, address: SocketAddr) -> Self {
+    pub fn for_replica(&self, address: SocketAddr) -> Self {
         Self {
             host_port: address.to_string(),
-            name: Some(self.name().into()),
+            name: Some(self.server_name().into()),
             ..self.clone()
         }
     }

@@ -11,13 +11,12 @@ use crate::{
         Control,
         Repeat::{self, Harmless, Never},
     },
-    error_reply::refusal,
+    error_reply::parse_error_reply,
 };
 
 impl Control {
     /// Sends a command and parses its JSON reply.
-    // RENAME ask query
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         command: &ControlCommand,
     ) -> Result<T, Error> {
@@ -26,12 +25,11 @@ impl Control {
 
     /// Sends a command that opens a write or a read lease. Returns its JSON reply and a guard that
     /// keeps the connection open, or `None` if the reply is nil.
-    // RENAME ask_to_open query_with_owner
-    pub(crate) async fn ask_to_open<T: DeserializeOwned>(
+    pub(crate) async fn query_with_owner<T: DeserializeOwned>(
         &self,
         command: &ControlCommand,
     ) -> Result<Option<(T, Owner)>, Error> {
-        let answer = self.request_to_open(repeat(command), command.encode());
+        let answer = self.request_with_owner(repeat(command), command.encode());
         match answer.await? {
             (BytesFrame::Null, _) => Ok(None),
             (opened, owner) => Ok(Some((document(opened)?, owner))),
@@ -39,15 +37,14 @@ impl Control {
     }
 
     /// Pipelines read-only commands, each of which returns JSON, nil or an error.
-    // RENAME ask_each query_each
-    pub(crate) async fn ask_each<T: DeserializeOwned>(
+    pub(crate) async fn query_each<T: DeserializeOwned>(
         &self,
         commands: &[ControlCommand],
     ) -> Result<Vec<Result<Option<T>, Error>>, Error> {
         let requests: Vec<_> = commands.iter().map(ControlCommand::encode).collect();
         let read = |reply| match reply {
             BytesFrame::Null => Ok(None),
-            BytesFrame::Error(text) => Err(refusal(&text)),
+            BytesFrame::Error(text) => Err(parse_error_reply(&text)),
             reply => document(reply).map(Some),
         };
         let replies = self.pipeline(&requests).await?;
@@ -55,14 +52,12 @@ impl Control {
     }
 
     /// Sends a command and returns its integer reply.
-    // RENAME ask_number query_number
-    pub(crate) async fn ask_number(&self, command: &ControlCommand) -> Result<u64, Error> {
+    pub(crate) async fn query_number(&self, command: &ControlCommand) -> Result<u64, Error> {
         number(self.send(command).await?)
     }
 
     /// Sends a command and discards a successful reply.
-    // RENAME tell execute
-    pub(crate) async fn tell(&self, command: &ControlCommand) -> Result<(), Error> {
+    pub(crate) async fn execute(&self, command: &ControlCommand) -> Result<(), Error> {
         self.send(command).await.map(drop)
     }
 

@@ -19,8 +19,7 @@ use tokio::{
 };
 
 /// The maximum reply size in bytes, enough for a thousand keys of the maximum length.
-// RENAME MOST_ANSWER MAX_REPLY_BYTES
-const MOST_ANSWER: usize = 256 << 20;
+const MAX_REPLY_BYTES: usize = 256 << 20;
 
 /// The two halves of a socket.
 pub type Halves = (MaybeTlsReader, MaybeTlsWriter);
@@ -94,8 +93,7 @@ impl Connection {
     }
 
     /// Returns whether the connection is still open and has no unsolicited data to read.
-    // RENAME is_quiet is_reusable
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_reusable(&self) -> bool {
         let Ok(mut socket) = self.socket.try_lock() else {
             return false;
         };
@@ -118,7 +116,7 @@ impl Connection {
 /// Reads the next reply. `buffer` keeps whatever arrived after it.
 async fn receive(reader: &mut MaybeTlsReader, buffer: &mut BytesMut) -> io::Result<BytesFrame> {
     loop {
-        let taken = reply::take(buffer, MOST_ANSWER);
+        let taken = reply::take(buffer, MAX_REPLY_BYTES);
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         if let Some(answer) = taken.map_err(invalid)? {
             return Ok(answer);

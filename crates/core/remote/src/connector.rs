@@ -24,21 +24,20 @@ use tokio::time;
 use crate::{
     address::Login,
     connection::{Connection, Halves},
-    error_reply::{redirection, refusal},
+    error_reply::{parse_error_reply, redirection},
 };
 
 /// The timeout for connecting, including name resolution.
 pub(crate) const DIAL_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The default maximum backoff after failing to connect to a proxy.
-// RENAME LONGEST_PAUSE MAX_BACKOFF
-pub const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The retry delay while a new leader takes over its port from its front.
 const HAND_OVER: Duration = Duration::from_millis(20);
 
 /// The backoff after a failed connection attempt.
-pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), LONGEST_PAUSE);
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_BACKOFF);
 
 /// A factory for connections to one proxy.
 #[derive(Debug)]
@@ -96,8 +95,7 @@ impl Connector {
     }
 
     /// Returns a connector with the same settings for another replica of the same cache.
-    // RENAME beside for_replica
-    pub(crate) fn beside(&self, address: SocketAddr) -> Self {
+    pub(crate) fn for_replica(&self, address: SocketAddr) -> Self {
         Self {
             address: address.to_string(),
             login: self.login.clone(),
@@ -121,11 +119,10 @@ impl Connector {
     ///
     /// [`Error::Connection`] if connecting fails, [`Error::Unreachable`] immediately during a
     /// backoff, or [`Error::Refused`] if the password is wrong.
-    // RENAME enter open
-    pub(crate) async fn enter(&self) -> Result<Connection, Error> {
+    pub(crate) async fn open(&self) -> Result<Connection, Error> {
         let end = clock::now() + DIAL_DEADLINE;
         loop {
-            let entered = self.introduce().await;
+            let entered = self.handshake().await;
             let leader = entered.as_ref().err().and_then(redirection);
             let leads = leader.is_some_and(|leader| leader.to_string() == self.address);
             if !leads || clock::now() >= end {
@@ -136,51 +133,49 @@ impl Connector {
         }
     }
 
-    // RENAME introduce handshake
-    async fn introduce(&self) -> Result<Connection, Error> {
+    async fn handshake(&self) -> Result<Connection, Error> {
         let mut connection = Connection::new(self.dial().await?);
         if let Some(secret) = &self.secret {
             let asking = FrontCommand::Peer(None).encode();
-            let challenge = self.ask(&mut connection, &asking).await?;
+            let challenge = self.setup_command(&mut connection, &asking).await?;
             let BytesFrame::BulkString(challenge) = challenge else {
                 return Err(Error::Protocol(
                     "expected an authentication challenge".into(),
                 ));
             };
             let proof = FrontCommand::Peer(Some(front::prove(secret, &challenge).into()));
-            self.ask(&mut connection, &proof.encode()).await?;
+            self.setup_command(&mut connection, &proof.encode()).await?;
         } else if let Some(Login { user, password }) = &self.login {
             let mut request = vec![Bytes::from_static(b"AUTH")];
             if !user.is_empty() {
                 request.push(user.clone().into());
             }
             request.push(password.clone().into());
-            self.ask(&mut connection, &request).await?;
+            self.setup_command(&mut connection, &request).await?;
         }
         if self.database != 0 {
             let select = ["SELECT".into(), self.database.to_string().into()];
-            self.ask(&mut connection, &select).await?;
+            self.setup_command(&mut connection, &select).await?;
         }
         Ok(connection)
     }
 
     /// Sends a setup command on a new connection. An error reply is returned as an error.
-    // RENAME ask setup_command
-    async fn ask(
+    async fn setup_command(
         &self,
         connection: &mut Connection,
         request: &[Bytes],
     ) -> Result<BytesFrame, Error> {
         match time::timeout(self.setup_timeout, connection.exchange(request)).await {
-            Ok(Ok(BytesFrame::Error(text))) => Err(refusal(&text)),
+            Ok(Ok(BytesFrame::Error(text))) => Err(parse_error_reply(&text)),
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(self.broken(error)),
-            Err(_) => Err(self.broken(late("no reply", self.setup_timeout))),
+            Ok(Err(error)) => Err(self.connection_error(error)),
+            Err(_) => Err(self.connection_error(timed_out("no reply", self.setup_timeout))),
         }
     }
 
     async fn dial(&self) -> Result<Halves, Error> {
-        if let Some(rest) = self.pause().rest(clock::now()) {
+        if let Some(rest) = self.pause().remaining(clock::now()) {
             let text = format!(
                 "{} could not be reached, next attempt in {rest:?}",
                 self.address
@@ -189,19 +184,18 @@ impl Connector {
         }
         let why = match self.connect().await {
             Ok(halves) => {
-                self.pause().end();
+                self.pause().reset();
                 return Ok(halves);
             }
             Err(error) => error,
         };
         let random = random::u32().unwrap_or(0);
         self.pause().extend(clock::now(), self.backoff, random);
-        Err(self.broken(why))
+        Err(self.connection_error(why))
     }
 
     /// Returns the error for a connection that failed before any request was sent.
-    // RENAME broken connection_error
-    pub(crate) fn broken(&self, source: io::Error) -> Error {
+    pub(crate) fn connection_error(&self, source: io::Error) -> Error {
         Error::Connection {
             address: self.address.clone(),
             source,
@@ -210,15 +204,16 @@ impl Connector {
     }
 
     async fn connect(&self) -> io::Result<Halves> {
-        let connecting = infinicache_socket::connect(&self.address, Keepalive::PROMPT, |_| Ok(()));
+        let connecting =
+            infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(()));
         let connected = time::timeout(DIAL_DEADLINE, connecting).await;
-        let stream = connected.map_err(|_| late("no connection", DIAL_DEADLINE))??;
+        let stream = connected.map_err(|_| timed_out("no connection", DIAL_DEADLINE))??;
         let Some((tls, name)) = &self.tls else {
             return Ok(plain(stream));
         };
         // A hibernating cache completes the handshake only after it has woken.
         let handshake = time::timeout(self.setup_timeout, tls.connect(stream, name)).await;
-        handshake.map_err(|_| late("no TLS handshake", self.setup_timeout))?
+        handshake.map_err(|_| timed_out("no TLS handshake", self.setup_timeout))?
     }
 
     fn pause(&self) -> MutexGuard<'_, Pause> {
@@ -227,8 +222,7 @@ impl Connector {
 }
 
 /// Returns a timeout error that reads "`what` within `timeout`".
-// RENAME late timed_out
-fn late(what: &str, timeout: Duration) -> io::Error {
+fn timed_out(what: &str, timeout: Duration) -> io::Error {
     let text = format!("{what} within {timeout:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
@@ -242,23 +236,21 @@ pub(crate) struct Pause {
 
 impl Pause {
     /// Returns the remaining backoff, or `None` if an attempt is allowed.
-    // RENAME rest remaining
-    pub(crate) fn rest(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn remaining(&self, now: Instant) -> Option<Duration> {
         let rest = self.until?.saturating_duration_since(now);
         (!rest.is_zero()).then_some(rest)
     }
 
     /// Records a failed attempt. Concurrent failures count as one.
     pub(crate) fn extend(&mut self, now: Instant, backoff: Backoff, random: u32) {
-        if self.rest(now).is_some() {
+        if self.remaining(now).is_some() {
             return;
         }
         self.until = Some(now + backoff.jittered(self.failures, random));
         self.failures = self.failures.saturating_add(1);
     }
 
-    // RENAME end reset
-    fn end(&mut self) {
+    fn reset(&mut self) {
         *self = Self::default();
     }
 }
@@ -271,17 +263,17 @@ mod tests {
     fn backoff_doubles_up_to_limit_and_resets() {
         let mut pause = Pause::default();
         let mut now = clock::now();
-        assert_eq!(pause.rest(now), None);
+        assert_eq!(pause.remaining(now), None);
         for expected in [50, 100, 200, 400, 800, 1600, 3000, 3000] {
             pause.extend(now, BACKOFF, u32::MAX);
-            assert_eq!(pause.rest(now), Some(Duration::from_millis(expected)));
+            assert_eq!(pause.remaining(now), Some(Duration::from_millis(expected)));
             now += Duration::from_millis(expected);
-            assert_eq!(pause.rest(now), None);
+            assert_eq!(pause.remaining(now), None);
         }
-        pause.end();
+        pause.reset();
         pause.extend(now, BACKOFF, 0);
         assert_eq!(
-            pause.rest(now),
+            pause.remaining(now),
             Some(BACKOFF.first() / 2),
             "jitter should remove at most half of the backoff"
         );
@@ -294,7 +286,7 @@ mod tests {
         for _ in 0..100 {
             pause.extend(now, BACKOFF, u32::MAX);
         }
-        assert_eq!(pause.rest(now), Some(BACKOFF.first()));
+        assert_eq!(pause.remaining(now), Some(BACKOFF.first()));
     }
 
     #[tokio::test]
@@ -314,8 +306,7 @@ mod tests {
     }
 
     /// Connects to a fake proxy that reads one `AUTH` and replies with `answer`.
-    // RENAME asked authenticate
-    async fn asked(user: &str, answer: &'static [u8]) -> Result<Connection, Error> {
+    async fn authenticate(user: &str, answer: &'static [u8]) -> Result<Connection, Error> {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -336,16 +327,16 @@ mod tests {
             assert_eq!(request, expected);
             stream.write_all(answer).await.unwrap();
         };
-        tokio::join!(connector.enter(), proxy).0
+        tokio::join!(connector.open(), proxy).0
     }
 
     #[tokio::test]
     async fn auth_is_the_first_command() {
         for user in ["", "me"] {
-            assert!(asked(user, b"+OK\r\n").await.is_ok());
-            let refused = asked(user, b"-WRONGPASS invalid\r\n").await;
+            assert!(authenticate(user, b"+OK\r\n").await.is_ok());
+            let refused = authenticate(user, b"-WRONGPASS invalid\r\n").await;
             assert!(matches!(refused, Err(Error::Refused(why)) if why.contains("WRONGPASS")));
-            let closed = asked(user, b"").await;
+            let closed = authenticate(user, b"").await;
             assert!(matches!(closed, Err(Error::Connection { .. })));
         }
     }

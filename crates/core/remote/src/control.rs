@@ -12,7 +12,7 @@ use tracing::debug;
 use crate::{
     connection::{Connection, Owner},
     connector::Connector,
-    error_reply::refusal,
+    error_reply::parse_error_reply,
 };
 
 /// The retry policy for a request that may already have been received.
@@ -89,7 +89,7 @@ impl Control {
         repeat: Repeat,
         request: Vec<Bytes>,
     ) -> Result<BytesFrame, Error> {
-        let (answer, _) = self.request_to_open(repeat, request).await?;
+        let (answer, _) = self.request_with_owner(repeat, request).await?;
         Ok(answer)
     }
 
@@ -99,14 +99,16 @@ impl Control {
     /// # Errors
     ///
     /// See [`Self::request`].
-    // RENAME request_to_open request_with_owner
-    pub(crate) async fn request_to_open(
+    pub(crate) async fn request_with_owner(
         &self,
         repeat: Repeat,
         request: Vec<Bytes>,
     ) -> Result<(BytesFrame, Owner), Error> {
-        match self.in_time(self.exchange(repeat, &request[..])).await? {
-            (BytesFrame::Error(text), _) => Err(refusal(&text)),
+        match self
+            .with_timeout(self.exchange(repeat, &request[..]))
+            .await?
+        {
+            (BytesFrame::Error(text), _) => Err(parse_error_reply(&text)),
             answer => Ok(answer),
         }
     }
@@ -119,11 +121,10 @@ impl Control {
     /// If the replies do not all arrive before the deadline.
     pub(crate) async fn pipeline(&self, requests: &[Vec<Bytes>]) -> Result<Vec<BytesFrame>, Error> {
         let exchange = self.exchange(Repeat::Harmless, requests);
-        Ok(self.in_time(exchange).await?.0)
+        Ok(self.with_timeout(exchange).await?.0)
     }
 
-    // RENAME in_time with_timeout
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
@@ -142,7 +143,7 @@ impl Control {
             let is_used = used.is_some();
             let mut connection = match used.take() {
                 Some(connection) => connection,
-                None => self.connector.enter().await?,
+                None => self.connector.open().await?,
             };
             match request.over(&mut connection).await {
                 Ok(answer) => {
@@ -172,7 +173,7 @@ impl Control {
     fn take_idle(&self) -> Option<Connection> {
         let mut idle = self.idle();
         while let Some(connection) = idle.pop() {
-            if connection.is_quiet() {
+            if connection.is_reusable() {
                 return Some(connection);
             }
         }

@@ -38,15 +38,13 @@ use crate::{
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The maximum token lifetime, regardless of what the proxy reports.
-// RENAME LONGEST MAX_TOKEN_TTL
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_TOKEN_TTL: Duration = Duration::from_secs(3600);
 
 /// A link that closes sooner than this counts as a failed connection attempt.
 const STABLE: Duration = Duration::from_secs(1);
 
 /// The maximum number of cached nodes and tokens. Operations beyond it use the relay.
-// RENAME MOST MAX_CACHED
-const MOST: usize = 4096;
+const MAX_CACHED: usize = 4096;
 
 /// The direct links to the nodes of one pool.
 ///
@@ -77,7 +75,7 @@ struct KnownRoute {
 
 impl KnownRoute {
     fn new(route: Route, holders: &[Option<MemberId>]) -> Self {
-        let ttl = Duration::from_millis(route.ttl_ms).min(LONGEST);
+        let ttl = Duration::from_millis(route.ttl_ms).min(MAX_TOKEN_TTL);
         let until = clock::now() + ttl;
         let chunk = holders.iter().position(|it| *it == Some(route.member));
         Self {
@@ -115,8 +113,7 @@ struct PeerState {
 struct Linked {
     link: MuxLink,
     since: Instant,
-    // RENAME shown presented
-    shown: HashSet<(WriteId, Permission)>,
+    presented: HashSet<(WriteId, Permission)>,
 }
 
 impl Direct {
@@ -131,8 +128,7 @@ impl Direct {
 
     /// Registers the routes for an operation on `write`, until [`Direct::forget`] is called. A read
     /// also passes the `holders` of the chunks.
-    // RENAME learn register
-    pub(crate) fn learn(
+    pub(crate) fn register(
         &self,
         write: WriteId,
         right: Permission,
@@ -149,18 +145,17 @@ impl Direct {
             known.routes = routes;
             return;
         }
-        if tokens.len() >= MOST {
+        if tokens.len() >= MAX_CACHED {
             let now = clock::now();
             tokens.retain(|_, known| known.routes.iter().any(|known| now < known.until));
         }
-        if tokens.len() < MOST {
+        if tokens.len() < MAX_CACHED {
             tokens.insert((write, right), KnownRoutes { users: 1, routes });
         }
     }
 
     /// Adds a route for an operation that is already registered.
-    // RENAME learn_more add_route
-    pub(crate) fn learn_more(&self, write: WriteId, right: Permission, route: Route) {
+    pub(crate) fn add_route(&self, write: WriteId, right: Permission, route: Route) {
         if let Some(known) = lock(&self.tokens).get_mut(&(write, right)) {
             known.routes.push(KnownRoute::new(route, &[]));
         }
@@ -187,7 +182,7 @@ impl Direct {
             let known = routes.iter().rfind(|known| known.serves(member, request))?;
             let route = &known.route;
             let peer = self.peer(&route.address);
-            if let Some(link) = peer.shown(write, right) {
+            if let Some(link) = peer.authorized_link(write, right) {
                 return Some((peer, Some(link)));
             }
             let token = Token {
@@ -201,7 +196,7 @@ impl Direct {
         if until <= clock::now() {
             return None;
         }
-        let link = peer.show(&token, &self.runtime);
+        let link = peer.present(&token, &self.runtime);
         Some((peer, link))
     }
 
@@ -210,7 +205,7 @@ impl Direct {
         if let Some(peer) = peers.get(address) {
             return peer.clone();
         }
-        if peers.len() >= MOST {
+        if peers.len() >= MAX_CACHED {
             peers.clear();
         }
         let peer = Arc::new(Peer {
@@ -225,21 +220,20 @@ impl Direct {
 
 impl Peer {
     /// Returns the link if it is open and the token for this operation was presented on it.
-    // RENAME shown authorized_link
-    fn shown(&self, write: WriteId, right: Permission) -> Option<MuxLink> {
+    fn authorized_link(&self, write: WriteId, right: Permission) -> Option<MuxLink> {
         let state = lock(&self.state);
         let linked = state.linked.as_ref()?;
-        let is_usable = !linked.link.mux().is_closed() && linked.shown.contains(&(write, right));
+        let is_usable =
+            !linked.link.mux().is_closed() && linked.presented.contains(&(write, right));
         is_usable.then(|| linked.link.clone())
     }
 
     /// Presents `token` and returns the link. If there is no link, starts connecting instead.
-    // RENAME show present
-    fn show(self: &Arc<Self>, token: &Token, runtime: &Handle) -> Option<MuxLink> {
+    fn present(self: &Arc<Self>, token: &Token, runtime: &Handle) -> Option<MuxLink> {
         let mut state = lock(&self.state);
         state.drop_ended(clock::now());
         let Some(linked) = &mut state.linked else {
-            if !state.dialling && state.pause.rest(clock::now()).is_none() {
+            if !state.dialling && state.pause.remaining(clock::now()).is_none() {
                 state.dialling = true;
                 let (peer, first) = (self.clone(), token.to_frame());
                 runtime.spawn(task::scoped(async move { peer.dial(first).await }));
@@ -249,10 +243,10 @@ impl Peer {
         if !linked.link.mux().post(token.to_frame()) {
             return None;
         }
-        if linked.shown.len() >= MOST {
-            linked.shown.clear();
+        if linked.presented.len() >= MAX_CACHED {
+            linked.presented.clear();
         }
-        linked.shown.insert((token.write, token.right));
+        linked.presented.insert((token.write, token.right));
         Some(linked.link.clone())
     }
 
@@ -276,7 +270,7 @@ impl Peer {
     async fn dial(&self, first: Frame) {
         let dialled = time::timeout(
             DIAL_DEADLINE,
-            infinicache_socket::connect(&self.address, Keepalive::PROMPT, |_| Ok(())),
+            infinicache_socket::connect(&self.address, Keepalive::INTERNAL, |_| Ok(())),
         )
         .await;
         let stream = match dialled {
@@ -297,7 +291,7 @@ impl Peer {
                     // The member ID is unused on a direct link.
                     link: mux.link(MemberId(0)),
                     since: clock::now(),
-                    shown: HashSet::default(),
+                    presented: HashSet::default(),
                 });
             }
             Err(error) => {
@@ -435,7 +429,7 @@ mod tests {
         };
         let routes = nodes.iter().zip(numbers).map(route).collect();
         let holders: Vec<_> = numbers.iter().map(|it| Some(MemberId(*it))).collect();
-        direct.learn(WRITE, Permission::Get, routes, &holders);
+        direct.register(WRITE, Permission::Get, routes, &holders);
     }
 
     /// Reads a chunk, with `proxy` as the relay, and returns the name of the node that replied.

@@ -27,8 +27,7 @@ fn rejects_our_command(reply: &str) -> bool {
 }
 
 /// Parses an error reply, classifying it by its prefix.
-// RENAME refusal parse_error_reply
-pub(crate) fn refusal(text: &str) -> Error {
+pub(crate) fn parse_error_reply(text: &str) -> Error {
     let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
     match word {
         "OOM" => Error::OutOfMemory(rest.into()),
@@ -60,8 +59,7 @@ pub fn redirection(error: &Error) -> Option<SocketAddr> {
 }
 
 /// Formats `error` as a Redis error reply.
-// RENAME refusal_text format_error_reply
-pub fn refusal_text(error: &Error) -> String {
+pub fn format_error_reply(error: &Error) -> String {
     match error {
         Error::OutOfMemory(_) => {
             "OOM command not allowed when used memory > 'maxmemory'.".to_owned()
@@ -97,30 +95,43 @@ mod tests {
             ("ERR unknown command 'IC.POLICIES'", false),
             ("NOAUTH Authentication required.", false),
         ] {
-            assert_eq!(is_plain_redis(&refusal(reply)), expected, "{reply}");
+            assert_eq!(
+                is_plain_redis(&parse_error_reply(reply)),
+                expected,
+                "{reply}"
+            );
         }
     }
 
     #[test]
     fn error_replies_are_classified_by_prefix() {
-        assert!(matches!(refusal("OOM no room"), Error::OutOfMemory(why) if why == "no room"));
+        assert!(
+            matches!(parse_error_reply("OOM no room"), Error::OutOfMemory(why) if why == "no room")
+        );
         let lost = Error::Lost { have: 7, need: 10 };
         assert!(matches!(
-            refusal(&format!("LOST {lost}")),
+            parse_error_reply(&format!("LOST {lost}")),
             Error::Lost { have: 7, need: 10 }
         ));
-        assert!(matches!(refusal("LOST"), Error::Lost { have: 0, need: 1 }));
-        assert!(matches!(refusal("TRYAGAIN later"), Error::Unreachable(why) if why == "later"));
-        let late = Error::TimedOut("no quorum".into());
-        let read = refusal(&refusal_text(&late));
-        assert!(matches!(read, Error::TimedOut(why) if why == "no quorum"));
-        assert!(matches!(refusal("NOWRITE gone"), Error::NoWrite));
-        let leader = redirection(&refusal("REDIRECT 10.0.0.7:6379"));
-        assert_eq!(leader, Some(([10, 0, 0, 7], 6379).into()));
-        assert_eq!(redirection(&refusal("ERR REDIRECT")), None);
+        assert!(matches!(
+            parse_error_reply("LOST"),
+            Error::Lost { have: 0, need: 1 }
+        ));
         assert!(
-            matches!(refusal("ERR syntax error"), Error::Refused(why) if why == "syntax error")
+            matches!(parse_error_reply("TRYAGAIN later"), Error::Unreachable(why) if why == "later")
         );
-        assert!(matches!(refusal("WRONGTYPE x"), Error::Refused(why) if why == "WRONGTYPE x"));
+        let late = Error::TimedOut("no quorum".into());
+        let read = parse_error_reply(&format_error_reply(&late));
+        assert!(matches!(read, Error::TimedOut(why) if why == "no quorum"));
+        assert!(matches!(parse_error_reply("NOWRITE gone"), Error::NoWrite));
+        let leader = redirection(&parse_error_reply("REDIRECT 10.0.0.7:6379"));
+        assert_eq!(leader, Some(([10, 0, 0, 7], 6379).into()));
+        assert_eq!(redirection(&parse_error_reply("ERR REDIRECT")), None);
+        assert!(
+            matches!(parse_error_reply("ERR syntax error"), Error::Refused(why) if why == "syntax error")
+        );
+        assert!(
+            matches!(parse_error_reply("WRONGTYPE x"), Error::Refused(why) if why == "WRONGTYPE x")
+        );
     }
 }

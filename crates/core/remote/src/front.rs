@@ -10,13 +10,12 @@ use tokio::time;
 
 use crate::{
     connection::{Halves, Owner},
-    error_reply::refusal,
-    proxy::{LocatedValue, Proxy},
+    error_reply::parse_error_reply,
+    leader_client::{LeaderClient, LocatedValue},
 };
 
 /// The timeout for the leader to start a client's session.
-// RENAME BEGIN SESSION_START_TIMEOUT
-const BEGIN: Duration = Duration::from_secs(10);
+const SESSION_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Guards that keep uploaded but uncommitted writes open. The leader aborts the writes of a closed
 /// connection unless it has already taken them over.
@@ -25,54 +24,50 @@ pub struct SentValues(Vec<Owner>);
 
 /// A connection on which a front forwards one client's commands to the leader.
 #[derive(Debug)]
-// RENAME Spoken ForwardedConnection
-pub struct Spoken {
+pub struct ForwardedConnection {
     /// The socket.
     pub halves: Halves,
     /// Bytes already received but not yet parsed.
     pub received: BytesMut,
     /// A unique ID of the leader's term.
-    // RENAME run leader_id
-    pub run: Bytes,
+    pub leader_id: Bytes,
 }
 
-impl Proxy {
+impl LeaderClient {
     /// Opens a connection that forwards the commands of the client at `peer`.
     ///
     /// # Errors
     ///
     /// Fails if the leader is unreachable or rejects the client.
-    // RENAME speak_for forward_client
-    pub async fn speak_for(&self, peer: &str) -> Result<Spoken, Error> {
+    pub async fn forward_client(&self, peer: &str) -> Result<ForwardedConnection, Error> {
         let connector = self.control().connector();
-        let mut connection = connector.enter().await?;
+        let mut connection = connector.open().await?;
         let request = [
             Bytes::from_static(front::COMMAND.as_bytes()),
             peer.to_owned().into(),
         ];
-        let answer = time::timeout(BEGIN, connection.exchange(&request)).await;
-        match answer.map_err(|late| connector.broken(late.into()))? {
+        let answer = time::timeout(SESSION_START_TIMEOUT, connection.exchange(&request)).await;
+        match answer.map_err(|late| connector.connection_error(late.into()))? {
             Ok(BytesFrame::SimpleString(run)) => {
                 let (halves, received) = connection.into_inner();
-                Ok(Spoken {
+                Ok(ForwardedConnection {
                     halves,
                     received,
-                    run,
+                    leader_id: run,
                 })
             }
-            Ok(BytesFrame::Error(text)) => Err(refusal(&text)),
+            Ok(BytesFrame::Error(text)) => Err(parse_error_reply(&text)),
             Ok(other) => Err(Error::Protocol(format!(
                 "unexpected reply type {:?} when starting a session",
                 other.kind()
             ))),
-            Err(error) => Err(connector.broken(error)),
+            Err(error) => Err(connector.connection_error(error)),
         }
     }
 
     /// Hands an upload over to the leader, so that a forwarded command can refer to it.
-    // RENAME leave hand_over_upload
-    pub fn leave(&self, value: Upload<impl Pool>, sent: &mut SentValues) {
-        let owner = self.sent(hand_over(value));
+    pub fn hand_over_upload(&self, value: Upload<impl Pool>, sent: &mut SentValues) {
+        let owner = self.finish_sending(hand_over(value));
         let is_new = |owner: &Owner| !sent.0.iter().any(|it| Arc::ptr_eq(&it.0, &owner.0));
         if let Some(owner) = owner.filter(is_new) {
             sent.0.push(owner);
@@ -84,8 +79,7 @@ impl Proxy {
     /// # Errors
     ///
     /// [`Error::Protocol`] if the reference is invalid.
-    // RENAME referred resolve_reference
-    pub fn referred(&self, located: Located) -> Result<LocatedValue, Error> {
+    pub fn resolve_reference(&self, located: Located) -> Result<LocatedValue, Error> {
         LocatedValue::new(self.clone(), located, None)
     }
 }

@@ -55,7 +55,8 @@ impl Control {
     ///
     /// Fails if the request fails.
     pub async fn exists(&self, key: &[u8]) -> Result<bool, Error> {
-        self.is_done(Harmless, [word("EXISTS"), copied(key)]).await
+        self.request_bool(Harmless, [word("EXISTS"), copied(key)])
+            .await
     }
 
     /// Sets the time to live of `key`, with millisecond precision. Returns whether the key exists.
@@ -67,7 +68,7 @@ impl Control {
         // Redis integers are signed.
         let millis = after.as_millis().clamp(1, i64::MAX as u128 / 2);
         let request = [word("PEXPIRE"), copied(key), millis.to_string().into()];
-        self.is_done(Never, request).await
+        self.request_bool(Never, request).await
     }
 
     /// Removes the expiry of `key` and returns whether it had one.
@@ -76,7 +77,8 @@ impl Control {
     ///
     /// See [`Self::expire`].
     pub async fn persist(&self, key: &[u8]) -> Result<bool, Error> {
-        self.is_done(Never, [word("PERSIST"), copied(key)]).await
+        self.request_bool(Never, [word("PERSIST"), copied(key)])
+            .await
     }
 
     /// Copies the value of `from` to `to`. Returns false if `from` does not exist, or if `to`
@@ -90,7 +92,7 @@ impl Control {
         if overwrite == Overwrite::Always {
             request.push(word("REPLACE"));
         }
-        self.is_done(Never, request).await
+        self.request_bool(Never, request).await
     }
 
     /// Returns a page of keys that start with `prefix`, and the next cursor, which is 0 at the end.
@@ -104,7 +106,7 @@ impl Control {
             word("SCAN"),
             cursor.to_string().into(),
             word("MATCH"),
-            beginning_with(prefix),
+            prefix_pattern(prefix),
             word("COUNT"),
             word(PAGE),
         ];
@@ -126,8 +128,11 @@ impl Control {
     }
 
     /// Sends a request and returns whether its integer reply is positive.
-    // RENAME is_done request_bool
-    async fn is_done(&self, repeat: Repeat, request: impl Into<Vec<Bytes>>) -> Result<bool, Error> {
+    async fn request_bool(
+        &self,
+        repeat: Repeat,
+        request: impl Into<Vec<Bytes>>,
+    ) -> Result<bool, Error> {
         let done = number(self.request(repeat, request.into()).await?)?;
         Ok(done > 0)
     }
@@ -142,8 +147,7 @@ fn copied(key: &[u8]) -> Bytes {
 }
 
 /// Returns a glob pattern for keys that start with `prefix`, escaping special characters.
-// RENAME beginning_with prefix_pattern
-fn beginning_with(prefix: &[u8]) -> Bytes {
+fn prefix_pattern(prefix: &[u8]) -> Bytes {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for byte in prefix {
         if b"*?[]\\".contains(byte) {
@@ -161,8 +165,8 @@ mod tests {
 
     #[test]
     fn prefix_is_escaped() {
-        assert_eq!(beginning_with(b"a/b"), &b"a/b*"[..]);
-        assert_eq!(beginning_with(br"[*?]\"), &br"\[\*\?\]\\*"[..]);
-        assert_eq!(beginning_with(b""), &b"*"[..]);
+        assert_eq!(prefix_pattern(b"a/b"), &b"a/b*"[..]);
+        assert_eq!(prefix_pattern(br"[*?]\"), &br"\[\*\?\]\\*"[..]);
+        assert_eq!(prefix_pattern(b""), &b"*"[..]);
     }
 }

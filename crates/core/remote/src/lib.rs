@@ -26,21 +26,22 @@ mod error_reply;
 mod front;
 mod hash_ring;
 mod key_command;
+mod leader_client;
 mod pool_status;
 mod proxies;
-mod proxy;
 mod relay;
 mod stat;
 
 pub use address::{Address, Login, ParseAddressError};
 pub use connection::Halves;
-pub use connector::LONGEST_PAUSE;
+pub use connector::MAX_BACKOFF;
 pub use control::Control;
 pub use direct::Routed;
-pub use error_reply::{redirection, refusal_text};
-pub use front::{SentValues, Spoken};
+pub use error_reply::{format_error_reply, redirection};
+pub use front::{ForwardedConnection, SentValues};
 pub use hash_ring::HashRing;
 pub use key_command::Overwrite;
 pub use proxies::ProxySet;
-pub use proxy::{LocatedValue, Proxy, ProxyOptions};
 pub use stat::{ChunkStat, Stat};
+
+pub use crate::leader_client::{LeaderClient, LocatedValue, ProxyOptions};

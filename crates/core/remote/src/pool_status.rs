@@ -17,16 +17,13 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 
 /// The age at which the status is refreshed.
-// RENAME FRESH REFRESH_INTERVAL
-const FRESH: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The age at which a status that is known to be stale is refreshed.
-// RENAME LEAST STALE_REFRESH_INTERVAL
-const LEAST: Duration = Duration::from_millis(500);
+const STALE_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The age at which the status is no longer used.
-// RENAME OLD MAX_AGE
-const OLD: Duration = Duration::from_secs(30);
+const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// The cached status of one pool.
 #[derive(Debug, Default)]
@@ -38,8 +35,7 @@ struct CachedStatus {
     /// The time of the last fetch attempt.
     tried: Option<Instant>,
     fetching: bool,
-    // RENAME doubted is_stale
-    doubted: bool,
+    is_stale: bool,
 }
 
 impl StatusCache {
@@ -51,19 +47,22 @@ impl StatusCache {
     pub(crate) fn current(&self, now: Instant) -> Option<Arc<PoolStatus>> {
         let state = self.state();
         let (view, taken_at) = state.view.as_ref()?;
-        (now.saturating_duration_since(*taken_at) < OLD).then(|| view.clone())
+        (now.saturating_duration_since(*taken_at) < MAX_AGE).then(|| view.clone())
     }
 
     /// Marks the status as stale, because the proxy's behavior contradicted it.
-    // RENAME doubt mark_stale
-    pub(crate) fn doubt(&self) {
-        self.state().doubted = true;
+    pub(crate) fn mark_stale(&self) {
+        self.state().is_stale = true;
     }
 
     /// Returns whether the caller should fetch now. If so, it must call [`StatusCache::fetched`].
     pub(crate) fn must_fetch(&self, now: Instant) -> bool {
         let mut state = self.state();
-        let interval = if state.doubted { LEAST } else { FRESH };
+        let interval = if state.is_stale {
+            STALE_REFRESH_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        };
         let recently = |tried: Instant| now.saturating_duration_since(tried) < interval;
         if state.fetching || state.tried.is_some_and(recently) {
             return false;
@@ -78,7 +77,7 @@ impl StatusCache {
         let mut state = self.state();
         state.fetching = false;
         if let Some(view) = view {
-            state.doubted = false;
+            state.is_stale = false;
             state.tried = Some(now);
             state.view = Some((view, now));
         }
@@ -161,18 +160,21 @@ mod tests {
         let view = StatusCache::default();
         let start = Instant::now();
         assert!(view.must_fetch(start));
-        assert!(!view.must_fetch(start + FRESH), "a fetch is in progress");
+        assert!(
+            !view.must_fetch(start + REFRESH_INTERVAL),
+            "a fetch is in progress"
+        );
         view.fetched(Some(Arc::new(self::view(&[]))), start);
-        assert!(!view.must_fetch(start + LEAST));
-        view.doubt();
-        assert!(!view.must_fetch(start + LEAST / 2));
-        assert!(view.must_fetch(start + LEAST));
-        view.fetched(None, start + LEAST);
+        assert!(!view.must_fetch(start + STALE_REFRESH_INTERVAL));
+        view.mark_stale();
+        assert!(!view.must_fetch(start + STALE_REFRESH_INTERVAL / 2));
+        assert!(view.must_fetch(start + STALE_REFRESH_INTERVAL));
+        view.fetched(None, start + STALE_REFRESH_INTERVAL);
         assert!(
             view.current(start).is_some(),
             "a failed fetch should keep the previous status"
         );
-        assert!(view.current(start + OLD).is_none());
+        assert!(view.current(start + MAX_AGE).is_none());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::{
     address::Address,
     error_reply::is_plain_redis,
     hash_ring::HashRing,
-    proxy::{Proxy, ProxyOptions},
+    leader_client::{LeaderClient, ProxyOptions},
 };
 
 /// A set of proxies that each own a share of the keys. Clones share their connections.
@@ -23,7 +23,7 @@ pub struct ProxySet(Arc<ProxySetInner>);
 
 #[derive(Debug)]
 struct ProxySetInner {
-    proxies: Vec<Proxy>,
+    proxies: Vec<LeaderClient>,
     ring: HashRing,
     budget: Budget,
 }
@@ -53,11 +53,17 @@ impl ProxySet {
         };
         // A hibernating cache may have to start its proxies before it answers `AUTH` or `SELECT`.
         let proxy = |at| {
-            Proxy::with_setup_timeout(at, &options, tls.as_ref(), budget.clone(), options.deadline)
+            LeaderClient::with_setup_timeout(
+                at,
+                &options,
+                tls.as_ref(),
+                budget.clone(),
+                options.deadline,
+            )
         };
-        let proxies: Vec<Proxy> = addresses.into_iter().map(proxy).collect();
+        let proxies: Vec<LeaderClient> = addresses.into_iter().map(proxy).collect();
 
-        let views = join_all(proxies.iter().map(Proxy::fetch_status)).await;
+        let views = join_all(proxies.iter().map(LeaderClient::fetch_status)).await;
         // Even one is fatal: `SCAN` and `DEL` would succeed there, on another application's keys.
         for (proxy, view) in proxies.iter().zip(&views) {
             if view.as_ref().is_err_and(is_plain_redis) {
@@ -78,19 +84,19 @@ impl ProxySet {
     }
 
     /// Returns all proxies, sorted by address.
-    pub fn all(&self) -> &[Proxy] {
+    pub fn all(&self) -> &[LeaderClient] {
         &self.0.proxies
     }
 
     /// Returns the proxy that owns `key`.
-    pub fn owner(&self, key: &[u8]) -> &Proxy {
+    pub fn owner(&self, key: &[u8]) -> &LeaderClient {
         let owner = self.0.ring.owner(key).expect("the set is not empty");
         &self.0.proxies[owner]
     }
 
     /// Fetches the pool status of each proxy, paired with its address.
     pub async fn pools(&self) -> Vec<(String, Result<PoolStatus, Error>)> {
-        let view = async |proxy: &Proxy| {
+        let view = async |proxy: &LeaderClient| {
             let view = proxy.fetch_status().await;
             (proxy.address().to_owned(), view.map(|view| (*view).clone()))
         };
@@ -111,9 +117,8 @@ impl ProxySet {
     }
 
     /// Waits until all background notifications of finished reads and aborted writes are sent.
-    // RENAME told flush
-    pub async fn told(&self) {
-        join_all(self.0.proxies.iter().map(Proxy::told)).await;
+    pub async fn flush(&self) {
+        join_all(self.0.proxies.iter().map(LeaderClient::flush)).await;
     }
 
     /// Returns the number of bytes currently buffered by all operations.

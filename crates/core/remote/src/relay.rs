@@ -22,20 +22,18 @@ use tracing::debug;
 
 use crate::{
     connector::Connector,
-    error_reply::{redirection, refusal},
+    error_reply::{parse_error_reply, redirection},
 };
 
 /// The timeout for opening a link.
 const LINK_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum number of cached member links. They are cheap, so overflow clears the cache.
-// RENAME MOST_LINKS MAX_LINKS
-const MOST_LINKS: usize = 1024;
+const MAX_LINKS: usize = 1024;
 
 /// The number of consecutive timeouts after which the connection is closed, because its peer may
 /// have disappeared without closing it.
-// RENAME MOST_SILENCE MAX_TIMEOUTS
-const MOST_SILENCE: u32 = 16;
+const MAX_TIMEOUTS: u32 = 16;
 
 /// The links to one proxy.
 #[derive(Debug)]
@@ -56,8 +54,7 @@ struct LinkSlot {
 struct Linked {
     mux: Mux,
     links_by_member: Mutex<HashMap<MemberId, MuxLink>>,
-    // RENAME silence timeouts
-    silence: AtomicU32,
+    timeouts: AtomicU32,
 }
 
 impl Relay {
@@ -85,7 +82,7 @@ impl Relay {
         let linked = Arc::new(Linked {
             mux,
             links_by_member: Mutex::default(),
-            silence: AtomicU32::new(0),
+            timeouts: AtomicU32::new(0),
         });
         *slot.current.lock() = Some(linked.clone());
         Ok(linked)
@@ -106,7 +103,7 @@ impl Linked {
     /// Returns the link to `member`. It is cached because it tracks the member's credit.
     fn link_to(&self, member: MemberId) -> MuxLink {
         let mut links_by_member = self.links_by_member.lock();
-        if links_by_member.len() >= MOST_LINKS && !links_by_member.contains_key(&member) {
+        if links_by_member.len() >= MAX_LINKS && !links_by_member.contains_key(&member) {
             links_by_member.clear();
         }
         links_by_member
@@ -115,11 +112,10 @@ impl Linked {
             .clone()
     }
 
-    // RENAME heard record_reply
-    fn heard(&self, reply: &Reply) {
+    fn record_reply(&self, reply: &Reply) {
         if *reply != Reply::Late {
-            self.silence.store(0, Relaxed);
-        } else if self.silence.fetch_add(1, Relaxed) + 1 >= MOST_SILENCE {
+            self.timeouts.store(0, Relaxed);
+        } else if self.timeouts.fetch_add(1, Relaxed) + 1 >= MAX_TIMEOUTS {
             debug!("closing unresponsive relay link");
             self.mux.close();
         }
@@ -130,17 +126,17 @@ impl Linked {
 async fn link(connector: &Connector) -> Result<Mux, Error> {
     let linked = link_to(connector).await;
     match linked.as_ref().err().and_then(redirection) {
-        Some(leader) => link_to(&connector.beside(leader)).await,
+        Some(leader) => link_to(&connector.for_replica(leader)).await,
         None => linked,
     }
 }
 
 async fn link_to(connector: &Connector) -> Result<Mux, Error> {
-    let mut connection = connector.enter().await?;
+    let mut connection = connector.open().await?;
     let answer = connection.exchange(&ControlCommand::Link.encode()).await;
-    match answer.map_err(|error| connector.broken(error))? {
+    match answer.map_err(|error| connector.connection_error(error))? {
         BytesFrame::SimpleString(_) => {}
-        BytesFrame::Error(text) => return Err(refusal(&text)),
+        BytesFrame::Error(text) => return Err(parse_error_reply(&text)),
         other => {
             return Err(Error::Protocol(format!(
                 "unexpected reply type {:?} to IC.LINK",
@@ -178,7 +174,7 @@ impl NodeLink for Relayed {
                 }
             };
             let reply = linked.link_to(self.member).call(request.clone()).await;
-            linked.heard(&reply);
+            linked.record_reply(&reply);
             let is_broken = reply == Reply::Unreachable && linked.mux.is_closed();
             if !(is_broken && std::mem::take(&mut first)) {
                 return reply;

@@ -10,8 +10,8 @@ use infinicache_wire::{
 };
 
 use crate::{
+    leader_client::{LeaderClient, LocatedValue},
     proxies::ProxySet,
-    proxy::{LocatedValue, Proxy},
 };
 
 /// The metadata of a value.
@@ -78,7 +78,7 @@ impl ProxySet {
     }
 }
 
-impl Proxy {
+impl LeaderClient {
     /// Describes the chunks of `found`, using the cached pool status if it has all their members.
     ///
     /// The nodes' names and states are left out if the status cannot be fetched.
@@ -88,7 +88,7 @@ impl Proxy {
             let mut members = located.members.iter().filter(|member| member.is_some());
             members.all(|member| view.nodes.iter().any(|node| node.member == *member))
         };
-        let view = match self.view() {
+        let view = match self.cached_status() {
             Some(view) if has_members(&view) => Some(view),
             _ => self.fetch_status().await.ok(),
         };

@@ -51,8 +51,7 @@ impl Backup {
     }
 
     /// Creates the handle for a blob that the log referenced when it was opened.
-    // RENAME found recovered
-    pub fn found(log: &Arc<Log>, blob: Blob) -> Self {
+    pub fn recovered(log: &Arc<Log>, blob: Blob) -> Self {
         Self::new(log, blob, 0)
     }
 
@@ -119,7 +118,7 @@ impl Backup {
                 key,
                 blob,
             });
-            self.uncount(&mut state);
+            self.subtract_usage(&mut state);
         }
     }
 
@@ -156,8 +155,7 @@ impl Backup {
         read
     }
 
-    // RENAME uncount subtract_usage
-    fn uncount(&self, state: &mut LogState) {
+    fn subtract_usage(&self, state: &mut LogState) {
         state.usage.objects -= 1;
         state.usage.bytes -= self.blob.size;
     }
@@ -168,7 +166,7 @@ impl Drop for Backup {
         let mut state = self.log.state();
         match (self.put.load(Relaxed), self.withdrawn.load(Relaxed)) {
             (NEVER, NEVER) => {
-                self.uncount(&mut state);
+                self.subtract_usage(&mut state);
                 state.garbage.push((0, self.blob));
             }
             (_, NEVER) => {}

@@ -18,8 +18,7 @@ const PUT: u8 = 1;
 const WITHDRAW: u8 = 2;
 
 /// The length in bytes of an empty batch, which a writer uses to open the log.
-// RENAME OPENING OPENING_LEN
-pub(crate) const OPENING: u64 = 28;
+pub(crate) const OPENING_LEN: u64 = 28;
 
 /// The log's entry for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +166,7 @@ mod tests {
         #[test]
         fn batch_round_trips(records in records(), time: u64) {
             let (bytes, mut read) = (encode(7, time, records.clone()), Vec::new());
-            prop_assert_eq!(bytes.len() as u64 == OPENING, records.is_empty());
+            prop_assert_eq!(bytes.len() as u64 == OPENING_LEN, records.is_empty());
             prop_assert_eq!(decode(bytes, |it| read.push(it)), Some(time));
             prop_assert_eq!(read, records);
         }

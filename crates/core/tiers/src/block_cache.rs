@@ -93,7 +93,7 @@ impl BlockCache {
             copy,
             range,
             budget,
-            asked: VecDeque::new(),
+            requests: VecDeque::new(),
         }
     }
 
@@ -130,8 +130,7 @@ pub struct BlockReader {
     /// The range that remains to be read.
     range: Range<u64>,
     budget: Budget,
-    // RENAME asked requests
-    asked: VecDeque<(BlockRequest, Reservation)>,
+    requests: VecDeque<(BlockRequest, Reservation)>,
 }
 
 impl BlockReader {
@@ -147,7 +146,7 @@ impl BlockReader {
         let first = self.range.start / BLOCK;
         let wanted = (first..self.range.end.div_ceil(BLOCK)).take(READ_AHEAD);
         let bytes = self.copy.size().min(BLOCK) as usize;
-        for block in wanted.skip(self.asked.len()) {
+        for block in wanted.skip(self.requests.len()) {
             let memory = match self.budget.reserve_spare(bytes) {
                 Some(memory) => memory,
                 None if block > first => break,
@@ -155,12 +154,12 @@ impl BlockReader {
                     .await
                     .map_err(TierError::unavailable)?,
             };
-            self.asked
+            self.requests
                 .push_back((self.cache.request(&self.copy, block), memory));
         }
-        let block = self.asked[0].0.clone().await?;
+        let block = self.requests[0].0.clone().await?;
         let (_, memory) = self
-            .asked
+            .requests
             .pop_front()
             .expect("the front request just completed");
         let (start, end) = (

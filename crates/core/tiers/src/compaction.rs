@@ -7,7 +7,7 @@ use tokio::time;
 use tracing::{debug, warn};
 
 use crate::{
-    batch::OPENING,
+    batch::OPENING_LEN,
     blob::{BLOBS, Blob},
     bucket::Bucket,
     error::{FailureStreak, TierError},
@@ -87,7 +87,7 @@ pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
     let (latest, _) = checkpoints.pop().ok_or(TierError::Gone)?;
     let mut batches = numbers(bucket, LOG).await?;
     batches.retain(|&(number, length)| {
-        number <= latest && (length != OPENING || fail_point("fences_stay"))
+        number <= latest && (length != OPENING_LEN || fail_point("fences_stay"))
     });
     stall_point("sweep").await;
     let checkpoints = checkpoints

@@ -10,8 +10,7 @@ use tracing::warn;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The lowest throughput that a request is allowed, in bytes per second.
-// RENAME SLOWEST MIN_THROUGHPUT
-const SLOWEST: u64 = 512 << 10;
+const MIN_THROUGHPUT: u64 = 512 << 10;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
@@ -81,12 +80,11 @@ pub(crate) const NO_FENCE: TierError = TierError::Unsupported(
 );
 
 /// Awaits `request` with a timeout that allows for transferring `bytes`.
-// RENAME in_time with_timeout
-pub(crate) async fn in_time<T, E: Into<TierError>>(
+pub(crate) async fn with_timeout<T, E: Into<TierError>>(
     bytes: u64,
     request: impl Future<Output = Result<T, E>>,
 ) -> Result<T, TierError> {
-    let deadline = DEADLINE + Duration::from_secs(bytes / SLOWEST);
+    let deadline = DEADLINE + Duration::from_secs(bytes / MIN_THROUGHPUT);
     match time::timeout(deadline, request).await {
         Ok(result) => result.map_err(Into::into),
         Err(_) => Err(TierError::Unavailable(format!(

@@ -14,11 +14,9 @@ use crate::policy::{self, CodeChoice, KeyPolicy};
 const PREFIX: &str = "jobs/";
 
 /// How long a job's line is kept after the job ends, so that all proxies see the end.
-// RENAME REMEMBERED RETENTION
-const REMEMBERED: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 
-// RENAME LONGEST MAX_TTL
-const LONGEST: Duration = Duration::from_secs(365 * 86_400);
+const MAX_TTL: Duration = Duration::from_secs(365 * 86_400);
 
 /// A job's description of its requirements.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +53,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
         "invalid job name {name:?}: expected 1 to 64 letters, digits, '-', '_' or '.'"
     );
     ensure!(
-        (Duration::from_secs(1)..=LONGEST).contains(&hints.ttl),
+        (Duration::from_secs(1)..=MAX_TTL).contains(&hints.ttl),
         "a job's ttl must be between 1 second and 365 days"
     );
     ensure!(
@@ -80,7 +78,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
         ..KeyPolicy::default()
     };
     let is_forgotten =
-        |it: KeyPolicy| it.prefix.starts_with(PREFIX) && it.has_ended(now - REMEMBERED);
+        |it: KeyPolicy| it.prefix.starts_with(PREFIX) && it.has_ended(now - RETENTION);
     let kept = text
         .lines()
         .filter(|line| !KeyPolicy::parse(line).is_ok_and(is_forgotten));

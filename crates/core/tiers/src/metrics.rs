@@ -23,8 +23,7 @@ use crate::{
 };
 
 /// How long a failure is reported if no later request of the same kind is made.
-// RENAME FAILURE_HOLDS FAILURE_TTL
-const FAILURE_HOLDS: Duration = Duration::from_secs(30);
+const FAILURE_TTL: Duration = Duration::from_secs(30);
 
 type CounterFamily<const N: usize> = Family<[(&'static str, &'static str); N], Counter>;
 
@@ -88,23 +87,21 @@ impl TierMetrics {
     pub fn store_failure(&self) -> Option<String> {
         let failures = self.failures();
         let (at, why) = failures.values().max()?;
-        (clock::now() < *at + FAILURE_HOLDS).then(|| why.clone())
+        (clock::now() < *at + FAILURE_TTL).then(|| why.clone())
     }
 
     pub(crate) fn metered(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         Arc::new(MeteredBucket(bucket, self.clone()))
     }
 
-    // RENAME of_origin record_origin
-    pub(crate) fn of_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
+    pub(crate) fn record_origin<T>(&self, result: Result<T, TierError>) -> Result<T, TierError> {
         self.origin_requests
             .get_or_create(&[("result", label(&result))])
             .inc();
         result
     }
 
-    // RENAME of_store record_store
-    fn of_store<T>(
+    fn record_store<T>(
         &self,
         operation: &'static str,
         result: Result<T, TierError>,
@@ -121,8 +118,7 @@ impl TierMetrics {
         result
     }
 
-    // RENAME sent record_sent
-    fn sent(&self, pieces: &[Bytes]) {
+    fn record_sent(&self, pieces: &[Bytes]) {
         self.written
             .inc_by(pieces.iter().map(|it| it.len() as u64).sum());
     }
@@ -146,27 +142,29 @@ struct MeteredBucket(Arc<dyn Bucket>, TierMetrics);
 #[async_trait]
 impl Bucket for MeteredBucket {
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
-        let bytes = self.1.of_store("get", self.0.get(name, range).await)?;
+        let bytes = self.1.record_store("get", self.0.get(name, range).await)?;
         self.1.read.inc_by(bytes.len() as u64);
         Ok(bytes)
     }
 
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
-        self.1.sent(&pieces);
-        self.1.of_store("put", self.0.create(name, pieces).await)
+        self.1.record_sent(&pieces);
+        self.1
+            .record_store("put", self.0.create(name, pieces).await)
     }
 
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
-        let parts = parts.inspect_ok(|part| self.1.sent(part)).boxed();
-        self.1.of_store("put", self.0.put_parts(name, parts).await)
+        let parts = parts.inspect_ok(|part| self.1.record_sent(part)).boxed();
+        self.1
+            .record_store("put", self.0.put_parts(name, parts).await)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
-        self.1.of_store("list", self.0.list(folder).await)
+        self.1.record_store("list", self.0.list(folder).await)
     }
 
     async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
-        self.1.of_store("delete", self.0.delete(names).await)
+        self.1.record_store("delete", self.0.delete(names).await)
     }
 
     async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), TierError> {

@@ -12,28 +12,25 @@ use futures_util::{
 };
 use object_store::GetOptions;
 
-use self::server::{OriginAnswer, OriginServer};
+use self::server::{OriginResponse, OriginServer};
 use crate::{
-    error::{TierError, in_time},
+    error::{TierError, with_timeout},
     metrics::TierMetrics,
     provider::Provider,
 };
 
 /// Values up to this size are fetched in one request, even if a client reads only a range.
-// RENAME SHORT SMALL_VALUE
-const SHORT: u64 = 4 << 20;
+const SMALL_VALUE: u64 = 4 << 20;
 
 /// The maximum length of an object name, as in S3.
-// RENAME LONGEST_NAME MAX_NAME_LEN
-const LONGEST_NAME: usize = 1024;
+const MAX_NAME_LEN: usize = 1024;
 
 /// A directory in an object store or on a web server whose objects are values.
 #[derive(Debug)]
 pub struct Origin {
     upstream: OriginKind,
     /// The parts of an object's name before and after the key.
-    // RENAME around affixes
-    around: (String, String),
+    affixes: (String, String),
     metrics: TierMetrics,
 }
 
@@ -90,7 +87,7 @@ impl Origin {
         let around = (before.to_owned(), after.to_owned());
         Ok(Arc::new(Self {
             upstream,
-            around,
+            affixes: around,
             metrics: metrics.clone(),
         }))
     }
@@ -102,12 +99,12 @@ impl Origin {
     /// [`TierError::Gone`] if it does not exist, or the key would escape the directory.
     pub async fn fetch(self: &Arc<Self>, key: &[u8]) -> Result<Fetched, TierError> {
         let name = self.name(key).ok_or(TierError::Gone)?;
-        let OriginAnswer {
+        let OriginResponse {
             body,
             size,
             entity_tag,
-        } = self.metrics.of_origin(self.open(&name).await)?;
-        if let (Some(size), Some(entity_tag)) = (size.filter(|it| *it > SHORT), entity_tag) {
+        } = self.metrics.record_origin(self.open(&name).await)?;
+        if let (Some(size), Some(entity_tag)) = (size.filter(|it| *it > SMALL_VALUE), entity_tag) {
             return Ok(Fetched::Ranged(OriginObject {
                 origin: self.clone(),
                 name,
@@ -116,7 +113,7 @@ impl Origin {
             }));
         }
         let body = stream::try_unfold(body, |mut body| async move {
-            Ok(in_time(0, body.try_next())
+            Ok(with_timeout(0, body.try_next())
                 .await?
                 .map(|piece| (piece, body)))
         });
@@ -126,30 +123,26 @@ impl Origin {
     }
 
     fn name(&self, key: &[u8]) -> Option<String> {
-        let (before, after) = &self.around;
+        let (before, after) = &self.affixes;
         let name = [before, str::from_utf8(key).ok()?, after].concat();
         let escapes = name
             .split(['/', '\\'])
             .any(|it| matches!(it, "" | "." | ".."));
-        (!escapes && name.len() <= LONGEST_NAME).then_some(name)
+        (!escapes && name.len() <= MAX_NAME_LEN).then_some(name)
     }
 
-    async fn open(&self, name: &str) -> Result<OriginAnswer, TierError> {
+    async fn open(&self, name: &str) -> Result<OriginResponse, TierError> {
         let found = match &self.upstream {
-            OriginKind::Server(server) => return in_time(0, server.open(name)).await,
+            OriginKind::Server(server) => return with_timeout(0, server.open(name)).await,
             OriginKind::Store(store) => store
                 .open(name, GetOptions::default())
                 .await
-                .map_err(without_names)?,
+                .map_err(redact)?,
         };
-        Ok(OriginAnswer {
+        Ok(OriginResponse {
             size: Some(found.meta.size),
             entity_tag: found.meta.e_tag.clone(),
-            body: found
-                .into_stream()
-                .err_into()
-                .map_err(without_names)
-                .boxed(),
+            body: found.into_stream().err_into().map_err(redact).boxed(),
         })
     }
 }
@@ -164,14 +157,14 @@ impl OriginObject {
             ..
         } = self;
         let length = range.end - range.start;
-        let bytes = origin.metrics.of_origin(match &origin.upstream {
+        let bytes = origin.metrics.record_origin(match &origin.upstream {
             OriginKind::Server(server) => {
-                in_time(length, server.get_if(name, range, entity_tag)).await
+                with_timeout(length, server.get_if(name, range, entity_tag)).await
             }
             OriginKind::Store(store) => store
                 .get_if(name, Some(range), Some(entity_tag.clone()))
                 .await
-                .map_err(without_names),
+                .map_err(redact),
         })?;
         origin.metrics.origin_bytes.inc_by(bytes.len() as u64);
         (bytes.len() as u64 == length)
@@ -182,8 +175,7 @@ impl OriginObject {
 
 /// Reduces an error to its HTTP status or OS error. Store errors include the object's name, and a
 /// key may be a secret.
-// RENAME without_names redact
-fn without_names(error: TierError) -> TierError {
+fn redact(error: TierError) -> TierError {
     let TierError::Unavailable(text) = error else {
         return error;
     };

@@ -17,7 +17,7 @@ use url::Url;
 use crate::{
     blob::{BLOBS, Blob},
     bucket::{BlobParts, Bucket},
-    error::{TierError, in_time},
+    error::{TierError, with_timeout},
     http::Http,
 };
 
@@ -95,7 +95,7 @@ impl Provider {
         name: &str,
         options: GetOptions,
     ) -> Result<GetResult, TierError> {
-        in_time(0, self.store.get_opts(&self.path(name)?, options)).await
+        with_timeout(0, self.store.get_opts(&self.path(name)?, options)).await
     }
 
     /// Reads an object or a range of it, provided that its ETag matches `if_match`.
@@ -111,7 +111,7 @@ impl Provider {
             ..GetOptions::default()
         };
         let found = self.open(name, options).await?;
-        in_time(found.range.end - found.range.start, found.bytes()).await
+        with_timeout(found.range.end - found.range.start, found.bytes()).await
     }
 
     fn path(&self, name: &str) -> Result<Path, TierError> {
@@ -134,7 +134,7 @@ impl Bucket for Provider {
 
     async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
         let (path, payload) = (self.path(name)?, PutPayload::from_iter(pieces));
-        in_time(payload.content_length() as u64, async {
+        with_timeout(payload.content_length() as u64, async {
             match self
                 .store
                 .put_opts(&path, payload, PutMode::Create.into())
@@ -148,18 +148,18 @@ impl Bucket for Provider {
     }
 
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
-        let mut upload = in_time(0, self.store.put_multipart(&self.path(name)?)).await?;
+        let mut upload = with_timeout(0, self.store.put_multipart(&self.path(name)?)).await?;
         let sent = send(&mut *upload, parts).await;
         if sent.is_err() {
             // If the abort fails, the bucket's lifecycle rule removes the parts.
-            let _ = in_time(0, upload.abort()).await;
+            let _ = with_timeout(0, upload.abort()).await;
         }
         sent
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
         let (mut listing, mut found) = (self.store.list(Some(&self.path(folder)?)), Vec::new());
-        while let Some(object) = in_time(0, listing.try_next()).await? {
+        while let Some(object) = with_timeout(0, listing.try_next()).await? {
             found.extend(
                 object
                     .location
@@ -176,7 +176,7 @@ impl Bucket for Provider {
             .store
             .delete_stream(stream::iter(paths?).map(Ok).boxed());
         loop {
-            match in_time(0, deleted.try_next()).await {
+            match with_timeout(0, deleted.try_next()).await {
                 Ok(Some(_)) | Err(TierError::Gone) => {}
                 end => return end.map(drop),
             }
@@ -189,7 +189,7 @@ impl Bucket for Provider {
         };
         let deleting = task::spawn_blocking(move || delete_staged(&folder, term));
         let deleted = async { deleting.await.map_err(TierError::unavailable) };
-        match in_time(0, deleted).await? {
+        match with_timeout(0, deleted).await? {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(TierError::unavailable(error))
             }
@@ -218,9 +218,9 @@ async fn send(upload: &mut dyn MultipartUpload, mut parts: BlobParts<'_>) -> Res
     while let Some(part) = parts.try_next().await? {
         let part = PutPayload::from_iter(part);
         let bytes = part.content_length() as u64;
-        in_time(bytes, upload.put_part(part)).await?;
+        with_timeout(bytes, upload.put_part(part)).await?;
         sent += bytes;
     }
     // A local directory syncs the entire file now, so scale the timeout.
-    in_time(sent / 16, upload.complete()).await.map(drop)
+    with_timeout(sent / 16, upload.complete()).await.map(drop)
 }

@@ -144,7 +144,7 @@ impl LogWriter {
             let records = tokio::select! {
                 biased;
                 records = self.log.next_batch() => records,
-                () = self.until_taken(number) => return,
+                () = self.until_fenced(number) => return,
             };
             let (count, batch) = (records.len(), batch::encode(self.id, now_ms(), records));
             stall_point("append").await;
@@ -190,8 +190,7 @@ impl LogWriter {
         Ok(())
     }
 
-    // RENAME until_taken until_fenced
-    async fn until_taken(&self, number: u64) {
+    async fn until_fenced(&self, number: u64) {
         loop {
             time::sleep(PROBE).await;
             if self.log.bucket.get(&name(LOG, number), None).await.is_ok() {

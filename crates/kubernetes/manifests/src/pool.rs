@@ -84,7 +84,7 @@ impl PoolManifest {
             ("--namespace", &self.namespace),
             ("--pool", &self.pool),
         ] {
-            label(name).with_context(|| format!("invalid {flag}"))?;
+            check_dns_label(name).with_context(|| format!("invalid {flag}"))?;
         }
         Ok(())
     }
@@ -126,8 +126,7 @@ impl PoolManifest {
 }
 
 /// Checks that `name` is a DNS label, as Kubernetes requires.
-// RENAME label check_dns_label
-fn label(name: &str) -> Result<()> {
+fn check_dns_label(name: &str) -> Result<()> {
     ensure!(
         name.len() <= MAX_NAME,
         "{name:?} is {} characters long, but the maximum is {MAX_NAME}",

@@ -16,7 +16,7 @@ use crate::{
     names::MANAGER,
     plan::{
         rotation::ROTATED,
-        step::{PlanStep, PoolKeys, SeenObject},
+        step::{ObservedRef, PlanStep, PoolKeys},
     },
 };
 
@@ -47,10 +47,10 @@ pub enum StepOutcome {
 /// Fails on an unexpected API error, in which case the step may or may not have taken effect.
 pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<StepOutcome, Error> {
     let (kind, name) = subject(step);
-    match take(client, namespace, step).await {
+    match execute(client, namespace, step).await {
         Ok(()) => Ok(StepOutcome::Done),
         Err(Error::Api(status))
-            if status.code == 409 && is_of_cache(client, namespace, step).await? =>
+            if status.code == 409 && is_transient_conflict(client, namespace, step).await? =>
         {
             Ok(StepOutcome::Stale)
         }
@@ -64,8 +64,11 @@ pub async fn act(client: &Client, namespace: &str, step: &PlanStep) -> Result<St
 
 /// Returns whether a create conflict is transient: another operator created the object first, or it
 /// belongs to a deleted cache with the same name and will be garbage collected.
-// RENAME is_of_cache is_transient_conflict
-async fn is_of_cache(client: &Client, namespace: &str, step: &PlanStep) -> Result<bool, Error> {
+async fn is_transient_conflict(
+    client: &Client,
+    namespace: &str,
+    step: &PlanStep,
+) -> Result<bool, Error> {
     let PlanStep::Create(part) = step else {
         return Ok(false);
     };
@@ -95,8 +98,7 @@ fn subject(step: &PlanStep) -> (Kind, String) {
     }
 }
 
-// RENAME take execute
-async fn take(client: &Client, namespace: &str, step: &PlanStep) -> Result<(), Error> {
+async fn execute(client: &Client, namespace: &str, step: &PlanStep) -> Result<(), Error> {
     match step {
         PlanStep::Create(part) => {
             let params = PostParams {
@@ -146,17 +148,17 @@ async fn take(client: &Client, namespace: &str, step: &PlanStep) -> Result<(), E
 async fn relabel(
     client: &Client,
     namespace: &str,
-    target: &SeenObject,
+    target: &ObservedRef,
     change: Value,
 ) -> Result<(), Error> {
-    change_seen(client, namespace, target, json!({ "metadata": change })).await
+    patch_if_unchanged(client, namespace, target, json!({ "metadata": change })).await
 }
 
 /// Changes the keys of the Secret `target`, unless it changed since it was observed.
 async fn rekey(
     client: &Client,
     namespace: &str,
-    target: &SeenObject,
+    target: &ObservedRef,
     keys: &PoolKeys,
 ) -> Result<(), Error> {
     let text = |text: &String| json!(ByteString(text.clone().into_bytes()));
@@ -171,14 +173,13 @@ async fn rekey(
         }),
         PoolKeys::End => json!({ "data": { PREVIOUS: null } }),
     };
-    change_seen(client, namespace, target, change).await
+    patch_if_unchanged(client, namespace, target, change).await
 }
 
-// RENAME change_seen patch_if_unchanged
-async fn change_seen(
+async fn patch_if_unchanged(
     client: &Client,
     namespace: &str,
-    target: &SeenObject,
+    target: &ObservedRef,
     mut patch: Value,
 ) -> Result<(), Error> {
     patch["metadata"]["uid"] = json!(target.uid);
@@ -190,7 +191,7 @@ async fn change_seen(
     Ok(())
 }
 
-async fn delete(client: &Client, namespace: &str, target: &SeenObject) -> Result<(), Error> {
+async fn delete(client: &Client, namespace: &str, target: &ObservedRef) -> Result<(), Error> {
     let mut params = DeleteParams::default().preconditions(Preconditions {
         uid: Some(target.uid.clone()),
         resource_version: Some(target.resource_version.clone()),
@@ -214,7 +215,7 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
             stalled("NameTaken", message)
         }
         (409 | 404, _) if !matches!(step, PlanStep::Create(_)) => Some(StepOutcome::Stale),
-        (422, _) if is_of_another(status) => Some(StepOutcome::Stale),
+        (422, _) if is_uid_mismatch(status) => Some(StepOutcome::Stale),
         (404, _) if kind == Kind::NODE => stalled("KnativeMissing", KNATIVE_MISSING.into()),
         (403, _) if message.contains("exceeded quota") => {
             stalled("QuotaExceeded", format!("{what}: {message}"))
@@ -222,7 +223,7 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
         // The cache is being deleted with its namespace.
         (403, _) if message.contains("is being terminated") => Some(StepOutcome::Stale),
         (403, _) => stalled("Forbidden", format!("{what}: {message}")),
-        (400 | 422 | 500, _) if status.code != 500 || is_unasked(status) => {
+        (400 | 422 | 500, _) if status.code != 500 || is_webhook_failure(status) => {
             let is_node = kind == Kind::NODE;
             let reason = if is_node { "KnativeRefused" } else { "Refused" };
             stalled(reason, format!("{what}: {message}"))
@@ -232,14 +233,12 @@ fn outcome(step: &PlanStep, kind: Kind, name: &str, status: &Status) -> Option<S
 }
 
 /// Returns whether an admission webhook was unreachable, as Knative's is during its installation.
-// RENAME is_unasked is_webhook_failure
-fn is_unasked(status: &Status) -> bool {
+fn is_webhook_failure(status: &Status) -> bool {
     status.message.contains("failed calling webhook")
 }
 
 /// Returns whether the object was replaced by one with the same name, and so has a different UID.
-// RENAME is_of_another is_uid_mismatch
-fn is_of_another(status: &Status) -> bool {
+fn is_uid_mismatch(status: &Status) -> bool {
     let details = status.details.iter();
     let mut causes = details.flat_map(|details| &details.causes);
     causes.any(|cause| cause.field == "metadata.uid")

@@ -178,7 +178,7 @@ pub async fn edit_policies<T>(
         // A policy that was not edited keeps the spelling that its author chose.
         let policy = |line: &str| match lines.iter().position(|it| it.trim_end() == line) {
             Some(index) => before[index].clone(),
-            None => PrefixPolicy::of_line(line),
+            None => PrefixPolicy::from_line(line),
         };
         let policies: Vec<_> = text.lines().map(policy).collect();
         let patch = Patch::Merge(json!({

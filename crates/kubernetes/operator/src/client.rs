@@ -12,8 +12,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const WATCH_SECONDS: u32 = 20;
 
 /// How long a request or a response may make no progress.
-// RENAME SILENCE STALL_TIMEOUT
-const SILENCE: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 10);
 
 /// The deadline of a request that is repeated every few seconds.
 const SHORT_DEADLINE: Duration = Duration::from_secs(4);
@@ -25,8 +24,8 @@ const SHORT_DEADLINE: Duration = Duration::from_secs(4);
 /// Fails if the configuration is invalid.
 pub fn with_timeouts(mut config: Config) -> Result<Client, Error> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
-    config.read_timeout = Some(SILENCE);
-    config.write_timeout = Some(SILENCE);
+    config.read_timeout = Some(STALL_TIMEOUT);
+    config.write_timeout = Some(STALL_TIMEOUT);
     // Otherwise the time that a connection spent in the pool would count.
     config.reset_reader_on_write = true;
     Client::try_from(config)

@@ -29,12 +29,10 @@ use crate::{
 };
 
 /// The number of caches that are reconciled concurrently.
-// RENAME AT_ONCE CONCURRENCY
-const AT_ONCE: u16 = 4;
+const CONCURRENCY: u16 = 4;
 
 /// How long changes to a cache are batched. A rollout causes many.
-// RENAME GATHERING DEBOUNCE
-const GATHERING: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// The backoff after a failed reconcile of a cache.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
@@ -54,7 +52,7 @@ pub async fn run<P: Proxies + Clone>(
     scope: Scope,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let reconciler = Arc::new(Overseer {
+    let reconciler = Arc::new(Reconciler {
         context,
         failures: Mutex::default(),
     });
@@ -68,7 +66,11 @@ pub async fn run<P: Proxies + Clone>(
         let ends = shutdown.clone();
         controller(&reconciler.context.client, namespace)
             .graceful_shutdown_on(ends)
-            .run(Overseer::look_after, Overseer::failed, reconciler.clone())
+            .run(
+                Reconciler::reconcile_cache,
+                Reconciler::failed,
+                reconciler.clone(),
+            )
             .for_each(async |outcome| {
                 if let Err(error) = outcome {
                     debug!(error = chain(&error), "reconcile failed");
@@ -91,7 +93,7 @@ async fn follow_demand(context: &Context<impl Proxies>) {
     loop {
         let caches = stream::iter(context.leaders.poll(&context.proxies).await);
         let growing =
-            caches.for_each_concurrent(usize::from(AT_ONCE), |(namespace, name)| async move {
+            caches.for_each_concurrent(usize::from(CONCURRENCY), |(namespace, name)| async move {
                 match reconcile(context, &namespace, &name).await {
                     Ok(done) => _ = context.metrics.steps.inc_by(done.steps as u64),
                     // The periodic reconcile retries, and reports the error if it persists.
@@ -111,7 +113,9 @@ fn controller(client: &Client, namespace: Option<&str>) -> Controller<Cache> {
         None => Api::all(client.clone()),
     };
     let all = || watcher::Config::default().timeout(WATCH_SECONDS);
-    let config = Config::default().concurrency(AT_ONCE).debounce(GATHERING);
+    let config = Config::default()
+        .concurrency(CONCURRENCY)
+        .debounce(DEBOUNCE);
     let mut controller = Controller::new(caches, all()).with_config(config);
     for kind in [Kind::DEPLOYMENT, Kind::NODE] {
         let resource = kind.resource();
@@ -125,8 +129,7 @@ fn controller(client: &Client, namespace: Option<&str>) -> Controller<Cache> {
 }
 
 /// The reconcile context, and the number of consecutive failures of each cache.
-// RENAME Overseer Reconciler
-struct Overseer<P> {
+struct Reconciler<P> {
     context: Context<P>,
     failures: Mutex<BTreeMap<ObjectRefKey, u32>>,
 }
@@ -138,9 +141,8 @@ fn key(cache: &Cache) -> ObjectRefKey {
     (cache.namespace().unwrap_or_default(), cache.name_any())
 }
 
-impl<P: Proxies> Overseer<P> {
-    // RENAME look_after reconcile_cache
-    async fn look_after(cache: Arc<Cache>, reconciler: Arc<Self>) -> Result<Action, Error> {
+impl<P: Proxies> Reconciler<P> {
+    async fn reconcile_cache(cache: Arc<Cache>, reconciler: Arc<Self>) -> Result<Action, Error> {
         let (namespace, name) = key(&cache);
         let done = reconcile(&reconciler.context, &namespace, &name).await?;
         reconciler.context.metrics.reconciles.inc();

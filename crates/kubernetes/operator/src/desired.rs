@@ -75,10 +75,9 @@ pub struct Desired<'a> {
 /// A spec error that the schema's validation rules cannot detect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-// RENAME Unusable InvalidSpec
-pub struct Unusable(String);
+pub struct InvalidSpec(String);
 
-impl From<InvalidField> for Unusable {
+impl From<InvalidField> for InvalidSpec {
     fn from(error: InvalidField) -> Self {
         Self(error.to_string())
     }
@@ -99,7 +98,7 @@ impl<'a> Desired<'a> {
     /// # Errors
     ///
     /// Fails if the spec is invalid.
-    pub fn new(cache: &'a Cache, settings: &'a OperatorSettings) -> Result<Self, Unusable> {
+    pub fn new(cache: &'a Cache, settings: &'a OperatorSettings) -> Result<Self, InvalidSpec> {
         let spec = &cache.spec;
         let outage = units::duration("nodes.surviveOutage", &spec.nodes.survive_outage)?;
         if outage > MAX_OUTAGE {
@@ -109,7 +108,7 @@ impl<'a> Desired<'a> {
             );
         }
         let life = PodLifetime::surviving(outage, IDLE_WINDOW)
-            .map_err(|error| Unusable(format!("nodes.surviveOutage: {error}")))?;
+            .map_err(|error| InvalidSpec(format!("nodes.surviveOutage: {error}")))?;
         for class in spec.classes.iter().flatten() {
             for (name, value, least) in [
                 ("disk", &class.disk, 1 << 20),
@@ -126,7 +125,7 @@ impl<'a> Desired<'a> {
             cache,
             settings,
             names: Names::of(cache),
-            owner: owner.ok_or_else(|| Unusable("metadata.uid is missing".into()))?,
+            owner: owner.ok_or_else(|| InvalidSpec("metadata.uid is missing".into()))?,
             life,
             hibernate_after: idle.map(parse_hibernate_after).transpose()?,
             rotation: cache.annotations().get(ROTATE).map(String::as_str),
@@ -138,21 +137,19 @@ impl<'a> Desired<'a> {
             desired
                 .pool(class)
                 .check_disk()
-                .map_err(|error| Unusable(format!("classes: {error}")))?;
+                .map_err(|error| InvalidSpec(format!("classes: {error}")))?;
         }
         Ok(desired)
     }
 
     /// Returns all objects except the nodes and the Secrets, in dependency order.
-    // RENAME around base_parts
-    pub fn around(&self) -> Vec<CachePart> {
-        self.around_running(None, None)
+    pub fn base_parts(&self) -> Vec<CachePart> {
+        self.base_parts_for(None, None)
     }
 
     /// Like [`Self::base_parts`], given the live Deployment of the `proxies` and the digest of the
     /// store's Secret.
-    // RENAME around_running base_parts_for
-    pub fn around_running(
+    pub fn base_parts_for(
         &self,
         proxies: Option<&DynamicObject>,
         store_keys: Option<&str>,

@@ -43,12 +43,10 @@ use crate::{
 };
 
 /// The interval at which the EndpointSlices are listed.
-// RENAME READING LIST_INTERVAL
-const READING: Duration = Duration::from_secs(2);
+const LIST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which starting proxies are polled.
-// RENAME LOOKING POLL_INTERVAL
-const LOOKING: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff between attempts of an API request during a wake.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
@@ -58,15 +56,14 @@ const RETRIES: u32 = 4;
 
 /// A cache that has hibernation enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME Guarded DoorConfig
-struct Guarded {
+struct DoorConfig {
     names: Names,
     login: Login,
     /// The number of proxies to start.
     replicas: u32,
 }
 
-impl Guarded {
+impl DoorConfig {
     fn read(door: &DynamicObject) -> Option<(u16, Self)> {
         let names = Names {
             cache: door.labels().get(CACHE_LABEL)?.clone(),
@@ -117,9 +114,9 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
     }));
     let mut doors = BTreeMap::new();
     loop {
-        match guarded(&client).await {
+        match list_door_configs(&client).await {
             Ok(caches) => {
-                follow(&mut doors, caches, &client, &lobby).await;
+                sync_doors(&mut doors, caches, &client, &lobby).await;
                 set_has_read.send_replace(true);
             }
             // Keep serving the known caches.
@@ -128,26 +125,24 @@ pub async fn run(client: Client, admin: Listener, lobby: Lobby) {
                 "cannot list caches with hibernation enabled"
             ),
         }
-        time::sleep(READING).await;
+        time::sleep(LIST_INTERVAL).await;
     }
 }
 
-// RENAME guarded list_door_configs
-async fn guarded(client: &Client) -> Result<BTreeMap<u16, Guarded>, kube::Error> {
+async fn list_door_configs(client: &Client) -> Result<BTreeMap<u16, DoorConfig>, kube::Error> {
     let mut doors = roster::doors(client).await?;
     // If two caches chose the same port, the first by namespace and name keeps it.
     doors.sort_by_key(|door| std::cmp::Reverse((door.namespace(), door.name_any())));
-    Ok(doors.iter().filter_map(Guarded::read).collect())
+    Ok(doors.iter().filter_map(DoorConfig::read).collect())
 }
 
 /// An open port and its accept task.
-type OpenDoor = (Guarded, AbortOnDropHandle<()>);
+type OpenDoor = (DoorConfig, AbortOnDropHandle<()>);
 
 /// Opens new ports and closes outdated ones. Established connections stay open.
-// RENAME follow sync_doors
-async fn follow(
+async fn sync_doors(
     doors: &mut BTreeMap<u16, OpenDoor>,
-    caches: BTreeMap<u16, Guarded>,
+    caches: BTreeMap<u16, DoorConfig>,
     client: &Client,
     lobby: &Lobby,
 ) {
@@ -161,7 +156,7 @@ async fn follow(
         if doors.contains_key(&port) {
             continue;
         }
-        let listener = match anywhere(port).await {
+        let listener = match listen_on_all(port).await {
             Ok(listener) => listener,
             Err(error) => {
                 warn!(port, %error, "cannot listen");
@@ -186,9 +181,8 @@ async fn follow(
 }
 
 /// Listens on `port` on all addresses, dual-stack if available.
-// RENAME anywhere listen_on_all
-pub async fn anywhere(port: u16) -> std::io::Result<Listener> {
-    listen((Ipv6Addr::UNSPECIFIED, port).into(), Keepalive::PROMPT).await
+pub async fn listen_on_all(port: u16) -> std::io::Result<Listener> {
+    listen((Ipv6Addr::UNSPECIFIED, port).into(), Keepalive::INTERNAL).await
 }
 
 /// A cache that the doorman wakes through the Kubernetes API.
@@ -207,7 +201,7 @@ impl Sleeper for ClusterCache {
                 .await
                 .context("cannot scale the proxy Deployment")?
             {
-                time::sleep(LOOKING).await;
+                time::sleep(POLL_INTERVAL).await;
             }
             let proxies = ClusterProxies::default();
             loop {
@@ -227,7 +221,7 @@ impl Sleeper for ClusterCache {
                 {
                     return Ok(address);
                 }
-                time::sleep(LOOKING).await;
+                time::sleep(POLL_INTERVAL).await;
             }
         })
     }

@@ -18,13 +18,11 @@ use crate::{
 };
 
 /// The maximum length of an event's note, in characters.
-// RENAME LONGEST MAX_NOTE_LEN
-const LONGEST: usize = 1000;
+const MAX_NOTE_LEN: usize = 1000;
 
 /// An event to publish for a cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME Happening CacheEvent
-pub struct Happening {
+pub struct CacheEvent {
     /// The machine-readable reason.
     pub reason: String,
     /// The human-readable message.
@@ -33,7 +31,7 @@ pub struct Happening {
     pub is_warning: bool,
 }
 
-impl Happening {
+impl CacheEvent {
     /// Returns the events for a change of the status.
     ///
     /// `is_handover` means that a proxy is stopping on purpose, so having no leader is normal.
@@ -82,7 +80,7 @@ impl Happening {
         happened
             .map(|it| Self {
                 reason: it.reason.clone(),
-                note: it.message.chars().take(LONGEST).collect(),
+                note: it.message.chars().take(MAX_NOTE_LEN).collect(),
                 is_warning: is_warning(it),
             })
             .collect()
@@ -110,9 +108,9 @@ pub fn recorder(client: &Client) -> Recorder {
 /// Publishes events for `cache`.
 ///
 /// Failures are only logged, because the cache does not depend on its events.
-pub async fn publish(recorder: &Recorder, cache: &Cache, happened: Vec<Happening>) {
+pub async fn publish(recorder: &Recorder, cache: &Cache, happened: Vec<CacheEvent>) {
     let about = cache.object_ref(&());
-    for Happening {
+    for CacheEvent {
         reason,
         note,
         is_warning,
@@ -155,7 +153,7 @@ mod tests {
     }
 
     fn events(before: &[Condition], after: &[Condition]) -> Vec<(String, bool)> {
-        let happened = Happening::between(before, after).into_iter();
+        let happened = CacheEvent::between(before, after).into_iter();
         happened.map(|it| (it.reason, it.is_warning)).collect()
     }
 

@@ -16,7 +16,7 @@ use infinicache_operator::{
     metrics,
     proxies::ClusterProxies,
     roster,
-    settings::{Other, Program},
+    settings::{OperatorCommand, Program},
 };
 use infinicache_socket::Listener;
 use kube::{Client, Config};
@@ -47,9 +47,9 @@ async fn main() -> anyhow::Result<()> {
         .await
         .context("cannot find the Kubernetes API: run in a pod or provide a kubeconfig")?;
     let client = client::with_timeouts(config).context("invalid Kubernetes configuration")?;
-    let admin = doorman::anywhere(admin_port).await;
+    let admin = doorman::listen_on_all(admin_port).await;
     let admin = admin.with_context(|| format!("cannot listen on port {admin_port}"))?;
-    if let Some(Other::Doorman) = other {
+    if let Some(OperatorCommand::Doorman) = other {
         if let Some(pod) = pod_name {
             tokio::spawn(roster::run(client.clone(), settings.namespace, pod));
         }
@@ -130,6 +130,6 @@ async fn run_doorman(client: Client, admin: Listener, stopped: impl Future<Outpu
         () = deregistered => {}
         () = doorman::run(client, admin, lobby.clone()) => {}
     }
-    let _ = time::timeout(DRAIN_TIMEOUT, lobby.emptied()).await;
+    let _ = time::timeout(DRAIN_TIMEOUT, lobby.drained()).await;
     info!("doorman stopped");
 }

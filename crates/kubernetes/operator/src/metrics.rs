@@ -69,8 +69,7 @@ impl Default for OperatorMetrics {
 
 impl OperatorMetrics {
     /// Records the conditions of a cache, or removes them if `conditions` is `None`.
-    // RENAME tell set_conditions
-    pub fn tell(&self, namespace: &str, name: &str, conditions: Option<&[Condition]>) {
+    pub fn set_conditions(&self, namespace: &str, name: &str, conditions: Option<&[Condition]>) {
         let key = (namespace.to_owned(), name.to_owned());
         let mut caches = self.caches.lock();
         match conditions {

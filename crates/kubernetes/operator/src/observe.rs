@@ -16,7 +16,7 @@ use kube::{
 use crate::{
     desired::{Desired, secrets::password_entry},
     kinds::Kind,
-    observed::{Observed, PodSeen, condition, has_ended},
+    observed::{Observed, ObservedPod, condition, has_ended},
     proxies::Proxies,
     resource::Cache,
     roster,
@@ -41,8 +41,8 @@ pub async fn observe(
         parts: BTreeMap::new(),
         pods: Vec::new(),
         revisions: Vec::new(),
-        left_pods: Vec::new(),
-        has_left_parts: false,
+        leftover_pods: Vec::new(),
+        has_leftover_parts: false,
         refused_pods: Vec::new(),
         missing_secrets: Vec::new(),
         own_password: None,
@@ -59,7 +59,7 @@ pub async fn observe(
     let names = &desired.names;
     for kind in Kind::LISTED {
         match list(client, kind, names).await {
-            Ok(objects) => observed.take(kind, objects, &uid),
+            Ok(objects) => observed.record(kind, objects, &uid),
             Err(Error::Api(status)) if status.code == 404 && kind == Kind::NODE => {
                 observed.has_knative = false;
             }
@@ -73,13 +73,13 @@ pub async fn observe(
     let pods = pods.filter(|pod| !has_ended(pod, observed.at));
     let since = cache.creation_timestamp();
     let (left, pods): (Vec<_>, Vec<_>) = pods.partition(|pod| pod.creation_timestamp() < since);
-    observed.left_pods = left;
-    observed.pods = pods.iter().map(PodSeen::read).collect();
+    observed.leftover_pods = left;
+    observed.pods = pods.iter().map(ObservedPod::read).collect();
     secrets(client, cache, desired, &mut observed).await?;
     if desired.hibernate_after.is_some() {
         observed.doormen = roster::find(client, &desired.settings.namespace).await?;
     }
-    (observed.report, observed.reporting) = ask(proxies, &observed).await.unzip();
+    (observed.report, observed.reporting) = best_report(proxies, &observed).await.unzip();
     observed.leading = observed.leader().and(observed.reporting.clone());
     Ok(observed)
 }
@@ -96,8 +96,7 @@ async fn list(
 
 impl Observed {
     /// Records listed objects. Only those that the cache with `uid` controls count as its parts.
-    // RENAME take record
-    fn take(&mut self, kind: Kind, objects: Vec<DynamicObject>, uid: &str) {
+    fn record(&mut self, kind: Kind, objects: Vec<DynamicObject>, uid: &str) {
         for object in objects {
             // Set on the proxy Deployment, or on one that Knative created for a node.
             let failure = condition(&object, "ReplicaFailure").filter(|it| it.is_true());
@@ -105,8 +104,8 @@ impl Observed {
                 .extend(failure.map(|it| it.message.to_owned()));
             if is_controlled(&object, uid) {
                 self.parts.insert((kind, object.name_any()), object);
-            } else if is_of_a_cache(&object) {
-                self.has_left_parts = true;
+            } else if is_controlled_by_any_cache(&object) {
+                self.has_leftover_parts = true;
             }
         }
     }
@@ -119,8 +118,7 @@ fn is_controlled(object: &DynamicObject, uid: &str) -> bool {
 
 /// Returns whether any `Cache` controls `object`. With our labels but another UID, that is a
 /// deleted cache with the same name.
-// RENAME is_of_a_cache is_controlled_by_any_cache
-fn is_of_a_cache(object: &DynamicObject) -> bool {
+fn is_controlled_by_any_cache(object: &DynamicObject) -> bool {
     let mut owners = object.owner_references().iter();
     owners.any(|owner| owner.controller == Some(true) && owner.kind == "Cache")
 }
@@ -135,10 +133,10 @@ async fn secrets(
     let uid = cache.uid().unwrap_or_default();
     for name in [desired.names.pool_secret(), desired.names.cache.clone()] {
         let found = api.get_opt(&name).await?;
-        observed.take(Kind::SECRET, found.into_iter().collect(), &uid);
+        observed.record(Kind::SECRET, found.into_iter().collect(), &uid);
     }
     let password = cache.spec.access.password_secret_ref.as_ref();
-    for name in desired.secrets_of_user() {
+    for name in desired.user_secrets() {
         let Some(secret) = api.get_opt(&name).await? else {
             observed.missing_secrets.push(name);
             continue;
@@ -152,8 +150,7 @@ async fn secrets(
 }
 
 /// Queries all proxies concurrently, and returns the most authoritative report with its pod name.
-// RENAME ask best_report
-async fn ask(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport, String)> {
+async fn best_report(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport, String)> {
     let requests = observed.proxies().map(|pod| async move {
         let report = proxies.report(pod.address.as_ref()?).await?;
         Some((report, pod))
@@ -167,7 +164,7 @@ async fn ask(proxies: &impl Proxies, observed: &Observed) -> Option<(CacheReport
             is_closed,
             follows,
             Reverse(report.epoch),
-            pod.leaving,
+            pod.terminating,
             !pod.ready,
         )
     })?;

@@ -21,15 +21,13 @@ pub struct Observed {
     /// The objects that the cache controls, by kind and name.
     pub parts: BTreeMap<(Kind, String), DynamicObject>,
     /// The cache's pods, excluding those that have [ended](has_ended).
-    pub pods: Vec<PodSeen>,
+    pub pods: Vec<ObservedPod>,
     /// The Knative revisions of the nodes.
     pub revisions: Vec<DynamicObject>,
     /// Pods of a deleted cache with the same name, which may still hold its data.
-    // RENAME left_pods leftover_pods
-    pub left_pods: Vec<DynamicObject>,
+    pub leftover_pods: Vec<DynamicObject>,
     /// True if other objects of a deleted cache with the same name still exist.
-    // RENAME has_left_parts has_leftover_parts
-    pub has_left_parts: bool,
+    pub has_leftover_parts: bool,
     /// The `ReplicaFailure` messages of Deployments that cannot create pods.
     pub refused_pods: Vec<String>,
     /// The names of user-provided Secrets that pods need but that do not exist.
@@ -56,8 +54,7 @@ pub struct Observed {
 
 /// An observed pod of a cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME PodSeen ObservedPod
-pub struct PodSeen {
+pub struct ObservedPod {
     /// The pod name.
     pub name: String,
     /// The pod IP, once assigned.
@@ -73,13 +70,12 @@ pub struct PodSeen {
     /// The time of the last readiness change, or else the creation time.
     pub since: Option<Timestamp>,
     /// True if the pod is terminating.
-    // RENAME leaving terminating
-    pub leaving: bool,
+    pub terminating: bool,
     /// The reason and message if the pod cannot run.
     pub trouble: Option<(String, String)>,
 }
 
-impl PodSeen {
+impl ObservedPod {
     /// Extracts the relevant fields from a Pod.
     pub fn read(pod: &DynamicObject) -> Self {
         let label = |name: &str| pod.labels().get(name).cloned();
@@ -94,7 +90,7 @@ impl PodSeen {
             since: condition(pod, "Ready")
                 .and_then(|it| it.since)
                 .or(pod.creation_timestamp().map(|Time(time)| time)),
-            leaving: pod.metadata.deletion_timestamp.is_some(),
+            terminating: pod.metadata.deletion_timestamp.is_some(),
             trouble: trouble(pod),
         }
     }
@@ -135,8 +131,7 @@ fn trouble(pod: &DynamicObject) -> Option<(String, String)> {
 
 /// A condition in the status of an object.
 #[derive(Clone, Copy, Debug)]
-// RENAME Told ObservedCondition
-pub struct Told<'a> {
+pub struct ObservedCondition<'a> {
     /// `True`, `False` or `Unknown`.
     pub status: &'a str,
     /// The machine-readable reason.
@@ -147,7 +142,7 @@ pub struct Told<'a> {
     pub since: Option<Timestamp>,
 }
 
-impl Told<'_> {
+impl ObservedCondition<'_> {
     /// Returns whether the status is `True`.
     pub fn is_true(&self) -> bool {
         self.status == "True"
@@ -155,11 +150,11 @@ impl Told<'_> {
 }
 
 /// Returns the condition of type `name` in the status of `object`.
-pub fn condition<'a>(object: &'a DynamicObject, name: &str) -> Option<Told<'a>> {
+pub fn condition<'a>(object: &'a DynamicObject, name: &str) -> Option<ObservedCondition<'a>> {
     let conditions = object.data.pointer("/status/conditions")?.as_array()?;
     let found = conditions.iter().find(|it| it["type"] == name)?;
     let text = |field: &str| found[field].as_str().unwrap_or_default();
-    Some(Told {
+    Some(ObservedCondition {
         status: text("status"),
         reason: text("reason"),
         message: text("message"),
@@ -175,9 +170,8 @@ pub fn is_observed(object: &DynamicObject) -> bool {
 
 impl Observed {
     /// Returns whether objects or pods of a deleted cache with the same name still exist.
-    // RENAME has_remains has_leftovers
-    pub fn has_remains(&self) -> bool {
-        self.has_left_parts || !self.left_pods.is_empty()
+    pub fn has_leftovers(&self) -> bool {
+        self.has_leftover_parts || !self.leftover_pods.is_empty()
     }
 
     /// Returns the cache's object with this kind and name.
@@ -194,13 +188,13 @@ impl Observed {
     }
 
     /// Returns the pods of a node, including terminating ones.
-    pub fn pods_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a PodSeen> {
+    pub fn pods_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a ObservedPod> {
         let pods = self.pods.iter();
         pods.filter(move |pod| pod.node.as_deref() == Some(node))
     }
 
     /// Returns the proxy pods.
-    pub fn proxies(&self) -> impl Iterator<Item = &PodSeen> {
+    pub fn proxies(&self) -> impl Iterator<Item = &ObservedPod> {
         self.pods.iter().filter(|pod| pod.node.is_none())
     }
 
@@ -212,9 +206,8 @@ impl Observed {
     }
 
     /// Returns whether a pod is unschedulable, or rejected by a quota or another admission check.
-    // RENAME lacks_room has_blocked_pods
-    pub fn lacks_room(&self) -> bool {
-        !self.refused_pods.is_empty() || self.pods.iter().any(PodSeen::is_unschedulable)
+    pub fn has_blocked_pods(&self) -> bool {
+        !self.refused_pods.is_empty() || self.pods.iter().any(ObservedPod::is_unschedulable)
     }
 
     /// Returns the age of `object` in seconds.

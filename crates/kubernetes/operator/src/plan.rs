@@ -18,12 +18,12 @@ use serde_json::Value;
 use self::{
     hibernation::Sleep,
     nodes::{NodePlan, Work},
-    step::{PlanStep, SeenObject, toward},
+    step::{ObservedRef, PlanStep, step_toward},
 };
 use crate::{
     desired::{
         CachePart, Desired,
-        secrets::{Fresh, entry},
+        secrets::{NewSecrets, entry},
     },
     kinds::Kind,
     observed::{Observed, is_observed},
@@ -47,19 +47,19 @@ impl ReconcilePlan {
         desired: &Desired<'_>,
         version: &Version,
         observed: &Observed,
-        fresh: &Fresh,
+        fresh: &NewSecrets,
     ) -> Self {
-        if observed.has_remains() {
-            return Self::after(observed);
+        if observed.has_leftovers() {
+            return Self::delete_leftovers(observed);
         }
         let mut steps = secrets(desired, observed, fresh);
         steps.extend(rotation::rotate(desired, observed, fresh));
         let proxies = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
-        let parts = desired.around_running(proxies, observed.store_keys.as_deref());
-        steps.extend(superfluous(&parts, observed));
+        let parts = desired.base_parts_for(proxies, observed.store_keys.as_deref());
+        steps.extend(delete_unwanted_policies(&parts, observed));
         let is_ours = |part: &CachePart| version.is_rendered() || part.kind != Kind::DEPLOYMENT;
         let parts = parts.into_iter().filter(is_ours);
-        steps.extend(parts.filter_map(|part| toward(part, observed)));
+        steps.extend(parts.filter_map(|part| step_toward(part, observed)));
         let is_proxy =
             |step: &PlanStep| matches!(step, PlanStep::Apply(it, _) if it.kind == Kind::DEPLOYMENT);
         let are_proxies_changing = steps.iter().any(is_proxy) || !are_rolled_out(desired, observed);
@@ -82,16 +82,15 @@ impl ReconcilePlan {
 impl ReconcilePlan {
     /// Plans the deletion of the pods of a deleted cache with the same name. A recreated cache must
     /// start empty, but old nodes would hand their data over to new nodes with the same names.
-    // RENAME after delete_leftovers
-    fn after(observed: &Observed) -> Self {
+    fn delete_leftovers(observed: &Observed) -> Self {
         let has_time = |pod: &&DynamicObject| {
             let grace = pod.metadata.deletion_grace_period_seconds;
             grace.is_none_or(|seconds| seconds > 1)
         };
-        let pods = observed.left_pods.iter().filter(has_time);
+        let pods = observed.leftover_pods.iter().filter(has_time);
         Self {
             steps: pods
-                .map(|pod| PlanStep::Delete(SeenObject::of(Kind::POD, pod)))
+                .map(|pod| PlanStep::Delete(ObservedRef::of(Kind::POD, pod)))
                 .collect(),
             work: None,
             sleep: Sleep::Awake,
@@ -117,7 +116,7 @@ fn are_rolled_out(desired: &Desired<'_>, observed: &Observed) -> bool {
 }
 
 /// Returns the steps for the Secrets. Generated credentials are never overwritten.
-fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &Fresh) -> Vec<PlanStep> {
+fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &NewSecrets) -> Vec<PlanStep> {
     let pool = desired.pool_secret(fresh);
     let is_there = observed.part(Kind::SECRET, &pool.name()).is_some();
     let pool = (!is_there).then_some(PlanStep::Create(pool));
@@ -129,12 +128,13 @@ fn secrets(desired: &Desired<'_>, observed: &Observed, fresh: &Fresh) -> Vec<Pla
         observed.own_password.clone()
     };
     let binding = desired.binding(password.as_deref());
-    pool.into_iter().chain(toward(binding, observed)).collect()
+    pool.into_iter()
+        .chain(step_toward(binding, observed))
+        .collect()
 }
 
 /// Returns the steps that delete NetworkPolicies which are no longer desired.
-// RENAME superfluous delete_unwanted_policies
-fn superfluous(parts: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
+fn delete_unwanted_policies(parts: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
     let is_wanted = |name: &str| {
         let mut policies = parts.iter().filter(|part| part.kind == Kind::POLICY);
         policies.any(|part| part.name() == name)
@@ -143,7 +143,7 @@ fn superfluous(parts: &[CachePart], observed: &Observed) -> Vec<PlanStep> {
     let policies = policies.filter(|policy| policy.metadata.deletion_timestamp.is_none());
     let unwanted = policies.filter(|policy| !is_wanted(&policy.name_any()));
     unwanted
-        .map(|policy| PlanStep::Delete(SeenObject::of(Kind::POLICY, policy)))
+        .map(|policy| PlanStep::Delete(ObservedRef::of(Kind::POLICY, policy)))
         .collect()
 }
 

@@ -17,8 +17,7 @@ use tracing::debug;
 const DEADLINE: Duration = Duration::from_secs(2);
 
 /// The maximum size of a report in bytes. A report of 500 nodes is about 150 KB.
-// RENAME LONGEST MAX_REPORT_BYTES
-const LONGEST: usize = 4 << 20;
+const MAX_REPORT_BYTES: usize = 4 << 20;
 
 /// A source of proxy reports.
 pub trait Proxies: Send + Sync + 'static {
@@ -41,7 +40,7 @@ impl Default for ClusterProxies {
 
 impl Proxies for ClusterProxies {
     async fn report(&self, address: &str) -> Option<CacheReport> {
-        match time::timeout(DEADLINE, self.ask(address)).await {
+        match time::timeout(DEADLINE, self.fetch_report(address)).await {
             Ok(Ok(report)) => Some(report),
             Ok(Err(error)) => {
                 debug!(address, %error, "cannot fetch the proxy's report");
@@ -64,8 +63,7 @@ impl ClusterProxies {
         )
     }
 
-    // RENAME ask fetch_report
-    async fn ask(&self, address: &str) -> anyhow::Result<CacheReport> {
+    async fn fetch_report(&self, address: &str) -> anyhow::Result<CacheReport> {
         Ok(serde_json::from_slice(
             &self.page(address, "report").await?,
         )?)
@@ -81,7 +79,9 @@ impl ClusterProxies {
         let response = self.0.get(uri).await?;
         let status = response.status();
         anyhow::ensure!(status == StatusCode::OK, "unexpected HTTP status {status}");
-        let body = Limited::new(response.into_body(), LONGEST).collect().await;
+        let body = Limited::new(response.into_body(), MAX_REPORT_BYTES)
+            .collect()
+            .await;
         let body = body.map_err(|error| anyhow::anyhow!(error))?;
         Ok(body.to_bytes())
     }

@@ -78,8 +78,7 @@ fn native_memory(text: &str) -> Option<u64> {
 
 /// Returns whether two values are equal, allowing for the API server's normalization of quantities:
 /// `0.1` equals `100m`.
-// RENAME means_the_same is_equivalent
-pub fn means_the_same(one: &Value, other: &Value) -> bool {
+pub fn is_equivalent(one: &Value, other: &Value) -> bool {
     let read = |value: &Value| match value {
         Value::String(text) => thousandths(text),
         Value::Number(number) => thousandths(&number.to_string()),
@@ -133,9 +132,9 @@ mod tests {
 
     #[test]
     fn normalized_quantities_are_equivalent() {
-        assert!(means_the_same(&json!("0.1"), &json!("100m")));
-        assert!(means_the_same(&json!(1), &json!("1000m")));
-        assert!(!means_the_same(&json!("1Gi"), &json!("1G")));
-        assert!(!means_the_same(&json!("a"), &json!("b")));
+        assert!(is_equivalent(&json!("0.1"), &json!("100m")));
+        assert!(is_equivalent(&json!(1), &json!("1000m")));
+        assert!(!is_equivalent(&json!("1Gi"), &json!("1G")));
+        assert!(!is_equivalent(&json!("a"), &json!("b")));
     }
 }

@@ -15,8 +15,8 @@ use tracing::{debug, info, warn};
 use crate::{
     act::{Problem, StepOutcome, act},
     demand::Leaders,
-    desired::{Desired, secrets::Fresh},
-    events::{self, Happening},
+    desired::{Desired, secrets::NewSecrets},
+    events::{self, CacheEvent},
     metrics::OperatorMetrics,
     observe::observe,
     plan::ReconcilePlan,
@@ -118,7 +118,7 @@ async fn attempt(
     // The trigger of this reconcile may predate the deletion of the cache.
     let found = caches.get_opt(name).await?;
     let Some(cache) = found.filter(|cache| cache.metadata.deletion_timestamp.is_none()) else {
-        context.metrics.tell(namespace, name, None);
+        context.metrics.set_conditions(namespace, name, None);
         context.leaders.record(namespace, name, None);
         let again = None;
         return Ok(Reconciled { steps: 0, again });
@@ -126,8 +126,8 @@ async fn attempt(
     let desired = match Desired::new(&cache, &context.settings) {
         Ok(desired) => desired,
         Err(error) => {
-            let stalled = Verdict::so("Stalled", "InvalidSpec", error.to_string());
-            tell(&caches, context, &cache, invalid(&cache, stalled), false).await?;
+            let stalled = Verdict::yes("Stalled", "InvalidSpec", error.to_string());
+            update_status(&caches, context, &cache, invalid(&cache, stalled), false).await?;
             let again = Some(LATER);
             return Ok(Reconciled { steps: 0, again });
         }
@@ -135,9 +135,9 @@ async fn attempt(
     let observed = observe(&context.client, &context.proxies, &cache, &desired).await?;
     context.leaders.record(namespace, name, Some(&observed));
     let version = Version::of(&cache, &observed, &context.settings.version);
-    let fresh = Fresh::draw().map_err(|error| Error::Service(error.into()))?;
+    let fresh = NewSecrets::generate().map_err(|error| Error::Service(error.into()))?;
     let plan = ReconcilePlan::new(&desired, &version, &observed, &fresh);
-    let (done, problems) = carry_out(context, namespace, &plan).await?;
+    let (done, problems) = execute_plan(context, namespace, &plan).await?;
     let view = View {
         cache: &cache,
         desired: &desired,
@@ -147,8 +147,8 @@ async fn attempt(
         sleep: plan.sleep,
         problems: &problems,
     };
-    let is_handover = observed.proxies().any(|pod| pod.leaving);
-    tell(&caches, context, &cache, view.status(), is_handover).await?;
+    let is_handover = observed.proxies().any(|pod| pod.terminating);
+    update_status(&caches, context, &cache, view.status(), is_handover).await?;
     Ok(Reconciled {
         steps: done,
         again: Some(if done > 0 { SOON } else { LATER }),
@@ -156,8 +156,7 @@ async fn attempt(
 }
 
 /// Executes the steps of `plan`. A rejected step does not block the following ones.
-// RENAME carry_out execute_plan
-async fn carry_out(
+async fn execute_plan(
     context: &Context<impl Proxies>,
     namespace: &str,
     plan: &ReconcilePlan,
@@ -188,8 +187,7 @@ async fn carry_out(
 }
 
 /// Writes the status if it changed, and publishes the resulting events.
-// RENAME tell update_status
-async fn tell(
+async fn update_status(
     caches: &Api<Cache>,
     context: &Context<impl Proxies>,
     cache: &Cache,
@@ -198,12 +196,12 @@ async fn tell(
 ) -> Result<(), Error> {
     let namespace = cache.namespace().unwrap_or_default();
     let metrics = &context.metrics;
-    metrics.tell(&namespace, &cache.name_any(), Some(&status.conditions));
+    metrics.set_conditions(&namespace, &cache.name_any(), Some(&status.conditions));
     let before = cache.status.clone().unwrap_or_default();
     if status == before {
         return Ok(());
     }
-    let happened = Happening::of(&before, &status, is_handover);
+    let happened = CacheEvent::of(&before, &status, is_handover);
     let mut document = json!(status);
     remove_missing(&mut document, &json!(before));
     let patch = json!({

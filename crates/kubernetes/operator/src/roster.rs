@@ -25,7 +25,7 @@ use crate::{
     desired::doorman::{DOOR_LABEL, DOORMAN, endpoints},
     kinds::Kind,
     names::{CACHE_LABEL, Names},
-    observed::{PodSeen, doormen::Doormen},
+    observed::{ObservedPod, doormen::Doormen},
 };
 
 const COMPONENT: &str = "app.kubernetes.io/component";
@@ -58,8 +58,8 @@ pub async fn find(client: &Client, namespace: &str) -> Result<Option<Doormen>, E
         };
         Some(((door.namespace()?, names.door()), Doormen::port(door)?))
     };
-    let pods = of_doormen(client, Kind::POD, namespace).await?;
-    let leases = of_doormen(client, Kind::LEASE, namespace).await?;
+    let pods = list_doorman_objects(client, Kind::POD, namespace).await?;
+    let leases = list_doorman_objects(client, Kind::LEASE, namespace).await?;
     Ok(Some(Doormen {
         // In reverse, so that the first slice of a cache decides.
         ports: doors.iter().rev().filter_map(port).collect(),
@@ -74,8 +74,7 @@ pub(crate) async fn doors(client: &Client) -> Result<Vec<DynamicObject>, Error> 
     Ok(with_deadline(api.list(&params)).await?.items)
 }
 
-// RENAME of_doormen list_doorman_objects
-async fn of_doormen(
+async fn list_doorman_objects(
     client: &Client,
     kind: Kind,
     namespace: &str,
@@ -92,9 +91,9 @@ fn has_holder(lease: &DynamicObject) -> bool {
 fn alive(pods: &[DynamicObject], leases: &[DynamicObject]) -> Doormen {
     let mut doormen = Doormen::default();
     for pod in pods {
-        let seen = PodSeen::read(pod);
+        let seen = ObservedPod::read(pod);
         let lease = leases.iter().find(|it| it.name_any() == seen.name);
-        if !seen.ready || seen.leaving || !lease.is_none_or(has_holder) {
+        if !seen.ready || seen.terminating || !lease.is_none_or(has_holder) {
             continue;
         }
         let of_each_family = pod.data["status"]["podIPs"]
@@ -143,11 +142,11 @@ struct Roster {
 
 impl Roster {
     async fn update(&mut self) -> Result<(), Error> {
-        let pods = of_doormen(&self.client, Kind::POD, &self.namespace).await?;
+        let pods = list_doorman_objects(&self.client, Kind::POD, &self.namespace).await?;
         if let Some(own) = pods.iter().find(|it| it.name_any() == self.pod) {
             self.renew(own).await?;
         }
-        let mut leases = of_doormen(&self.client, Kind::LEASE, &self.namespace).await?;
+        let mut leases = list_doorman_objects(&self.client, Kind::LEASE, &self.namespace).await?;
         self.expire(&mut leases).await?;
         let doormen = alive(&pods, &leases);
         for door in doors(&self.client).await? {

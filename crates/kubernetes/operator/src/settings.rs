@@ -39,13 +39,12 @@ pub struct Program {
 
     /// The subcommand, or `None` to run the operator.
     #[command(subcommand)]
-    pub other: Option<Other>,
+    pub other: Option<OperatorCommand>,
 }
 
 /// The subcommands of the operator binary.
 #[derive(Subcommand)]
-// RENAME Other OperatorCommand
-pub enum Other {
+pub enum OperatorCommand {
     /// Accept connections for hibernated caches and start their proxies on demand
     Doorman,
 }

@@ -63,7 +63,7 @@ impl View<'_> {
         let status = match self.sleep {
             // The cache shows these statistics while it hibernates, so they must be current.
             Sleep::Drowsy => figures::current(status, &before),
-            Sleep::Awake | Sleep::Asleep => figures::settled(status, &before, now),
+            Sleep::Awake | Sleep::Asleep => figures::throttled(status, &before, now),
         };
         freshness::stamped(status, &before, now)
     }
@@ -90,8 +90,8 @@ impl View<'_> {
     fn reconciling(&self, ready: &Verdict) -> Option<Verdict> {
         let (reason, message) = match self.work {
             _ if ready.reason == "Creating" => ("Creating", ready.message.clone()),
-            _ if self.observed.has_remains() => ("Creating", REMAINS.into()),
-            None if rotation::began(self.desired, self.observed).is_some() => (
+            _ if self.observed.has_leftovers() => ("Creating", REMAINS.into()),
+            None if rotation::started_at(self.desired, self.observed).is_some() => (
                 "RotatingSecret",
                 "the pool secret was rotated; the previous one is accepted for 10 minutes".into(),
             ),
@@ -108,7 +108,7 @@ impl View<'_> {
                 format!("draining and deleting {superfluous} surplus nodes"),
             ),
         };
-        Some(Verdict::so("Reconciling", reason, message))
+        Some(Verdict::yes("Reconciling", reason, message))
     }
 
     fn update(&self) -> Option<Verdict> {
@@ -117,6 +117,6 @@ impl View<'_> {
         };
         let message =
             format!("version {running} is running; set spec.version to {available} to upgrade");
-        Some(Verdict::so("UpdateAvailable", "OperatorNewer", message))
+        Some(Verdict::yes("UpdateAvailable", "OperatorNewer", message))
     }
 }

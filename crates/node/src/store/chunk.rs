@@ -10,7 +10,7 @@ use infinicache_wire::{
 
 use super::{
     slab::Place,
-    units::{Held, Payload, Units},
+    units::{Payload, UnitEntry, Units},
 };
 
 #[derive(Debug)]
@@ -55,8 +55,7 @@ impl Chunk {
 
     /// Removes the label and then units until it finds a packed one, and returns that one's
     /// location. Returns `None` once all are removed.
-    // RENAME unpack pop_packed
-    pub(super) fn unpack(&mut self) -> Option<Place> {
+    pub(super) fn pop_packed(&mut self) -> Option<Place> {
         if let ChunkState::Complete { label, .. } = &mut self.state
             && let Payload::Packed(place) = std::mem::replace(label, Payload::Own(Box::default()))
         {
@@ -102,6 +101,6 @@ const SLOT: u64 = 16 * (size_of::<ChunkId>() + size_of::<Chunk>() + 1) as u64 / 
 const LABEL: u64 = 64 + size_of::<Owner>() as u64;
 // Each slab record has an owner. In a multi-unit chunk, each unit also has a vector entry.
 const ALONE: u64 = size_of::<Owner>() as u64;
-const AMONG_OTHERS: u64 = (size_of::<Owner>() + size_of::<Held>()) as u64;
+const AMONG_OTHERS: u64 = (size_of::<Owner>() + size_of::<UnitEntry>()) as u64;
 const _: () = assert!(SLOT + LABEL + ALONE < CHUNK_OVERHEAD + UNIT_OVERHEAD);
 const _: () = assert!(SLOT + LABEL + 2 * AMONG_OTHERS < CHUNK_OVERHEAD + 2 * UNIT_OVERHEAD);

@@ -8,8 +8,7 @@ use infinicache_wire::{ChunkId, inventory::Page};
 use super::{Store, chunk::ChunkState, listing::Listing};
 
 /// Lookups per batch. Each misses the CPU cache, and a tight loop lets those misses overlap.
-// RENAME LOOKED_UP_TOGETHER LOOKUP_BATCH
-const LOOKED_UP_TOGETHER: usize = 128;
+const LOOKUP_BATCH: usize = 128;
 
 impl Store {
     /// Returns the inventory page that follows `after`. `None` starts a new inventory.
@@ -20,8 +19,8 @@ impl Store {
         let ids = &self.listing.0;
         let from = after.map_or(0, |after| ids.partition_point(|&id| id <= after));
         let mut page = Page::default();
-        let mut found = Vec::with_capacity(LOOKED_UP_TOGETHER);
-        for ids in ids[from..].chunks(LOOKED_UP_TOGETHER) {
+        let mut found = Vec::with_capacity(LOOKUP_BATCH);
+        for ids in ids[from..].chunks(LOOKUP_BATCH) {
             found.extend(ids.iter().filter_map(|id| self.chunks.get_key_value(id)));
             for (&id, chunk) in found.drain(..) {
                 if let ChunkState::Complete { label, expiry } = &chunk.state

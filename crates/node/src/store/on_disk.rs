@@ -21,8 +21,7 @@ pub(crate) fn get(store: &Store, id: ChunkId, number: u32) -> Option<(Arc<DiskUn
 
 /// Releases the memory of the unit with this checksum, if it is still in memory. The unit then
 /// refers to its `written` location. If the write failed, its whole chunk is freed.
-// RENAME settle finish_write
-pub(crate) fn settle(
+pub(crate) fn finish_write(
     store: &mut Store,
     id: ChunkId,
     number: u32,
@@ -42,7 +41,7 @@ pub(crate) fn settle(
                 &mut held.payload,
                 Payload::Own(Medium::Disk(Arc::new(unit))),
             );
-            store.let_go(before);
+            store.release_payload(before);
         }
         (Some(_), None) => store.free(id),
         _ => {}

@@ -84,7 +84,7 @@ impl<O: Copy> Slabs<O> {
     /// Returns the bytes of a record.
     pub(super) fn get(&self, place: Place) -> &[u8] {
         let class = &self.classes[usize::from(place.class)];
-        &class.room(place.index)[..usize::from(place.length)]
+        &class.slot(place.index)[..usize::from(place.length)]
     }
 
     /// Removes a record. If another record moves into `place`, returns its owner, which must then
@@ -137,8 +137,7 @@ impl<O: Copy> Class<O> {
         index as u32
     }
 
-    // RENAME room slot
-    fn room(&self, index: u32) -> &[u8] {
+    fn slot(&self, index: u32) -> &[u8] {
         let (slab, at) = self.locate(index);
         &self.slabs[slab].bytes[at * self.size..][..self.size]
     }

@@ -23,8 +23,7 @@ pub struct StoredUnit {
 
 /// The internal representation of a unit.
 #[derive(Debug)]
-// RENAME Held UnitEntry
-pub(super) struct Held {
+pub(super) struct UnitEntry {
     pub(super) payload: Payload<Medium>,
     pub(super) checksum: u64,
 }
@@ -45,7 +44,7 @@ pub(super) enum Payload<T> {
     Packed(Place),
 }
 
-impl Held {
+impl UnitEntry {
     /// Returns the unit's length in bytes.
     pub(super) fn length(&self) -> usize {
         match &self.payload {
@@ -59,15 +58,15 @@ impl Held {
 #[derive(Debug)]
 pub(super) enum Units {
     /// Only unit 0. Most chunks have one unit, and this avoids a vector for them.
-    One(Held),
+    One(UnitEntry),
     /// Units 0, 1, 2, ... without a gap.
-    Dense(Vec<Held>),
+    Dense(Vec<UnitEntry>),
     /// Any other set of units.
     #[expect(
         clippy::box_collection,
         reason = "rare, and must not make every chunk larger"
     )]
-    Sparse(Box<BTreeMap<u32, Held>>),
+    Sparse(Box<BTreeMap<u32, UnitEntry>>),
 }
 
 impl Units {
@@ -75,7 +74,7 @@ impl Units {
         Self::Dense(Vec::new())
     }
 
-    pub(super) fn get(&self, number: u32) -> Option<&Held> {
+    pub(super) fn get(&self, number: u32) -> Option<&UnitEntry> {
         match self {
             Self::One(unit) => (number == 0).then_some(unit),
             Self::Dense(units) => units.get(number as usize),
@@ -83,7 +82,7 @@ impl Units {
         }
     }
 
-    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Held> {
+    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut UnitEntry> {
         match self {
             Self::One(unit) => (number == 0).then_some(unit),
             Self::Dense(units) => units.get_mut(number as usize),
@@ -92,7 +91,7 @@ impl Units {
     }
 
     /// Inserts a unit. Returns the unit with the same number that it replaces, if any.
-    pub(super) fn put(&mut self, number: u32, unit: Held) -> Option<Held> {
+    pub(super) fn put(&mut self, number: u32, unit: UnitEntry) -> Option<UnitEntry> {
         if let Some(held) = self.get_mut(number) {
             return Some(std::mem::replace(held, unit));
         }
@@ -115,7 +114,7 @@ impl Units {
     }
 
     /// Removes and returns the unit with the highest number.
-    pub(super) fn pop(&mut self) -> Option<Held> {
+    pub(super) fn pop(&mut self) -> Option<UnitEntry> {
         match self {
             Self::Dense(units) => units.pop(),
             Self::Sparse(units) => units.pop_last().map(|(_, unit)| unit),
@@ -167,7 +166,7 @@ impl Units {
         }
     }
 
-    fn sparse(units: impl IntoIterator<Item = (u32, Held)>) -> Self {
+    fn sparse(units: impl IntoIterator<Item = (u32, UnitEntry)>) -> Self {
         Self::Sparse(Box::new(units.into_iter().collect()))
     }
 }
@@ -176,8 +175,8 @@ impl Units {
 mod tests {
     use super::*;
 
-    fn unit(byte: u8) -> Held {
-        Held {
+    fn unit(byte: u8) -> UnitEntry {
+        UnitEntry {
             payload: Payload::Own(Medium::Memory(vec![byte; 3].into())),
             checksum: byte.into(),
         }

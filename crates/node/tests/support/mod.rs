@@ -7,8 +7,8 @@ use bytes::Bytes;
 use clap::Parser;
 use infinicache_node::{Config, Node};
 use infinicache_wire::{
-    ByeReason, ChunkId, Decoder, Frame, LaterFields, MemberId, Outbox, PROTOCOL_VERSION, Protocols,
-    Reply, Request, RunId, Secret, WriteId,
+    ByeReason, ChunkId, Decoder, Frame, MemberId, Outbox, PROTOCOL_VERSION, Protocols, Reply,
+    Request, RunId, Secret, UnknownFields, WriteId,
     handshake::{Hello, Welcome},
     message::NodeReport,
     wake::{Lifetimes, Wake},
@@ -131,8 +131,7 @@ impl Proxy {
     }
 
     /// Returns whether no node has connected.
-    // RENAME is_left_alone has_no_connections
-    pub(crate) async fn is_left_alone(&self) -> bool {
+    pub(crate) async fn has_no_connections(&self) -> bool {
         // One poll is enough: any connection made so far is in the backlog.
         let dialled = timeout(Duration::ZERO, self.listener.accept());
         dialled.await.is_err()
@@ -148,7 +147,7 @@ impl Proxy {
             run: self.run,
             lifetimes: Lifetimes::default(),
             dry_run: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
         .signed(&secret())
@@ -162,14 +161,13 @@ impl Proxy {
             run: self.run,
             lease_ms: 0,
             fresh,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         }
     }
 
     /// Accepts a connection from the node and reads its hello.
-    // RENAME greeted accept_hello
-    pub(crate) async fn greeted(&self) -> Link {
+    pub(crate) async fn accept_hello(&self) -> Link {
         soon(async {
             let (stream, _) = self.listener.accept().await.unwrap();
             let mut decoder = Decoder::new();
@@ -189,7 +187,7 @@ impl Proxy {
 
     /// Accepts a connection from the node and welcomes it.
     pub(crate) async fn accept(&self, fresh: bool) -> Link {
-        let mut link = self.greeted().await;
+        let mut link = self.accept_hello().await;
         let welcome = self.welcome(fresh).signed(&secret(), &link.hello);
         link.send_frame(welcome.to_frame()).await;
         link
@@ -320,8 +318,7 @@ pub(crate) fn get(sequence: u64, unit: u32, length: usize) -> Request {
 }
 
 /// Returns the expected reply to a `Get` of this unit.
-// RENAME held unit_reply
-pub(crate) fn held(sequence: u64, unit: u32, length: usize) -> Reply {
+pub(crate) fn unit_reply(sequence: u64, unit: u32, length: usize) -> Reply {
     Reply::Done {
         bytes: payload(sequence, unit, length),
         checksum: sequence ^ u64::from(unit),

@@ -4,41 +4,39 @@ use bytes::Bytes;
 use infinicache_resp::{ProtocolError, request};
 
 /// The maximum size of a parsed command in bytes. Connection setup commands are shorter.
-// RENAME LONGEST MAX_LEN
-pub(crate) const LONGEST: usize = 1024;
+pub(crate) const MAX_LEN: usize = 1024;
 
 /// The result of parsing the start of a client's input.
 #[derive(Debug, PartialEq, Eq)]
-// RENAME Sent Parsed
-pub(crate) enum Sent {
+pub(crate) enum Parsed {
     /// More input is needed.
-    // RENAME Unclear Incomplete
-    Unclear,
+    Incomplete,
     /// A command, and its length in bytes.
     Command(Vec<Bytes>, usize),
     /// A command that is longer than any that the doorman handles itself.
     Long,
     /// Input that is not a Redis command.
-    // RENAME Nonsense Invalid
-    Nonsense,
+    Invalid,
 }
 
 /// Parses the first command in `received`.
-pub(crate) fn first(received: &[u8]) -> Sent {
+pub(crate) fn first(received: &[u8]) -> Parsed {
     match request::peek(received) {
-        Ok(Some(_)) if !received.starts_with(b"*") && !is_typed(received) => Sent::Nonsense,
-        Ok(Some((words, length))) => Sent::Command(words, length),
-        Ok(None) if received.len() < LONGEST => Sent::Unclear,
-        Ok(None) | Err(ProtocolError::UnknownPeerCount | ProtocolError::UnknownPeerLength) => {
-            Sent::Long
+        Ok(Some(_)) if !received.starts_with(b"*") && !is_inline_command(received) => {
+            Parsed::Invalid
         }
-        Err(_) => Sent::Nonsense,
+        Ok(Some((words, length))) => Parsed::Command(words, length),
+        Ok(None) if received.len() < MAX_LEN => Parsed::Incomplete,
+        Ok(None)
+        | Err(ProtocolError::UnauthenticatedCount | ProtocolError::UnauthenticatedLength) => {
+            Parsed::Long
+        }
+        Err(_) => Parsed::Invalid,
     }
 }
 
 /// Returns whether the first line looks like an inline command, rather than TLS or HTTP.
-// RENAME is_typed is_inline_command
-fn is_typed(received: &[u8]) -> bool {
+fn is_inline_command(received: &[u8]) -> bool {
     let line = received
         .split(|byte| *byte == b'\n')
         .next()
@@ -52,16 +50,16 @@ fn is_typed(received: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn command(arguments: &[&'static str], length: usize) -> Sent {
+    fn command(arguments: &[&'static str], length: usize) -> Parsed {
         let arguments = arguments.iter().map(|it| Bytes::from(*it)).collect();
-        Sent::Command(arguments, length)
+        Parsed::Command(arguments, length)
     }
 
     #[test]
     fn command_is_parsed_once_complete() {
         let ping = b"*2\r\n$4\r\nPING\r\n$2\r\nhi\r\n";
         for end in 0..ping.len() {
-            assert_eq!(first(&ping[..end]), Sent::Unclear, "{end}");
+            assert_eq!(first(&ping[..end]), Parsed::Incomplete, "{end}");
         }
         let two = [&ping[..], b"*1\r\n"].concat();
         assert_eq!(first(&two), command(&["PING", "hi"], ping.len()));
@@ -74,12 +72,12 @@ mod tests {
     fn long_command_is_detected_early() {
         assert_eq!(
             first(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$99999\r\n"),
-            Sent::Long
+            Parsed::Long
         );
-        assert_eq!(first(b"*9999\r\n"), Sent::Long);
-        assert_eq!(first(&[b'a'; LONGEST]), Sent::Long);
-        let halting = [b"*1\r\n$1020\r\n", &[b'a'; LONGEST][..]].concat();
-        assert_eq!(first(&halting[..LONGEST]), Sent::Long);
+        assert_eq!(first(b"*9999\r\n"), Parsed::Long);
+        assert_eq!(first(&[b'a'; MAX_LEN]), Parsed::Long);
+        let halting = [b"*1\r\n$1020\r\n", &[b'a'; MAX_LEN][..]].concat();
+        assert_eq!(first(&halting[..MAX_LEN]), Parsed::Long);
     }
 
     #[test]
@@ -92,7 +90,7 @@ mod tests {
             b"\x16\x03\x01\n",
             b"GET / HTTP/1.1\r\n",
         ] {
-            assert_eq!(first(odd), Sent::Nonsense, "{odd:?}");
+            assert_eq!(first(odd), Parsed::Invalid, "{odd:?}");
         }
     }
 }

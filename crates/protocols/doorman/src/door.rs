@@ -29,7 +29,7 @@ const WAKES: usize = 8;
 /// The limits and metrics that all doors of a process share.
 #[derive(Clone, Debug)]
 pub struct Lobby {
-    all: Room,
+    all: ConnectionLimit,
     each: u32,
     wakes: Arc<Semaphore>,
     /// The connection metrics.
@@ -46,7 +46,7 @@ impl Lobby {
     /// Creates a lobby for `all` connections in total, of which `each` may be at one door.
     pub fn new(all: u32, each: u32) -> Self {
         Self {
-            all: Room::new(all),
+            all: ConnectionLimit::new(all),
             each,
             wakes: Arc::new(Semaphore::new(WAKES)),
             metrics: Arc::default(),
@@ -54,8 +54,7 @@ impl Lobby {
     }
 
     /// Waits until all connections have closed.
-    // RENAME emptied drained
-    pub async fn emptied(&self) {
+    pub async fn drained(&self) {
         // The semaphore is never closed.
         let _ = self.all.free.acquire_many(self.all.limit).await;
     }
@@ -63,20 +62,18 @@ impl Lobby {
 
 /// A limit on connections.
 #[derive(Clone, Debug)]
-// RENAME Room ConnectionLimit
-struct Room {
+struct ConnectionLimit {
     limit: u32,
     free: Arc<Semaphore>,
 }
 
-impl Room {
+impl ConnectionLimit {
     fn new(limit: u32) -> Self {
         let free = Arc::new(Semaphore::new(limit as usize));
         Self { limit, free }
     }
 
-    // RENAME enter try_acquire
-    fn enter(&self) -> Option<OwnedSemaphorePermit> {
+    fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()
     }
 
@@ -89,7 +86,7 @@ impl Room {
 #[derive(Clone)]
 pub struct Door {
     lobby: Lobby,
-    own: Room,
+    own: ConnectionLimit,
     host: Arc<Host>,
 }
 
@@ -110,7 +107,7 @@ impl Door {
         };
         Self {
             lobby: lobby.clone(),
-            own: Room::new(lobby.each),
+            own: ConnectionLimit::new(lobby.each),
             host: Arc::new(host),
         }
     }
@@ -124,14 +121,13 @@ impl Door {
     pub async fn open(&self, listener: &Listener) {
         loop {
             let (stream, _) = accept(listener).await;
-            self.let_in(stream);
+            self.admit(stream);
         }
     }
 
-    // RENAME let_in admit
-    fn let_in(&self, mut stream: Stream) {
+    fn admit(&self, mut stream: Stream) {
         let (own, all) = (self.own.clone(), self.lobby.all.clone());
-        let permits = own.enter().zip(all.enter());
+        let permits = own.try_acquire().zip(all.try_acquire());
         let host = self.host.clone();
         task::spawn(async move {
             let Some(_permits) = permits else {
@@ -161,7 +157,7 @@ mod tests {
     use tokio::{io::AsyncReadExt, net::TcpStream, time};
 
     use super::*;
-    use crate::splice::SILENCE;
+    use crate::splice::IDLE_TIMEOUT;
 
     /// A cache whose proxy is at this address, or that never wakes if it is `None`.
     struct Fixed(Option<SocketAddr>);
@@ -178,7 +174,7 @@ mod tests {
     }
 
     async fn bind() -> (Listener, SocketAddr) {
-        let listener = listen(([127, 0, 0, 1], 0).into(), Keepalive::PROMPT).await;
+        let listener = listen(([127, 0, 0, 1], 0).into(), Keepalive::INTERNAL).await;
         let listener = listener.unwrap();
         let address = listener.local_addr().unwrap();
         (listener, address)
@@ -238,7 +234,7 @@ mod tests {
                 upstream.read_exact(&mut [0; 13]).await.unwrap();
                 joined.push((client, upstream));
             }
-            skip(SILENCE * 3).await;
+            skip(IDLE_TIMEOUT * 3).await;
             let mut received = Vec::new();
             for (mut client, mut upstream) in joined {
                 // Fails if the doorman has closed the connection.
@@ -257,7 +253,7 @@ mod tests {
         let (mut clients, mut upstreams) = (Vec::new(), Vec::new());
         for _ in 0..=CONCURRENT_JOINS {
             clients.push(send(door, b"GET a\r\n").await);
-            let accepted = time::timeout(SILENCE / 2, answer_ping(&proxy)).await;
+            let accepted = time::timeout(IDLE_TIMEOUT / 2, answer_ping(&proxy)).await;
             upstreams.push(accepted.expect("every client gets its turn"));
         }
     }

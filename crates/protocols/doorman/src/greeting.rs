@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_resp::{Outbox, Protocol};
 use redis_protocol::resp2::types::BytesFrame;
 
-use crate::login::{Login, Proof};
+use crate::login::{AuthResult, Login};
 
 /// The Redis version that proxies report.
 const REDIS_VERSION: &str = "7.4.0";
@@ -24,16 +24,13 @@ pub(crate) enum Reaction {
     /// Ignore an empty line, which has no reply.
     Ignore,
     /// Send this reply.
-    // RENAME Say Reply
-    Say(BytesFrame),
+    Reply(BytesFrame),
     /// Reply with this error.
     Refuse(&'static str),
     /// Send the `HELLO` reply in this RESP version.
-    // RENAME Introduce Hello
-    Introduce(Protocol),
+    Hello(Protocol),
     /// Reply with `OK` and close the connection.
-    // RENAME Part Quit
-    Part,
+    Quit,
     /// Wake the cache, because only a proxy can handle the command.
     Wake,
 }
@@ -43,13 +40,13 @@ impl Reaction {
     pub(crate) fn reply(&self, replies: &mut Outbox) {
         match self {
             Self::Ignore | Self::Wake => {}
-            Self::Say(frame) => replies.frame(frame),
+            Self::Reply(frame) => replies.frame(frame),
             Self::Refuse(text) => replies.error(text.as_bytes()),
-            Self::Introduce(protocol) => {
+            Self::Hello(protocol) => {
                 replies.protocol = *protocol;
-                replies.map(&introduction(*protocol));
+                replies.map(&hello_reply(*protocol));
             }
-            Self::Part => replies.frame(&OK),
+            Self::Quit => replies.frame(&OK),
         }
     }
 }
@@ -58,8 +55,7 @@ impl Reaction {
 #[derive(Debug)]
 pub(crate) struct Greeting<'a> {
     login: &'a Login,
-    // RENAME is_known is_authenticated
-    is_known: bool,
+    is_authenticated: bool,
     /// The commands to replay to a proxy, in order. Only the last of each kind is kept.
     replay: BTreeMap<(Rank, String), Vec<u8>>,
 }
@@ -76,7 +72,7 @@ impl<'a> Greeting<'a> {
     pub(crate) fn new(login: &'a Login) -> Self {
         Self {
             login,
-            is_known: !matches!(login, Login::Password(_) | Login::Required),
+            is_authenticated: !matches!(login, Login::Password(_) | Login::Required),
             replay: BTreeMap::new(),
         }
     }
@@ -91,8 +87,7 @@ impl<'a> Greeting<'a> {
     }
 
     /// Handles a command whose raw encoding is `bytes`.
-    // RENAME answer handle
-    pub(crate) fn answer(&mut self, arguments: &[&[u8]], bytes: &[u8]) -> Reaction {
+    pub(crate) fn handle(&mut self, arguments: &[&[u8]], bytes: &[u8]) -> Reaction {
         let word = |at: usize| {
             let word = arguments.get(at).copied().unwrap_or_default();
             String::from_utf8_lossy(word).to_ascii_lowercase()
@@ -100,21 +95,21 @@ impl<'a> Greeting<'a> {
         let name = word(0);
         let mut keep = |rank, kind: String| {
             self.replay.insert((rank, kind), bytes.to_vec());
-            Reaction::Say(OK)
+            Reaction::Reply(OK)
         };
         match (&*name, &arguments[arguments.len().min(1)..]) {
             ("", _) => Reaction::Ignore,
-            ("quit", _) => Reaction::Part,
+            ("quit", _) => Reaction::Quit,
             ("auth", [password]) => self.log_in(None, password, bytes),
             ("auth", [user, password]) => self.log_in(Some(user), password, bytes),
             ("hello", rest) => self.hello(rest, bytes),
             // Fronts and proxies authenticate with the pool secret, which only the cache can check.
             ("ic.peer", _) => Reaction::Wake,
             // The proxy would reject these on replay, and the client would be disconnected.
-            ("select" | "client", _) if !self.is_known => NOAUTH,
-            _ if !self.is_known && matches!(self.login, Login::Password(_)) => NOAUTH,
-            ("ping", []) => Reaction::Say(BytesFrame::SimpleString("PONG".into())),
-            ("ping" | "echo", [text]) => Reaction::Say(bulk(text)),
+            ("select" | "client", _) if !self.is_authenticated => NOAUTH,
+            _ if !self.is_authenticated && matches!(self.login, Login::Password(_)) => NOAUTH,
+            ("ping", []) => Reaction::Reply(BytesFrame::SimpleString("PONG".into())),
+            ("ping" | "echo", [text]) => Reaction::Reply(bulk(text)),
             ("select", [[b'0'..=b'9']]) => keep(Rank::Rest, name),
             ("client", [_, _]) if word(1) == "setname" => keep(Rank::Rest, name),
             ("client", [_, _, _])
@@ -122,21 +117,21 @@ impl<'a> Greeting<'a> {
             {
                 keep(Rank::Rest, format!("{name} {}", word(2)))
             }
-            ("info", _) => Reaction::Say(bulk(info())),
+            ("info", _) => Reaction::Reply(bulk(info())),
             _ => Reaction::Wake,
         }
     }
 
     fn log_in(&mut self, user: Option<&[u8]>, password: &[u8], bytes: &[u8]) -> Reaction {
-        match self.login.judge(user, password) {
-            Proof::Accepted => {
-                self.is_known = true;
+        match self.login.check(user, password) {
+            AuthResult::Accepted => {
+                self.is_authenticated = true;
                 let kind = (Rank::Login, "auth".to_owned());
                 self.replay.insert(kind, bytes.to_vec());
-                Reaction::Say(OK)
+                Reaction::Reply(OK)
             }
-            Proof::Refused => WRONGPASS,
-            Proof::Unknown => Reaction::Wake,
+            AuthResult::Refused => WRONGPASS,
+            AuthResult::Unknown => Reaction::Wake,
         }
     }
 
@@ -152,10 +147,10 @@ impl<'a> Greeting<'a> {
         while let [option, more @ ..] = options {
             options = match (option.to_ascii_lowercase().as_slice(), more) {
                 (b"auth", [user, password, more @ ..]) => {
-                    match self.login.judge(Some(user), password) {
-                        Proof::Accepted => authenticates = true,
-                        Proof::Refused => return WRONGPASS,
-                        Proof::Unknown => return Reaction::Wake,
+                    match self.login.check(Some(user), password) {
+                        AuthResult::Accepted => authenticates = true,
+                        AuthResult::Refused => return WRONGPASS,
+                        AuthResult::Unknown => return Reaction::Wake,
                     }
                     more
                 }
@@ -164,19 +159,19 @@ impl<'a> Greeting<'a> {
             };
         }
         if authenticates {
-            self.is_known = true;
+            self.is_authenticated = true;
             // Also record it as the login, because a later HELLO may omit AUTH.
             let kind = (Rank::Login, "auth".to_owned());
             self.replay.insert(kind, bytes.to_vec());
         }
-        if !self.is_known {
+        if !self.is_authenticated {
             return NOAUTH;
         }
         if !rest.is_empty() {
             let kind = (Rank::Protocol, "hello".to_owned());
             self.replay.insert(kind, bytes.to_vec());
         }
-        Reaction::Introduce(protocol)
+        Reaction::Hello(protocol)
     }
 }
 
@@ -184,8 +179,7 @@ fn bulk(text: impl AsRef<[u8]>) -> BytesFrame {
     BytesFrame::BulkString(Bytes::copy_from_slice(text.as_ref()))
 }
 
-// RENAME introduction hello_reply
-fn introduction(protocol: Protocol) -> BytesFrame {
+fn hello_reply(protocol: Protocol) -> BytesFrame {
     let fields = [
         ("server", bulk("redis")),
         ("version", bulk(REDIS_VERSION)),
@@ -215,7 +209,7 @@ mod tests {
 
     fn ask(greeting: &mut Greeting<'_>, line: &str) -> Reaction {
         let arguments: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        greeting.answer(&arguments, format!("{line}\n").as_bytes())
+        greeting.handle(&arguments, format!("{line}\n").as_bytes())
     }
 
     fn encoded(reaction: Reaction) -> String {
@@ -229,8 +223,8 @@ mod tests {
         let mut greeting = Greeting::new(&Login::Open);
         assert_eq!(encoded(ask(&mut greeting, "PING")), "+PONG\r\n");
         assert_eq!(encoded(ask(&mut greeting, "ping hi")), "$2\r\nhi\r\n");
-        assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Part);
-        assert_eq!(encoded(Reaction::Part), "+OK\r\n");
+        assert_eq!(ask(&mut greeting, "QUIT"), Reaction::Quit);
+        assert_eq!(encoded(Reaction::Quit), "+OK\r\n");
         for line in ["SELECT 3", "CLIENT SETNAME a", "CLIENT SETINFO LIB-NAME b"] {
             assert_eq!(encoded(ask(&mut greeting, line)), "+OK\r\n", "{line}");
         }

@@ -20,8 +20,7 @@ pub enum Login {
 
 /// The result of checking credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Proof AuthResult
-pub(crate) enum Proof {
+pub(crate) enum AuthResult {
     Accepted,
     Refused,
     /// Only the cache can check them.
@@ -48,19 +47,18 @@ impl Login {
         }
     }
 
-    // RENAME judge check
-    pub(crate) fn judge(&self, user: Option<&[u8]>, password: &[u8]) -> Proof {
+    pub(crate) fn check(&self, user: Option<&[u8]>, password: &[u8]) -> AuthResult {
         match self {
             Self::Password(expected) if user.is_none_or(|user| user == b"default") => {
                 // Comparing digests leaks nothing useful about a random password through timing.
                 if digest(password) == *expected {
-                    Proof::Accepted
+                    AuthResult::Accepted
                 } else {
-                    Proof::Refused
+                    AuthResult::Refused
                 }
             }
-            Self::Password(_) => Proof::Refused,
-            Self::Open | Self::Elsewhere | Self::Required | Self::Tls => Proof::Unknown,
+            Self::Password(_) => AuthResult::Refused,
+            Self::Open | Self::Elsewhere | Self::Required | Self::Tls => AuthResult::Unknown,
         }
     }
 }
@@ -104,10 +102,13 @@ mod tests {
     #[test]
     fn password_is_checked_against_its_digest() {
         let login = Login::password("secret");
-        assert_eq!(login.judge(None, b"secret"), Proof::Accepted);
-        assert_eq!(login.judge(Some(b"default"), b"secret"), Proof::Accepted);
-        assert_eq!(login.judge(Some(b"other"), b"secret"), Proof::Refused);
-        assert_eq!(login.judge(None, b"Secret"), Proof::Refused);
-        assert_eq!(Login::Elsewhere.judge(None, b"secret"), Proof::Unknown);
+        assert_eq!(login.check(None, b"secret"), AuthResult::Accepted);
+        assert_eq!(
+            login.check(Some(b"default"), b"secret"),
+            AuthResult::Accepted
+        );
+        assert_eq!(login.check(Some(b"other"), b"secret"), AuthResult::Refused);
+        assert_eq!(login.check(None, b"Secret"), AuthResult::Refused);
+        assert_eq!(Login::Elsewhere.check(None, b"secret"), AuthResult::Unknown);
     }
 }

@@ -28,10 +28,9 @@ const DEADLINE: Duration = Duration::from_mins(2);
 /// The error for a failed wake. The cause is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cache could not be woken")]
-// RENAME Asleep WakeFailed
-pub(crate) struct Asleep;
+pub(crate) struct WakeFailed;
 
-type Attempt = Shared<BoxFuture<'static, Result<SocketAddr, Asleep>>>;
+type Attempt = Shared<BoxFuture<'static, Result<SocketAddr, WakeFailed>>>;
 
 /// Coordinates the attempts to wake one cache, so that only one runs at a time.
 pub(crate) struct Waking {
@@ -51,7 +50,9 @@ impl Waking {
     }
 
     /// Starts or joins a wake attempt, and returns the address of a ready proxy.
-    pub(crate) fn wake(&self) -> impl Future<Output = Result<SocketAddr, Asleep>> + Send + use<> {
+    pub(crate) fn wake(
+        &self,
+    ) -> impl Future<Output = Result<SocketAddr, WakeFailed>> + Send + use<> {
         let mut last = self.last.lock();
         match &*last {
             // A finished attempt is stale, because the cache may have hibernated again.
@@ -63,7 +64,7 @@ impl Waking {
     fn attempt(&self) -> Attempt {
         let (sleeper, turns) = (self.sleeper.clone(), self.turns.clone());
         let attempt = async move {
-            let _turn = turns.acquire_owned().await.map_err(|_| Asleep)?;
+            let _turn = turns.acquire_owned().await.map_err(|_| WakeFailed)?;
             let woken = time::timeout(DEADLINE, sleeper.wake()).await;
             match woken.context("wake timed out").flatten() {
                 Ok(address) => {
@@ -72,7 +73,7 @@ impl Waking {
                 }
                 Err(error) => {
                     warn!(error = format!("{error:#}"), "cannot wake cache");
-                    Err(Asleep)
+                    Err(WakeFailed)
                 }
             }
         };
@@ -109,7 +110,7 @@ mod tests {
         let sleeper = Arc::new(Counted(AtomicU32::new(0)));
         let waking = Waking::new(sleeper.clone(), Arc::new(Semaphore::new(1)));
         let all = join_all((0..100).map(|_| waking.wake())).await;
-        assert_eq!(all, vec![Err(Asleep); 100]);
+        assert_eq!(all, vec![Err(WakeFailed); 100]);
         assert_eq!(sleeper.0.load(Relaxed), 1);
         assert!(waking.wake().await.is_ok());
         assert_eq!(sleeper.0.load(Relaxed), 2);

@@ -20,8 +20,7 @@ use tokio::{
 };
 
 /// How long a connection may be idle in a crowded doorman, or a write may block.
-// RENAME SILENCE IDLE_TIMEOUT
-pub(crate) const SILENCE: Duration = Duration::from_mins(1);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long a client may take to read its last reply and close the connection.
 pub(crate) const LINGER: Duration = Duration::from_secs(1);
@@ -33,8 +32,7 @@ const TURN: Duration = Duration::from_secs(1);
 const FIRST_REPLY: usize = 512;
 
 /// The buffer size for each direction, in bytes.
-// RENAME PIECE BUFFER_SIZE
-const PIECE: usize = 16 << 10;
+const BUFFER_SIZE: usize = 16 << 10;
 
 /// Forwards bytes both ways until the proxy closes its connection, either side fails, or both are
 /// idle while the doorman `is_crowded`. Releases `turn` at the first reply, or after [`TURN`].
@@ -48,14 +46,14 @@ pub(crate) async fn splice(
     let (from_client, to_client) = client.into_split();
     let (from_proxy, to_proxy) = proxy.into_split();
     let last = LastByte(Mutex::new(clock::now()));
-    let requests = pin!(pass_on(from_client, to_proxy, &last, &is_crowded));
+    let requests = pin!(forward(from_client, to_proxy, &last, &is_crowded));
     let replies = pin!(async {
         let mut from_proxy = BufReader::with_capacity(FIRST_REPLY, from_proxy);
         if let Ok(first) = time::timeout(TURN, from_proxy.fill_buf()).await {
             first?;
         }
         drop(turn);
-        pass_on(from_proxy, to_client, &last, &is_crowded).await
+        forward(from_proxy, to_client, &last, &is_crowded).await
     });
     match select(replies, requests).await {
         // A pooled client may not notice the close for a long time, and would keep its slot.
@@ -70,25 +68,23 @@ pub(crate) async fn splice(
 struct LastByte(Mutex<Instant>);
 
 impl LastByte {
-    // RENAME is_now touch
-    fn is_now(&self) {
+    fn touch(&self) {
         *self.0.lock() = clock::now();
     }
 
     /// Returns the time at which the connection counts as idle.
     fn deadline(&self) -> Instant {
-        *self.0.lock() + SILENCE
+        *self.0.lock() + IDLE_TIMEOUT
     }
 }
 
-// RENAME pass_on forward
-async fn pass_on(
+async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     last: &LastByte,
     is_crowded: &impl Fn() -> bool,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let deadline = last.deadline();
         let Ok(read) = time::timeout_at(deadline.into(), from.read(&mut buffer)).await else {
@@ -99,14 +95,14 @@ async fn pass_on(
             if is_crowded() {
                 return to.shutdown().await;
             }
-            last.is_now();
+            last.touch();
             continue;
         };
-        last.is_now();
+        last.touch();
         match read? {
             0 => return to.shutdown().await,
-            count => time::timeout(SILENCE, to.write_all(&buffer[..count])).await??,
+            count => time::timeout(IDLE_TIMEOUT, to.write_all(&buffer[..count])).await??,
         }
-        last.is_now();
+        last.touch();
     }
 }

@@ -16,12 +16,12 @@ use tokio::{
 };
 
 use crate::{
-    command::{self, Sent},
+    command::{self, Parsed},
     greeting::{Greeting, Reaction},
     login::Login,
     metrics::DoormanMetrics,
     sleeper::Waking,
-    splice::{LINGER, SILENCE, splice},
+    splice::{IDLE_TIMEOUT, LINGER, splice},
 };
 
 /// How long a client waits for the cache to wake.
@@ -44,8 +44,7 @@ const LATE: &[u8] = b"-LOADING the cache is waking from hibernation, try again\r
 
 pub(crate) const FULL: &[u8] = b"-ERR max number of clients reached\r\n";
 
-// RENAME NONSENSE PROTOCOL_ERROR
-const NONSENSE: &[u8] = b"ERR Protocol error: invalid command";
+const PROTOCOL_ERROR: &[u8] = b"ERR Protocol error: invalid command";
 
 /// The maximum size of a proxy's reply during the replay, in bytes. `HELLO` has the longest.
 const LONGEST_REPLY: usize = 4096;
@@ -113,10 +112,10 @@ impl Host {
             if let Ok(address) = woken.ok()? {
                 let joining = async {
                     let turn = self.joining.acquire().await.map_err(io::Error::other)?;
-                    let proxy = connect_to(address, Keepalive::PROMPT, &|_| Ok(())).await?;
+                    let proxy = connect_to(address, Keepalive::INTERNAL, &|_| Ok(())).await?;
                     let reached = match greeting.login() {
                         Login::Tls => Reached::Joined(proxy),
-                        _ => introduce(proxy, greeting).await?,
+                        _ => replay_greeting(proxy, greeting).await?,
                     };
                     io::Result::Ok((reached, turn))
                 };
@@ -145,34 +144,34 @@ async fn refuse(mut client: Stream, error: &[u8]) -> io::Result<()> {
 /// Waits for the first byte of a TLS handshake. Returns `None` for a port probe or a plain client.
 async fn handshake_start(client: &mut Stream) -> io::Result<Option<Vec<u8>>> {
     let mut first = vec![0];
-    let count = time::timeout(SILENCE, client.read(&mut first)).await??;
+    let count = time::timeout(IDLE_TIMEOUT, client.read(&mut first)).await??;
     Ok((first[..count] == [TLS_HANDSHAKE]).then_some(first))
 }
 
 /// Replies to setup commands. Returns the input from the first command that needs the cache, or
 /// `None` if the connection ends before that.
 async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<Option<Vec<u8>>> {
-    let mut received = Vec::with_capacity(command::LONGEST);
+    let mut received = Vec::with_capacity(command::MAX_LEN);
     loop {
         let mut replies = Outbox::default();
         let mut done = 0;
         loop {
             let (reaction, length) = match command::first(&received[done..]) {
-                Sent::Unclear => break,
-                Sent::Long => (Reaction::Wake, 0),
-                Sent::Nonsense => {
-                    replies.error(NONSENSE);
+                Parsed::Incomplete => break,
+                Parsed::Long => (Reaction::Wake, 0),
+                Parsed::Invalid => {
+                    replies.error(PROTOCOL_ERROR);
                     client.write_all_buf(&mut replies).await?;
                     return Ok(None);
                 }
-                Sent::Command(arguments, length) => {
+                Parsed::Command(arguments, length) => {
                     let bytes = &received[done..done + length];
                     let arguments: Vec<&[u8]> = arguments.iter().map(|it| &it[..]).collect();
-                    (greeting.answer(&arguments, bytes), length)
+                    (greeting.handle(&arguments, bytes), length)
                 }
             };
             reaction.reply(&mut replies);
-            if matches!(reaction, Reaction::Part | Reaction::Wake) {
+            if matches!(reaction, Reaction::Quit | Reaction::Wake) {
                 client.write_all_buf(&mut replies).await?;
                 return Ok((reaction == Reaction::Wake).then(|| received.split_off(done)));
             }
@@ -181,9 +180,9 @@ async fn greet(client: &mut Stream, greeting: &mut Greeting<'_>) -> io::Result<O
         client.write_all_buf(&mut replies).await?;
         received.drain(..done);
         // An incomplete command is always shorter than this buffer.
-        let mut piece = [0; command::LONGEST];
+        let mut piece = [0; command::MAX_LEN];
         // Close idle connections to free their slots. A connection pool will reconnect.
-        match time::timeout(SILENCE, client.read(&mut piece)).await?? {
+        match time::timeout(IDLE_TIMEOUT, client.read(&mut piece)).await?? {
             0 => return Ok(None),
             count => received.extend_from_slice(&piece[..count]),
         }
@@ -198,24 +197,22 @@ enum Reached {
 }
 
 /// Replays the greeting, and waits until the proxy serves the connection.
-// RENAME introduce replay_greeting
-async fn introduce(mut proxy: Stream, greeting: &Greeting<'_>) -> io::Result<Reached> {
+async fn replay_greeting(mut proxy: Stream, greeting: &Greeting<'_>) -> io::Result<Reached> {
     for request in greeting.replay() {
-        let response = ask(&mut proxy, request).await?;
+        let response = round_trip(&mut proxy, request).await?;
         if response.first() == Some(&b'-') {
             return Ok(Reached::Refused(response));
         }
     }
     // Use PING, as the client's own command may block or have no reply. NOAUTH counts too.
-    let response = ask(&mut proxy, b"PING\r\n").await?;
+    let response = round_trip(&mut proxy, b"PING\r\n").await?;
     if response == FULL {
         return Ok(Reached::Refused(response));
     }
     Ok(Reached::Joined(proxy))
 }
 
-// RENAME ask round_trip
-async fn ask(proxy: &mut Stream, request: &[u8]) -> io::Result<Vec<u8>> {
+async fn round_trip(proxy: &mut Stream, request: &[u8]) -> io::Result<Vec<u8>> {
     proxy.write_all(request).await?;
     let mut response = Vec::new();
     while reply::length(&response, LONGEST_REPLY)

@@ -14,8 +14,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     /// Records the next small arguments.
-    // RENAME saw record
-    pub(crate) fn saw(&mut self, args: &[Bytes]) {
+    pub(crate) fn record(&mut self, args: &[Bytes]) {
         if self.count == 0
             && let Some(name) = args.first()
         {
@@ -28,8 +27,7 @@ impl Arguments {
     }
 
     /// Records that the next argument is large.
-    // RENAME saw_long record_large
-    pub(crate) fn saw_long(&mut self) {
+    pub(crate) fn record_large(&mut self) {
         self.count += 1;
         self.last = None;
     }
@@ -56,7 +54,7 @@ mod tests {
     fn key_after(line: &'static str) -> Option<Bytes> {
         let mut arguments = Arguments::default();
         let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-        arguments.saw(&args);
+        arguments.record(&args);
         arguments.key_of_next().cloned()
     }
 
@@ -81,10 +79,10 @@ mod tests {
     #[test]
     fn value_after_a_large_value_is_found() {
         let mut arguments = Arguments::default();
-        arguments.saw(&["MSET".into(), "a".into()]);
-        arguments.saw_long();
+        arguments.record(&["MSET".into(), "a".into()]);
+        arguments.record_large();
         assert_eq!(arguments.key_of_next(), None);
-        arguments.saw(&["b".into()]);
+        arguments.record(&["b".into()]);
         assert_eq!(arguments.key_of_next().unwrap(), "b");
     }
 }

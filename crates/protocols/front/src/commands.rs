@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use infinicache_connection::{Connection, Error as ClientError, Input, Output, Value};
 use infinicache_engine::{Pool, Source};
 use infinicache_host::watch;
-use infinicache_remote::{Proxy, SentValues, refusal_text};
+use infinicache_remote::{LeaderClient, SentValues, format_error_reply};
 use infinicache_resp::{Command, STREAM_THRESHOLD, request};
 use infinicache_wire::{
     control::Verb,
@@ -51,8 +51,7 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 const FOR_LEADER: [&str; 3] = [front::COMMAND, FrontCommand::PEER, Verb::Link.name()];
 
 /// Commands that only a front may send, in addition to [`FrontCommand::RESTORING`].
-// RENAME OWN FRONT_ONLY
-const OWN: [&str; 2] = [FrontCommand::AGAIN, front::REFUSE];
+const FRONT_ONLY: [&str; 2] = [FrontCommand::AGAIN, front::REFUSE];
 
 /// The client-to-leader half of a session.
 pub(crate) struct Commands<'a, R, W> {
@@ -61,8 +60,7 @@ pub(crate) struct Commands<'a, R, W> {
     journal: &'a Mutex<Journal>,
     counters: &'a Counters,
     /// True if the client has authenticated or does not need to.
-    // RENAME is_known is_authenticated
-    is_known: watch::Receiver<bool>,
+    is_authenticated: watch::Receiver<bool>,
     uploader: Uploader<'a>,
     /// Uploaded values, kept alive until the leader has taken them over.
     sent: SentValues,
@@ -76,7 +74,7 @@ pub(crate) struct Commands<'a, R, W> {
 /// The connection to the leader.
 pub(crate) struct Upstream<'a, P> {
     pub(crate) socket: &'a mut P,
-    pub(crate) proxy: &'a Proxy,
+    pub(crate) proxy: &'a LeaderClient,
     /// Cancelled when the leader stops sending.
     pub(crate) lost: &'a CancellationToken,
 }
@@ -106,7 +104,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             client,
             journal,
             counters,
-            is_known,
+            is_authenticated: is_known,
             uploader,
             sent: SentValues::default(),
             requests: BytesMut::new(),
@@ -117,8 +115,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
 
     /// Sends `resumes`, which restores the session, and then forwards commands. Returns when the
     /// client closes, when `stop` completes between two commands, or when the leader is lost.
-    // RENAME pass forward
-    pub(crate) async fn pass<P: AsyncWrite + Unpin>(
+    pub(crate) async fn forward<P: AsyncWrite + Unpin>(
         &mut self,
         mut resumes: Bytes,
         mut to: Upstream<'_, P>,
@@ -128,7 +125,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         let _earlier = mem::take(&mut self.sent);
         let passing = async {
             to.write(&mut resumes).await?;
-            self.pass_all(&mut to, stop).await?;
+            self.forward_all(&mut to, stop).await?;
             self.flush(&mut to).await?;
             to.socket.shutdown().await.map_err(|_| Interruption::Lost)
         };
@@ -138,8 +135,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
     }
 
-    // RENAME pass_all forward_all
-    async fn pass_all<P: AsyncWrite + Unpin>(
+    async fn forward_all<P: AsyncWrite + Unpin>(
         &mut self,
         to: &mut Upstream<'_, P>,
         stop: impl Future,
@@ -157,18 +153,17 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 }
             };
             match self.client.next_command(stop).await {
-                Ok(Some(command)) => self.one(command, to).await?,
+                Ok(Some(command)) => self.forward_one(command, to).await?,
                 Ok(None) if to.lost.is_cancelled() => return Err(Interruption::Lost),
                 Ok(None) => return Ok(()),
-                Err(error) => self.end(error)?,
+                Err(error) => self.handle_read_error(error)?,
             }
         }
         Ok(())
     }
 
     /// Queues a final error reply for a protocol error. Returns any other error unchanged.
-    // RENAME end handle_read_error
-    fn end(&mut self, error: ClientError) -> Result<(), Interruption> {
+    fn handle_read_error(&mut self, error: ClientError) -> Result<(), Interruption> {
         let ClientError::Protocol(reason) = error else {
             return Err(error.into());
         };
@@ -183,15 +178,14 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     /// # Cancellation
     ///
     /// Cancel safe.
-    // RENAME is_asked wait_for_command
-    pub(crate) async fn is_asked(&mut self) -> Result<bool, SessionError> {
+    pub(crate) async fn wait_for_command(&mut self) -> Result<bool, SessionError> {
         if self.is_over {
             return Ok(!self.lengths.is_empty());
         }
         match self.client.next_command(pending::<()>()).await {
             Ok(Some(command)) => self.client.put_back(command),
             Ok(None) => return Ok(false),
-            Err(error) => match self.end(error) {
+            Err(error) => match self.handle_read_error(error) {
                 Err(Interruption::Client(error)) => return Err(error.into()),
                 _ => return Ok(true),
             },
@@ -200,14 +194,12 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     }
 
     /// Returns whether there are commands that have not been sent to any leader.
-    // RENAME has_some has_unsent
-    pub(crate) fn has_some(&mut self) -> bool {
+    pub(crate) fn has_unsent(&mut self) -> bool {
         !self.lengths.is_empty() || self.client.is_ready()
     }
 
     /// Discards the unsent commands and returns their number.
-    // RENAME give_up discard_unsent
-    pub(crate) async fn give_up(&mut self) -> Result<usize, SessionError> {
+    pub(crate) async fn discard_unsent(&mut self) -> Result<usize, SessionError> {
         self.requests.clear();
         let mut count = mem::take(&mut self.lengths).len();
         while let Some(command) = self.client.ready() {
@@ -238,8 +230,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         to.write(&mut requests).await
     }
 
-    // RENAME one forward_one
-    async fn one<P: AsyncWrite + Unpin>(
+    async fn forward_one<P: AsyncWrite + Unpin>(
         &mut self,
         command: Command,
         to: &mut Upstream<'_, P>,
@@ -249,7 +240,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 self.client.put_back(command);
                 return Err(lost);
             }
-            return self.long(command, to).await;
+            return self.forward_large(command, to).await;
         }
         let is_any_of = |names: &[&str]| {
             let name = command.args.first();
@@ -263,7 +254,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         }
         // If one were queued in a transaction and replayed, the next leader would trust it as
         // coming from this front.
-        if is_any_of(&OWN) || is_any_of(&FrontCommand::RESTORING) {
+        if is_any_of(&FRONT_ONLY) || is_any_of(&FrontCommand::RESTORING) {
             self.refuse("ERR unknown command: reserved for fronts");
             return Ok(());
         }
@@ -277,8 +268,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     }
 
     /// Forwards a command that has large arguments. All earlier commands must have been flushed.
-    // RENAME long forward_large
-    async fn long<P: AsyncWrite + Unpin>(
+    async fn forward_large<P: AsyncWrite + Unpin>(
         &mut self,
         mut command: Command,
         to: &mut Upstream<'_, P>,
@@ -291,7 +281,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 .args
                 .iter()
                 .for_each(|arg| request::argument(&mut self.requests, arg));
-            arguments.saw(&command.args);
+            arguments.record(&command.args);
             let key = arguments.key_of_next().cloned();
             let key = key.filter(|_| length > STREAM_THRESHOLD as u64);
             let passed = match key {
@@ -305,7 +295,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 },
                 _ => {
                     if !mem::replace(&mut is_begun, true) {
-                        lock(self.journal).send_long(self.counters.committed());
+                        lock(self.journal).send_large(self.counters.committed());
                     }
                     match self.stream(length, to).await {
                         Err(Interruption::Lost) => Err(NOT_RUN.to_owned()),
@@ -314,9 +304,9 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 }
             };
             if let Err(refused) = passed {
-                return self.give_up_long(&refused, is_begun).await;
+                return self.abort_large(&refused, is_begun).await;
             }
-            arguments.saw_long();
+            arguments.record_large();
             command = self.client.rest().await?;
         }
         command
@@ -336,8 +326,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     }
 
     /// Fails a large command. `is_begun` is true if the leader has received part of it.
-    // RENAME give_up_long abort_large
-    async fn give_up_long(&mut self, refused: &str, is_begun: bool) -> Result<(), Interruption> {
+    async fn abort_large(&mut self, refused: &str, is_begun: bool) -> Result<(), Interruption> {
         // If the client's connection was the cause, this returns its error.
         self.client.discard_rest().await?;
         self.requests.clear();
@@ -360,7 +349,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     /// Returns whether the leader confirms within [`AUTH_TIMEOUT`] that the client is
     /// authenticated.
     async fn may_send(&mut self) -> bool {
-        let known = self.is_known.wait_for(|is_known| *is_known);
+        let known = self.is_authenticated.wait_for(|is_known| *is_known);
         matches!(time::timeout(AUTH_TIMEOUT, known).await, Ok(Ok(_)))
     }
 
@@ -373,7 +362,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     ) -> Result<UploadedValue, String> {
         let value = Body(self.client.value());
         let sent = self.uploader.send(to.proxy, key, length, value).await;
-        sent.map_err(|error| refusal_text(&error))
+        sent.map_err(|error| format_error_reply(&error))
     }
 
     /// Streams a large argument to the leader as it arrives.

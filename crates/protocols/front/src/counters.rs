@@ -45,8 +45,7 @@ impl Counters {
     }
 
     /// Records a commit that a leader has reported.
-    // RENAME reached record_commit
-    pub(crate) fn reached(&self, committed: Version) {
+    pub(crate) fn record_commit(&self, committed: Version) {
         let mut latest = self.latest();
         *latest = committed.max(*latest);
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use infinicache_wire::front::NoMark;
+use infinicache_wire::front::ParseMarkError;
 
 use crate::journal::TooManyAnswers;
 
@@ -20,14 +20,13 @@ pub enum SessionError {
     Reference(#[from] serde_json::Error),
     /// The leader sent a malformed mark.
     #[error("invalid mark from the leader")]
-    Mark(#[from] NoMark),
+    Mark(#[from] ParseMarkError),
     /// The leader acknowledged more commands than were sent.
     #[error(transparent)]
     Answers(#[from] TooManyAnswers),
     /// The leader was lost, and the session cannot be resumed on another one.
     #[error("the leader was lost, and {0}")]
-    // RENAME Bound NotResumable
-    Bound(&'static str),
+    NotResumable(&'static str),
 }
 
 /// The reason why forwarding a client's commands stopped.

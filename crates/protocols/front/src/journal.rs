@@ -21,8 +21,7 @@ use infinicache_wire::{
 };
 
 /// Bytes of commands that each session can always store. More needs spare memory from the budget.
-// RENAME MOST GUARANTEED_BYTES
-const MOST: usize = 64 << 10;
+const GUARANTEED_BYTES: usize = 64 << 10;
 
 /// Bookkeeping bytes charged for each stored command.
 const OVERHEAD: usize = 64;
@@ -55,8 +54,7 @@ pub(crate) struct Journal {
     pub(crate) is_silent: bool,
     /// True if the client has authenticated or does not need to. Until then, the leader accepts
     /// only commands with few arguments.
-    // RENAME is_known is_authenticated
-    pub(crate) is_known: bool,
+    pub(crate) is_authenticated: bool,
     commands: VecDeque<Sent>,
     /// Number of commands at the front of `commands` that were answered and are queued for `EXEC`.
     waiting: usize,
@@ -76,7 +74,7 @@ impl Default for Journal {
         Self {
             session: Some(Bytes::new()),
             is_silent: false,
-            is_known: false,
+            is_authenticated: false,
             commands: VecDeque::new(),
             waiting: 0,
             bytes: 0,
@@ -111,7 +109,7 @@ impl Journal {
         for length in lengths {
             let request = requests.slice(end..end + length);
             end += length;
-            if self.bytes + length + OVERHEAD <= MOST {
+            if self.bytes + length + OVERHEAD <= GUARANTEED_BYTES {
                 self.push(Some(request), since);
             } else {
                 let memory = budget.reserve_spare(length + OVERHEAD);
@@ -121,8 +119,7 @@ impl Journal {
     }
 
     /// Records a streamed command, which is too large to store.
-    // RENAME send_long send_large
-    pub(crate) fn send_long(&mut self, since: Version) {
+    pub(crate) fn send_large(&mut self, since: Version) {
         self.push(None, since);
     }
 
@@ -170,8 +167,7 @@ impl Journal {
     }
 
     /// Sets the commands that restore the session. `None` means that it cannot be restored.
-    // RENAME describe set_session
-    pub(crate) fn describe(&mut self, session: Option<Bytes>) {
+    pub(crate) fn set_session(&mut self, session: Option<Bytes>) {
         // Copy, so that the whole receive buffer is not kept alive.
         self.session = session.map(|session| Bytes::copy_from_slice(&session));
     }
@@ -236,8 +232,7 @@ impl Journal {
     }
 
     /// Marks all unanswered commands as in doubt, because the lost leader may have run them.
-    // RENAME lose mark_in_doubt
-    pub(crate) fn lose(&mut self) {
+    pub(crate) fn mark_in_doubt(&mut self) {
         let waiting = self.waiting;
         for sent in self.commands.range_mut(waiting..) {
             sent.is_in_doubt = true;
@@ -245,8 +240,7 @@ impl Journal {
     }
 
     /// Discards the unanswered commands and returns how many of them were in doubt.
-    // RENAME give_up discard_unanswered
-    pub(crate) fn give_up(&mut self) -> usize {
+    pub(crate) fn discard_unanswered(&mut self) -> usize {
         let (waiting, in_doubt) = (self.waiting, self.in_doubt().count());
         for sent in self.commands.drain(waiting..) {
             self.bytes -= cost(sent.request.as_ref());
@@ -283,7 +277,7 @@ impl Journal {
         let mut position = 0;
         for sent in self.in_doubt() {
             if position > 0 {
-                let request = sent.request.as_ref().filter(|_| self.is_known);
+                let request = sent.request.as_ref().filter(|_| self.is_authenticated);
                 let words = request.and_then(words).unwrap_or_default();
                 request::encode(all, &FrontCommand::Ahead { position, words }.encode());
             }
@@ -366,7 +360,7 @@ mod tests {
             "IC.BEGIN b c",
             "no leader has started them"
         );
-        journal.lose();
+        journal.mark_in_doubt();
         journal.send(&"d\r\n".into(), &[3], at(4), &Budget::new(0));
         let again = "IC.AHEAD 1 IC.BEGIN IC.AGAIN 1-9 b IC.AGAIN 1-9 c d";
         assert_eq!(resumed(&mut journal), again);
@@ -380,9 +374,9 @@ mod tests {
     #[test]
     fn queued_commands_are_replayed_before_begin() {
         let mut journal = journal(&["get", "multi", "set", "set2"]);
-        journal.describe(Some("select\r\n".into()));
+        journal.set_session(Some("select\r\n".into()));
         journal.answered(3, 2).unwrap();
-        journal.lose();
+        journal.mark_in_doubt();
         let again = "select multi set IC.BEGIN IC.AGAIN 1-4 set2";
         assert_eq!(resumed(&mut journal), again);
         assert!(journal.is_in_transaction());
@@ -396,14 +390,14 @@ mod tests {
     #[test]
     fn oversized_commands_are_not_stored() {
         let mut journal = journal(&["a"]);
-        let long = Bytes::from(vec![b'x'; MOST]);
+        let long = Bytes::from(vec![b'x'; GUARANTEED_BYTES]);
         journal.send(&long, &[long.len()], at(2), &Budget::new(0));
         let expected = format!("IC.BEGIN a IC.REFUSE {NOT_RUN}");
         assert_eq!(resumed(&mut journal), expected);
-        journal.lose();
+        journal.mark_in_doubt();
         let expected = format!("IC.AHEAD 1 IC.BEGIN IC.AGAIN 1-9 a IC.REFUSE {IN_DOUBT}");
         assert_eq!(resumed(&mut journal), expected);
-        journal.send_long(at(3));
+        journal.send_large(at(3));
         journal.refuse_last("ERR");
         assert!(resumed(&mut journal).ends_with(" IC.REFUSE ERR"));
         journal.answered(3, 0).unwrap();
@@ -421,16 +415,16 @@ mod tests {
     fn commands_are_announced_before_their_multi() {
         let mut journal = journal(&["multi", "a", "b"]);
         journal.answered(1, 1).unwrap();
-        journal.lose();
+        journal.mark_in_doubt();
         assert!(resumed(&mut journal).starts_with("IC.AHEAD 1 multi IC.BEGIN "));
     }
 
     #[test]
     fn only_commands_sent_to_a_lost_leader_are_in_doubt() {
         let mut journal = journal(&["a", "b"]);
-        journal.lose();
+        journal.mark_in_doubt();
         journal.send(&"c\r\n".into(), &[3], at(4), &Budget::new(0));
-        assert_eq!((journal.give_up(), journal.unanswered()), (2, 0));
+        assert_eq!((journal.discard_unanswered(), journal.unanswered()), (2, 0));
     }
 
     #[test]
@@ -443,9 +437,9 @@ mod tests {
 
     #[test]
     fn long_pipeline_uses_spare_memory_until_answered() {
-        let (mut journal, budget) = (Journal::default(), Budget::new(100 * MOST));
-        let long = Bytes::from(vec![b'x'; 3 * MOST]);
-        journal.send(&long, &[MOST; 3], at(1), &budget);
+        let (mut journal, budget) = (Journal::default(), Budget::new(100 * GUARANTEED_BYTES));
+        let long = Bytes::from(vec![b'x'; 3 * GUARANTEED_BYTES]);
+        journal.send(&long, &[GUARANTEED_BYTES; 3], at(1), &budget);
         assert!(journal.resume(at(2)).ends_with(&long) && budget.used() > long.len());
         journal.answered(3, 0).unwrap();
         assert_eq!(budget.used(), 0);

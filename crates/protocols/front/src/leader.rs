@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, random, watch};
-use infinicache_remote::{Address, Proxy, Spoken, redirection};
+use infinicache_remote::{Address, ForwardedConnection, LeaderClient, redirection};
 use tokio::time;
 use tracing::debug;
 
@@ -26,7 +26,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// channel.
 #[derive(Clone, Debug)]
 pub struct LeadingProxy {
-    leads: watch::Receiver<Option<Proxy>>,
+    leads: watch::Receiver<Option<LeaderClient>>,
     /// Leader discovery for a standalone front, which has no replica to update it.
     search: Option<Arc<Search>>,
 }
@@ -36,14 +36,13 @@ pub struct LeadingProxy {
 pub(crate) enum LeaderStatus {
     Leads,
     /// A different leader has taken over.
-    // RENAME Succeeded Replaced
-    Succeeded,
+    Replaced,
     /// The front cannot reach any leader.
     Unknown,
 }
 
-impl From<watch::Receiver<Option<Proxy>>> for LeadingProxy {
-    fn from(leads: watch::Receiver<Option<Proxy>>) -> Self {
+impl From<watch::Receiver<Option<LeaderClient>>> for LeadingProxy {
+    fn from(leads: watch::Receiver<Option<LeaderClient>>) -> Self {
         Self {
             leads,
             search: None,
@@ -56,7 +55,7 @@ impl LeadingProxy {
     /// pool. `reach` creates the client for an address.
     pub fn search(
         first: Address,
-        reach: impl Fn(Address) -> Proxy + Send + Sync + 'static,
+        reach: impl Fn(Address) -> LeaderClient + Send + Sync + 'static,
     ) -> Self {
         let (search, leads) = Search::begin(first, reach);
         Self {
@@ -76,7 +75,10 @@ impl LeadingProxy {
     /// # Errors
     ///
     /// Fails if the leader rejects the client.
-    pub(crate) async fn join(mut self, peer: &str) -> Result<(Proxy, Spoken), Error> {
+    pub(crate) async fn join(
+        mut self,
+        peer: &str,
+    ) -> Result<(LeaderClient, ForwardedConnection), Error> {
         let (mut failures, mut next) = (0, None);
         loop {
             let Ok(Some(known)) = self.leads.wait_for(Option::is_some).await else {
@@ -85,7 +87,7 @@ impl LeadingProxy {
             };
             let proxy = next.take().unwrap_or_else(|| known.clone());
             let search = self.search.as_deref();
-            match self.ask(&known, proxy.speak_for(peer)).await {
+            match self.ask(&known, proxy.forward_client(peer)).await {
                 Ok(spoken) => {
                     if let Some(search) = search {
                         search.found(&proxy);
@@ -115,13 +117,13 @@ impl LeadingProxy {
     /// Awaits a request to `proxy`. Fails if another proxy becomes the leader first.
     pub(crate) async fn ask<T>(
         &self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         asking: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         tokio::select! {
             biased;
             answer = asking => answer,
-            () = self.clone().until_other(proxy) => Err(Error::Unreachable("the leader changed".into())),
+            () = self.clone().until_replaced(proxy) => Err(Error::Unreachable("the leader changed".into())),
         }
     }
 
@@ -129,7 +131,7 @@ impl LeadingProxy {
     /// A frozen leader does not close its connections, so a standalone front probes the pool.
     pub(crate) async fn status(
         &self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         run: &Bytes,
         peer: &str,
         since: Instant,
@@ -140,16 +142,15 @@ impl LeadingProxy {
         };
         match search.probe(proxy, run, peer, since).await {
             Some(leading) if leading == run => LeaderStatus::Leads,
-            Some(_) => LeaderStatus::Succeeded,
+            Some(_) => LeaderStatus::Replaced,
             None => LeaderStatus::Unknown,
         }
     }
 
     /// Completes [`DRAIN_TIMEOUT`] after a proxy other than `than` becomes the leader.
-    // RENAME until_other until_replaced
-    pub(crate) async fn until_other(mut self, than: &Proxy) {
-        let is_other = |leads: &Option<Proxy>| {
-            let leads = leads.as_ref().map(Proxy::address);
+    pub(crate) async fn until_replaced(mut self, than: &LeaderClient) {
+        let is_other = |leads: &Option<LeaderClient>| {
+            let leads = leads.as_ref().map(LeaderClient::address);
             leads.is_some_and(|address| address != than.address())
         };
         if self.leads.wait_for(is_other).await.is_err() {

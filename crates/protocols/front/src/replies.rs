@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use infinicache_connection::{Error as ClientError, Output, Writer};
 use infinicache_engine::{Error as PoolError, Reader};
 use infinicache_host::watch;
-use infinicache_remote::{Proxy, refusal_text};
+use infinicache_remote::{LeaderClient, format_error_reply};
 use infinicache_resp::Outbox;
 use infinicache_wire::front::{Mark, ValueReference};
 use parking_lot::Mutex;
@@ -49,22 +49,19 @@ pub(crate) struct Replies<'a, W> {
     pub(crate) client: Writer<W>,
     pub(crate) journal: &'a Mutex<Journal>,
     pub(crate) counters: &'a Counters,
-    // RENAME is_known is_authenticated
-    pub(crate) is_known: watch::Sender<bool>,
+    pub(crate) is_authenticated: watch::Sender<bool>,
     /// Timeout for reading the next part of a value from the nodes.
     pub(crate) deadline: Duration,
     /// True if the client has received part of an incomplete reply.
-    // RENAME is_cut is_mid_reply
-    pub(crate) is_cut: bool,
+    pub(crate) is_mid_reply: bool,
 }
 
 impl<W: Output> Replies<'_, W> {
     /// Forwards the replies in `received` and then those from `upstream`, until the leader ends the
     /// session, the connection closes or `given_up` is cancelled.
-    // RENAME pass forward
-    pub(crate) async fn pass<R: AsyncRead + Unpin>(
+    pub(crate) async fn forward<R: AsyncRead + Unpin>(
         &mut self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         upstream: &mut R,
         mut received: BytesMut,
         given_up: &CancellationToken,
@@ -77,18 +74,20 @@ impl<W: Output> Replies<'_, W> {
                     Piece::Mark(Mark::Answered { commands, waiting }) => {
                         lock(self.journal).answered(commands, waiting)?;
                         bytes = 0;
-                        self.give(proxy, &mut held, &mut outbox).await?;
-                        self.is_cut = false;
+                        self.release(proxy, &mut held, &mut outbox).await?;
+                        self.is_mid_reply = false;
                     }
-                    Piece::Mark(Mark::Known(is_known)) => {
-                        lock(self.journal).is_known = is_known;
-                        self.is_known.send_replace(is_known);
+                    Piece::Mark(Mark::Authenticated(is_known)) => {
+                        lock(self.journal).is_authenticated = is_known;
+                        self.is_authenticated.send_replace(is_known);
                     }
-                    Piece::Mark(Mark::Committed(committed)) => self.counters.reached(committed),
-                    Piece::Mark(Mark::Bound) => lock(self.journal).describe(None),
+                    Piece::Mark(Mark::Committed(committed)) => {
+                        self.counters.record_commit(committed)
+                    }
+                    Piece::Mark(Mark::Bound) => lock(self.journal).set_session(None),
                     Piece::Session(session, is_silent) => {
                         let mut journal = lock(self.journal);
-                        journal.describe(Some(session));
+                        journal.set_session(Some(session));
                         journal.is_silent = is_silent;
                     }
                     Piece::Mark(end @ (Mark::End | Mark::Away)) => {
@@ -107,8 +106,8 @@ impl<W: Output> Replies<'_, W> {
                         held.push(piece);
                         if bytes > HOLD {
                             bytes = 0;
-                            self.is_cut = true;
-                            self.give(proxy, &mut held, &mut outbox).await?;
+                            self.is_mid_reply = true;
+                            self.release(proxy, &mut held, &mut outbox).await?;
                         }
                     }
                 }
@@ -132,10 +131,9 @@ impl<W: Output> Replies<'_, W> {
     }
 
     /// Moves the buffered replies to `outbox`, replacing each reference with its value.
-    // RENAME give release
-    async fn give(
+    async fn release(
         &mut self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         held: &mut Vec<Piece>,
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
@@ -162,13 +160,13 @@ impl<W: Output> Replies<'_, W> {
     /// Reads a referenced value from the nodes and streams it to the client.
     async fn value(
         &mut self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         text: &Bytes,
         outbox: &mut Outbox,
     ) -> Result<(), SessionError> {
         let reference: ValueReference = serde_json::from_slice(text)?;
         let range = reference.offset..reference.offset.saturating_add(reference.length);
-        let mut parts = match proxy.referred(reference.located) {
+        let mut parts = match proxy.resolve_reference(reference.located) {
             Ok(found) => {
                 let mut reader = Reader::new(proxy.clone(), found, range);
                 next(&mut reader, self.deadline)
@@ -180,7 +178,7 @@ impl<W: Output> Replies<'_, W> {
         let (reader, first) = match &mut parts {
             Ok((reader, first)) => (reader, mem::take(first)),
             Err(error) => {
-                outbox.error(refusal_text(error).as_bytes());
+                outbox.error(format_error_reply(error).as_bytes());
                 return Ok(());
             }
         };
@@ -207,7 +205,10 @@ impl<W: Output> Replies<'_, W> {
 }
 
 /// Returns the next parts of a value, or an empty vector at its end.
-async fn next(reader: &mut Reader<Proxy>, deadline: Duration) -> Result<Vec<Bytes>, PoolError> {
+async fn next(
+    reader: &mut Reader<LeaderClient>,
+    deadline: Duration,
+) -> Result<Vec<Bytes>, PoolError> {
     let coming = time::timeout(deadline, reader.next()).await;
     match coming {
         Ok(Ok(parts)) => Ok(parts.unwrap_or_default()),

@@ -4,11 +4,10 @@
 //! replies can be forwarded without being fully parsed.
 
 use bytes::{Buf, Bytes, BytesMut};
-use infinicache_wire::front::{Mark, NoMark};
+use infinicache_wire::front::{Mark, ParseMarkError};
 
 /// Maximum size of the commands that restore a session, in bytes.
-// RENAME MOST_SESSION MAX_SESSION_BYTES
-const MOST_SESSION: usize = 1 << 20;
+const MAX_SESSION_BYTES: usize = 1 << 20;
 
 /// Prefix of the error for a command whose outcome is unknown.
 const IN_DOUBT: &[u8] = b"-INDOUBT ";
@@ -43,7 +42,10 @@ impl Scanner {
     /// # Errors
     ///
     /// Fails if the leader sent an invalid mark.
-    pub(crate) fn next(&mut self, received: &mut BytesMut) -> Result<Option<Piece>, NoMark> {
+    pub(crate) fn next(
+        &mut self,
+        received: &mut BytesMut,
+    ) -> Result<Option<Piece>, ParseMarkError> {
         let mut end = 0;
         while end < received.len() {
             let rest = &received[end..];
@@ -86,7 +88,7 @@ impl Scanner {
 }
 
 /// Consumes the `@` line whose newline is at `end`, with its payload if it has one.
-fn take(received: &mut BytesMut, end: usize) -> Result<Option<Piece>, NoMark> {
+fn take(received: &mut BytesMut, end: usize) -> Result<Option<Piece>, ParseMarkError> {
     let text = received[1..end].trim_ascii_end();
     let length = text.len();
     match Mark::parse(text)? {
@@ -96,7 +98,7 @@ fn take(received: &mut BytesMut, end: usize) -> Result<Option<Piece>, NoMark> {
             received.advance(end - length);
             Ok(Some(Piece::Reference(reference)))
         }
-        Some(Mark::Session { length, .. }) if length > MOST_SESSION => Err(NoMark),
+        Some(Mark::Session { length, .. }) if length > MAX_SESSION_BYTES => Err(ParseMarkError),
         Some(Mark::Session { length, is_silent }) => {
             if received.len() < end + 1 + length + 2 {
                 return Ok(None);
@@ -203,7 +205,10 @@ mod tests {
     #[test]
     fn invalid_marks_are_an_error() {
         for text in ["@what\r\n", "@session 99999999999\r\n"] {
-            assert_eq!(Scanner::default().next(&mut text.into()), Err(NoMark));
+            assert_eq!(
+                Scanner::default().next(&mut text.into()),
+                Err(ParseMarkError)
+            );
         }
     }
 }

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use futures_util::future::select_ok;
 use infinicache_engine::Error;
 use infinicache_host::{clock, watch};
-use infinicache_remote::{Address, Proxy, redirection};
+use infinicache_remote::{Address, LeaderClient, redirection};
 use tokio::{sync::Mutex, time};
 
 /// Timeout of a leader probe, and how long all sessions reuse its result.
 const PROBE: Duration = Duration::from_secs(1);
 
 /// A function that creates the client for a proxy address.
-type Reach = Box<dyn Fn(Address) -> Proxy + Send + Sync>;
+type Reach = Box<dyn Fn(Address) -> LeaderClient + Send + Sync>;
 
 /// Discovery state of a front that is configured with a single address.
 pub(crate) struct Search {
@@ -25,7 +25,7 @@ pub(crate) struct Search {
     first: Address,
     reach: Reach,
     /// The last known leader.
-    leads: watch::Sender<Option<Proxy>>,
+    leads: watch::Sender<Option<LeaderClient>>,
     /// The leader term that replied to the last probe, if any, and when that probe ended.
     probed: Mutex<Option<(Option<Bytes>, Instant)>>,
 }
@@ -34,8 +34,8 @@ impl Search {
     /// Starts with `first` as the assumed leader. The receiver observes each leader found.
     pub(crate) fn begin(
         first: Address,
-        reach: impl Fn(Address) -> Proxy + Send + Sync + 'static,
-    ) -> (Self, watch::Receiver<Option<Proxy>>) {
+        reach: impl Fn(Address) -> LeaderClient + Send + Sync + 'static,
+    ) -> (Self, watch::Receiver<Option<LeaderClient>>) {
         let (leads, led) = watch::channel(Some(reach(first.clone())));
         let reach = Box::new(reach);
         (
@@ -50,13 +50,13 @@ impl Search {
     }
 
     /// Returns a client for the configured address.
-    pub(crate) fn any(&self) -> Proxy {
+    pub(crate) fn any(&self) -> LeaderClient {
         (self.reach)(self.first.clone())
     }
 
     /// Returns a client for the address in a redirect.
-    pub(crate) fn named(&self, address: SocketAddr) -> Proxy {
-        (self.reach)(self.first.beside(address))
+    pub(crate) fn named(&self, address: SocketAddr) -> LeaderClient {
+        (self.reach)(self.first.for_replica(address))
     }
 
     /// Returns the current leader term, or `None` if no leader replies. Called when the term `run`
@@ -64,7 +64,7 @@ impl Search {
     /// `since`.
     pub(crate) async fn probe(
         &self,
-        silent: &Proxy,
+        silent: &LeaderClient,
         run: &Bytes,
         peer: &str,
         since: Instant,
@@ -84,7 +84,9 @@ impl Search {
             .map(|((proxy, leading), _)| {
                 // One leader may have two addresses, and changing the address moves all sessions.
                 let known = self.leads.borrow();
-                if leading != run && known.as_ref().map(Proxy::address) == Some(silent.address()) {
+                if leading != run
+                    && known.as_ref().map(LeaderClient::address) == Some(silent.address())
+                {
                     self.found(&proxy);
                 }
                 leading
@@ -94,19 +96,23 @@ impl Search {
     }
 
     /// Asks `proxy` for the leader and its term, following at most one redirect.
-    async fn ask(&self, mut proxy: Proxy, peer: &str) -> Result<(Proxy, Bytes), Error> {
-        let mut spoken = proxy.speak_for(peer).await;
+    async fn ask(
+        &self,
+        mut proxy: LeaderClient,
+        peer: &str,
+    ) -> Result<(LeaderClient, Bytes), Error> {
+        let mut spoken = proxy.forward_client(peer).await;
         if let Some(leader) = spoken.as_ref().err().and_then(redirection) {
             proxy = self.named(leader);
-            spoken = proxy.speak_for(peer).await;
+            spoken = proxy.forward_client(peer).await;
         }
-        Ok((proxy, spoken?.run))
+        Ok((proxy, spoken?.leader_id))
     }
 
     /// Records `proxy` as the leader, which moves all sessions to it.
-    pub(crate) fn found(&self, proxy: &Proxy) {
+    pub(crate) fn found(&self, proxy: &LeaderClient) {
         self.leads.send_if_modified(|leads| {
-            let is_new = leads.as_ref().map(Proxy::address) != Some(proxy.address());
+            let is_new = leads.as_ref().map(LeaderClient::address) != Some(proxy.address());
             if is_new {
                 *leads = Some(proxy.clone());
             }

@@ -7,8 +7,8 @@ use infinicache_connection::Connection;
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
-    Stream,
-    entrance::{self, Entered, Entrance, while_true},
+    Stream, client_listener,
+    client_listener::{ClientListener, ClientStream, while_true},
     tls::TlsServer,
 };
 use tokio::{sync::Semaphore, time};
@@ -23,7 +23,7 @@ use crate::{
 ///
 /// Both futures are boxed so that the front is compiled in this crate, not in each caller.
 pub fn serve(
-    entrances: Vec<Entrance>,
+    entrances: Vec<ClientListener>,
     leader: LeadingProxy,
     options: FrontOptions,
     shutdown: BoxFuture<'static, ()>,
@@ -32,7 +32,7 @@ pub fn serve(
 }
 
 async fn serve_until(
-    entrances: Vec<Entrance>,
+    entrances: Vec<ClientListener>,
     leader: LeadingProxy,
     options: FrontOptions,
     shutdown: impl Future,
@@ -83,7 +83,7 @@ struct Front {
 
 impl Front {
     /// Accepts clients forever.
-    async fn accept(&self, entrance: &Entrance) {
+    async fn accept(&self, entrance: &ClientListener) {
         loop {
             let (stream, peer) = while_true(&self.options.accepts, || entrance.accept()).await;
             let Ok(slot) = self.slots.clone().try_acquire_owned() else {
@@ -97,7 +97,7 @@ impl Front {
             let (front, tls) = (self.clone(), entrance.tls.clone());
             let span = info_span!("connection", %peer);
             let connection = async move {
-                let serving = front.one(stream, tls.as_deref());
+                let serving = front.serve_client(stream, tls.as_deref());
                 let result = front.abandoned.run_until_cancelled(serving).await;
                 debug!(?result, "closed");
                 drop(slot);
@@ -106,16 +106,19 @@ impl Front {
         }
     }
 
-    // RENAME one serve_client
-    async fn one(&self, stream: Stream, tls: Option<&TlsServer>) -> Result<(), SessionError> {
+    async fn serve_client(
+        &self,
+        stream: Stream,
+        tls: Option<&TlsServer>,
+    ) -> Result<(), SessionError> {
         stream.set_nodelay(true)?;
         let (peer, local) = infinicache_socket::addresses(&stream)?;
         let peer = peer.to_string();
-        let Entered {
+        let ClientStream {
             reader,
             writer,
             user,
-        } = entrance::enter(stream, tls).await?;
+        } = client_listener::establish(stream, tls).await?;
         let mut connection = Connection::new(reader, writer, self.options.timeouts);
         connection.limits().memory = self.memory.clone();
         let (leader, draining) = (self.leader.clone(), self.draining.clone());

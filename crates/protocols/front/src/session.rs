@@ -4,7 +4,7 @@ use std::{future::pending, pin::pin, time::Duration};
 
 use infinicache_connection::{ClientSlot, Connection, Input, Output};
 use infinicache_host::{clock, watch};
-use infinicache_remote::{Proxy, Spoken, refusal_text};
+use infinicache_remote::{ForwardedConnection, LeaderClient, format_error_reply};
 use parking_lot::Mutex;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +33,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
     options: &FrontOptions,
     draining: CancellationToken,
 ) -> Result<(), SessionError> {
-    let Some(writer) = connection.lend() else {
+    let Some(writer) = connection.take_writer() else {
         return Ok(());
     };
     let journal = Mutex::new(Journal::begin(client.user.as_deref()));
@@ -55,9 +55,9 @@ pub(crate) async fn serve<R: Input, W: Output>(
             client: writer,
             journal: &journal,
             counters: &options.counters,
-            is_known: authenticated_sender,
+            is_authenticated: authenticated_sender,
             deadline: options.deadline,
-            is_cut: false,
+            is_mid_reply: false,
         },
         journal: &journal,
         options,
@@ -66,7 +66,7 @@ pub(crate) async fn serve<R: Input, W: Output>(
     };
     let ended = session.run(&client.peer, &leader, &draining).await;
     let writer = session.replies.client;
-    connection.take_back(writer);
+    connection.restore_writer(writer);
     if ended.is_ok() {
         connection.close().await;
     }
@@ -99,7 +99,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 return Ok(());
             };
             drop(waiting);
-            let run = spoken.run.clone();
+            let run = spoken.leader_id.clone();
             if let Some((lost, ended)) = &before {
                 if *ended == Ended::Lost && *lost == run {
                     // The leader is still alive. It either closed the connection deliberately or
@@ -114,19 +114,23 @@ impl<R: Input, W: Output> Session<'_, R, W> {
             match ended {
                 Ended::Over => return Ok(()),
                 Ended::Away => {}
-                Ended::Lost => lock(self.journal).lose(),
+                Ended::Lost => lock(self.journal).mark_in_doubt(),
             }
-            if self.replies.is_cut {
-                return Err(SessionError::Bound("part of a reply was already sent"));
+            if self.replies.is_mid_reply {
+                return Err(SessionError::NotResumable(
+                    "part of a reply was already sent",
+                ));
             }
             if !lock(self.journal).is_movable() {
-                return Err(SessionError::Bound("the session cannot be restored"));
+                return Err(SessionError::NotResumable("the session cannot be restored"));
             }
             // The cache may be starting to hibernate, and an idle client must not wake it again.
             let is_dormant =
                 ended == Ended::Away && lock(self.journal).is_dormant(self.options.has_secret);
-            if is_dormant && leader.is_external() && !self.commands.has_some() {
-                let is_asked = draining.run_until_cancelled(self.commands.is_asked()).await;
+            if is_dormant && leader.is_external() && !self.commands.has_unsent() {
+                let is_asked = draining
+                    .run_until_cancelled(self.commands.wait_for_command())
+                    .await;
                 if !is_asked.transpose()?.unwrap_or(false) {
                     return Ok(());
                 }
@@ -148,11 +152,11 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         peer: &str,
         leader: &LeadingProxy,
         draining: &CancellationToken,
-    ) -> Result<Option<(Proxy, Spoken)>, SessionError> {
+    ) -> Result<Option<(LeaderClient, ForwardedConnection)>, SessionError> {
         let mut joining = pin!(leader.clone().join(peer));
         let deadline = clock::now() + self.options.failover_wait.saturating_sub(self.waited);
         loop {
-            let is_asked = lock(self.journal).unanswered() > 0 || self.commands.has_some();
+            let is_asked = lock(self.journal).unanswered() > 0 || self.commands.has_unsent();
             if !is_asked && draining.is_cancelled() {
                 return Ok(None);
             }
@@ -168,12 +172,12 @@ impl<R: Input, W: Output> Session<'_, R, W> {
                 joined = &mut joining => match joined {
                     Ok(joined) => return Ok(Some(joined)),
                     Err(refused) => {
-                        self.replies.refuse(&refusal_text(&refused), 1).await?;
+                        self.replies.refuse(&format_error_reply(&refused), 1).await?;
                         return Ok(None);
                     }
                 },
-                () = too_late => self.give_up().await?,
-                is_asked = self.commands.is_asked(), if !is_asked => if !is_asked? {
+                () = too_late => self.fail_pending().await?,
+                is_asked = self.commands.wait_for_command(), if !is_asked => if !is_asked? {
                     return Ok(None);
                 },
                 () = draining.cancelled(), if !draining.is_cancelled() => {}
@@ -182,23 +186,24 @@ impl<R: Input, W: Output> Session<'_, R, W> {
     }
 
     /// Fails all pending commands, because no leader became available in time.
-    // RENAME give_up fail_pending
-    async fn give_up(&mut self) -> Result<(), SessionError> {
+    async fn fail_pending(&mut self) -> Result<(), SessionError> {
         let (unanswered, in_doubt, is_bound) = {
             let mut journal = lock(self.journal);
             let unanswered = journal.unanswered();
-            let in_doubt = journal.give_up();
+            let in_doubt = journal.discard_unanswered();
             // Close the connection if the next command would be mistaken for part of the
             // transaction, or if the client has turned replies off.
             let is_bound = journal.is_in_transaction() || journal.is_silent;
             (unanswered, in_doubt, is_bound)
         };
-        let not_begun = unanswered - in_doubt + self.commands.give_up().await?;
+        let not_begun = unanswered - in_doubt + self.commands.discard_unsent().await?;
         let counters = &self.options.counters;
         counters.in_doubt.inc_by(in_doubt as u64);
         counters.refused.inc_by(not_begun as u64);
         if is_bound {
-            return Err(SessionError::Bound("no new leader was available in time"));
+            return Err(SessionError::NotResumable(
+                "no new leader was available in time",
+            ));
         }
         self.replies.refuse(IN_DOUBT, in_doubt).await?;
         self.replies.refuse(LOADING, not_begun).await
@@ -207,23 +212,23 @@ impl<R: Input, W: Output> Session<'_, R, W> {
     /// Forwards commands and replies until the leader ends the session or is lost.
     async fn exchange(
         &mut self,
-        proxy: &Proxy,
-        spoken: Spoken,
+        proxy: &LeaderClient,
+        spoken: ForwardedConnection,
         peer: &str,
         leader: &LeadingProxy,
         draining: &CancellationToken,
     ) -> Result<Ended, SessionError> {
-        let Spoken {
+        let ForwardedConnection {
             halves: (mut from_proxy, mut to_proxy),
             received,
-            run,
+            leader_id: run,
         } = spoken;
         let now = self.options.counters.committed();
         let resumes = lock(self.journal).resume(now);
         let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
         let receiving = async {
             let replies = &mut self.replies;
-            let passing = replies.pass(proxy, &mut from_proxy, received, &given_up);
+            let passing = replies.forward(proxy, &mut from_proxy, received, &given_up);
             let ended = passing.await;
             lost.cancel();
             ended
@@ -235,7 +240,7 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         };
         let shed = until_shed(&mut self.slot, self.journal, self.options);
         let stop = draining.run_until_cancelled(shed);
-        let sending = self.commands.pass(resumes, to, stop);
+        let sending = self.commands.forward(resumes, to, stop);
         let both = async { tokio::try_join!(receiving, sending) };
         let watchdog = Watchdog {
             leader,
@@ -247,8 +252,8 @@ impl<R: Input, W: Output> Session<'_, R, W> {
         let replaced = async {
             tokio::select! {
                 biased;
-                () = leader.clone().until_other(proxy) => {}
-                waited = watchdog.until_given_up(proxy, &run) => self.waited = waited,
+                () = leader.clone().until_replaced(proxy) => {}
+                waited = watchdog.until_stuck(proxy, &run) => self.waited = waited,
             }
             given_up.cancel();
             pending().await

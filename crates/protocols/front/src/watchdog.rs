@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_host::clock;
-use infinicache_remote::Proxy;
+use infinicache_remote::LeaderClient;
 use parking_lot::Mutex;
 use tokio::time;
 
@@ -15,8 +15,7 @@ use crate::{
 };
 
 /// Interval at which a session checks for progress.
-// RENAME LOOK CHECK_INTERVAL
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A watchdog for one session's commands. There is no timeout while the proxy is still the leader.
 pub(crate) struct Watchdog<'a> {
@@ -30,11 +29,10 @@ pub(crate) struct Watchdog<'a> {
 impl Watchdog<'_> {
     /// Completes when a command is stuck on the term `run`: either another leader has taken over,
     /// or no leader was known for `failover_wait`. Returns the time spent without a leader.
-    // RENAME until_given_up until_stuck
-    pub(crate) async fn until_given_up(&self, proxy: &Proxy, run: &Bytes) -> Duration {
+    pub(crate) async fn until_stuck(&self, proxy: &LeaderClient, run: &Bytes) -> Duration {
         let (mut before, mut since) = (None, clock::now());
         loop {
-            time::sleep(LOOK).await;
+            time::sleep(CHECK_INTERVAL).await;
             let awaited = lock(self.journal).awaited();
             let status = if awaited.is_some() && awaited == before {
                 self.leader.status(proxy, run, self.peer, since).await
@@ -47,7 +45,7 @@ impl Watchdog<'_> {
                 LeaderStatus::Leads => since = clock::now(),
                 LeaderStatus::Unknown if waited < self.failover_wait => {}
                 LeaderStatus::Unknown => return waited,
-                LeaderStatus::Succeeded => return Duration::ZERO,
+                LeaderStatus::Replaced => return Duration::ZERO,
             }
         }
     }

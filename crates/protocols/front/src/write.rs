@@ -7,10 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Incident, LatencyTracker, Pool, Source, Terms, Upload, upload,
+    Budget, CommitOutcome, Error, Incident, LatencyTracker, Pool, Source, Upload, WriteOptions,
+    upload,
 };
 use infinicache_host::{clock, random};
-use infinicache_remote::{Proxy, SentValues, redirection};
+use infinicache_remote::{LeaderClient, SentValues, redirection};
 use infinicache_wire::{
     MemberId, WriteId,
     control::{Opened, Placed},
@@ -38,7 +39,7 @@ impl Uploader<'_> {
     /// Uploads a value to the nodes chosen by `proxy`, or by the next leader if `proxy` is lost.
     pub(crate) async fn send(
         &self,
-        proxy: &Proxy,
+        proxy: &LeaderClient,
         key: &[u8],
         size: u64,
         value: impl Source,
@@ -48,7 +49,12 @@ impl Uploader<'_> {
         Ok(UploadedValue { write, upload })
     }
 
-    async fn open(&self, mut proxy: Proxy, key: &[u8], size: u64) -> Result<FrontWrite, Error> {
+    async fn open(
+        &self,
+        mut proxy: LeaderClient,
+        key: &[u8],
+        size: u64,
+    ) -> Result<FrontWrite, Error> {
         let deadline = clock::now() + self.failover_wait;
         let mut failures = 0;
         loop {
@@ -92,7 +98,7 @@ impl UploadedValue {
 
     /// Hands the write over to the leader that receives the command.
     pub(crate) fn leave(self, sent: &mut SentValues) {
-        self.write.proxy.leave(self.upload, sent);
+        self.write.proxy.hand_over_upload(self.upload, sent);
     }
 }
 
@@ -105,14 +111,14 @@ fn may_be_lost(error: &Error) -> bool {
 /// A [`Pool`] for a single write that is already open.
 #[derive(Clone)]
 struct FrontWrite {
-    proxy: Proxy,
+    proxy: LeaderClient,
     leader: LeadingProxy,
     opened: Arc<Opened>,
 }
 
 impl Pool for FrontWrite {
-    type Link = <Proxy as Pool>::Link;
-    type Value = <Proxy as Pool>::Value;
+    type Link = <LeaderClient as Pool>::Link;
+    type Value = <LeaderClient as Pool>::Value;
 
     async fn open(&self, _: &[u8], _: Option<u64>, _: bool) -> Result<Opened, Error> {
         Ok(Opened::clone(&self.opened))
@@ -140,7 +146,7 @@ impl Pool for FrontWrite {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<Self::Value>, Error> {
         self.proxy.commit(write, size, terms).await
     }

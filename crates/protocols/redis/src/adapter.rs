@@ -7,7 +7,7 @@ use infinicache_cache::{
     Cache, Closed, ConnectionResources, Database, KeySpace, KeyWatch, Keyspace, ObjectRef,
     PerTenant, TieredReader, key_changes::KeyChanges,
 };
-use infinicache_engine::{Error, ReadError, Source, Terms, Upload};
+use infinicache_engine::{Error, ReadError, Source, Upload, WriteOptions};
 use infinicache_wire::{Version, control::ControlCommand};
 
 use crate::{
@@ -95,7 +95,7 @@ impl store::Store for Keyspace {
         &self,
         key: &[u8],
         value: Bytes,
-        terms: Terms,
+        terms: WriteOptions,
     ) -> Result<store::SetOutcome<ObjectRef>, Error> {
         Self::put(self, key, value, terms).await
     }
@@ -243,7 +243,7 @@ impl store::Upload for Upload<Cache> {
         store.adopt(self)
     }
 
-    async fn commit(self, terms: Terms) -> Result<store::SetOutcome<ObjectRef>, Error> {
+    async fn commit(self, terms: WriteOptions) -> Result<store::SetOutcome<ObjectRef>, Error> {
         Self::commit(self, &terms).await
     }
 }

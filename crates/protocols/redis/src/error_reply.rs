@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use infinicache_engine::Error;
-use infinicache_wire::terms::TermsError;
+use infinicache_wire::write_options::WriteOptionsError;
 use redis_protocol::resp2::types::BytesFrame;
 
 /// A command's reply.
@@ -65,12 +65,12 @@ impl ErrorReply {
 }
 
 /// As of `SET`, whose options they are.
-impl From<TermsError> for ErrorReply {
-    fn from(error: TermsError) -> Self {
+impl From<WriteOptionsError> for ErrorReply {
+    fn from(error: WriteOptionsError) -> Self {
         match error {
-            TermsError::Syntax => Self::SYNTAX,
-            TermsError::NotAnInteger => Self::NOT_AN_INTEGER,
-            TermsError::ExpireTime => Self::expire_time("set"),
+            WriteOptionsError::Syntax => Self::SYNTAX,
+            WriteOptionsError::NotAnInteger => Self::NOT_AN_INTEGER,
+            WriteOptionsError::ExpireTime => Self::expire_time("set"),
         }
     }
 }

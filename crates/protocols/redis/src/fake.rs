@@ -17,7 +17,7 @@ use infinicache_cache::{
     Database, KeySpace, PerTenant,
     key_changes::{Change, KeyChanges},
 };
-use infinicache_engine::{Error, Expiry, ReadError, Source, Terms, Version};
+use infinicache_engine::{Error, Expiry, ReadError, Source, Version, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::control::ControlCommand;
 use tokio::sync::OwnedMutexGuard;
@@ -261,9 +261,9 @@ impl Store for FakeStore {
         &self,
         key: &[u8],
         value: Bytes,
-        terms: Terms,
+        terms: WriteOptions,
     ) -> Result<SetOutcome<Value>, Error> {
-        let (size, blind) = (value.len() as u64, terms.are_blind());
+        let (size, blind) = (value.len() as u64, terms.is_blind());
         let received = self.upload(key, size, blind, value).await?;
         received.commit(terms).await
     }
@@ -492,10 +492,10 @@ impl Upload for Received {
         Self { store, ..self }
     }
 
-    async fn commit(self, terms: Terms) -> Result<SetOutcome<Value>, Error> {
+    async fn commit(self, terms: WriteOptions) -> Result<SetOutcome<Value>, Error> {
         let _lock = self.store.1.wait().await;
         let previous = self.store.live(&self.key);
-        if !terms.hold(previous.is_some()) {
+        if !terms.condition_holds(previous.is_some()) {
             return Ok(SetOutcome::ConditionFailed { current: previous });
         }
         let expires_at = match terms.expiry {

@@ -48,7 +48,7 @@ pub(crate) fn run<S: Store, R: Input, W: Output>(
     reset::run(&session.state, &mut session.store, &mut session.client);
     session.store = session.store.through_front();
     session.front = Some(Box::new(link));
-    session.connection.limits().may_refer = true;
+    session.connection.limits().allows_references = true;
     session.client.peer = excerpt(&args[1], LONGEST);
     let peer = session.client.peer.clone();
     session.presence.client.about().peer = peer;
@@ -70,7 +70,7 @@ pub(crate) fn is_of_peer<S: Store, R, W>(session: &RedisSession<S, R, W>) -> boo
 /// A client that has yet to say who it is may send little; the proxy tells its front, if it has one.
 pub(crate) fn limit_unknown<S: Store, R: Input, W: Output>(session: &mut RedisSession<S, R, W>) {
     let is_known = session.is_known() && !session.proof.is_missing();
-    session.connection.limits().is_unknown = !is_known;
+    session.connection.limits().is_unauthenticated = !is_known;
     if let Some(front) = &mut session.front {
         front.know(is_known);
     }
@@ -80,7 +80,7 @@ pub(crate) fn limit_unknown<S: Store, R: Input, W: Output>(session: &mut RedisSe
 pub(crate) async fn give_up_refused<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
 ) {
-    for reference in session.connection.take_refused() {
+    for reference in session.connection.take_discarded_references() {
         if let Some(WriteReference { write, .. }) = WriteReference::parse(&reference) {
             let abort = ControlCommand::Abort { write };
             let _ = session.store.control(&mut session.owned, abort).await;

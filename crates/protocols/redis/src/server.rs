@@ -14,8 +14,8 @@ use infinicache_connection::{
 use infinicache_host::task;
 use infinicache_resp::ClientMemory;
 use infinicache_socket::{
-    Stream,
-    entrance::{self, Entered, Entrance},
+    Stream, client_listener,
+    client_listener::{ClientListener, ClientStream},
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
     tls::TlsServer,
 };
@@ -34,12 +34,12 @@ use crate::{Flow, Next, Observe, RedisSession, ServerContext, Store};
 #[derive(Clone, Copy, Debug)]
 pub struct ServerConfig {
     /// How many connections may be open at once.
-    pub(crate) max_connections: usize,
-    pub(crate) timeouts: Timeouts,
+    pub max_connections: usize,
+    pub timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
     pub drain_timeout: Duration,
     /// Whether other proxies connect for their clients, also meanwhile.
-    pub(crate) has_peers: bool,
+    pub has_peers: bool,
 }
 
 impl Default for ServerConfig {
@@ -71,7 +71,7 @@ pub trait TakeOver: Clone + Send + 'static {
 /// were received on it are answered; those of peers last, which can do nothing without this proxy.
 /// `answered` runs as soon as all are answered: connections take a second more to close.
 pub async fn serve<S: Store>(
-    entrances: Vec<Entrance>,
+    entrances: Vec<ClientListener>,
     state: Arc<ServerContext<S>>,
     take_over: impl TakeOver,
     config: ServerConfig,
@@ -190,7 +190,7 @@ impl<S, T: Clone> Clone for Server<S, T> {
 }
 
 async fn accept<S: Store>(
-    entrance: &Entrance,
+    entrance: &ClientListener,
     slots: &Arc<Semaphore>,
     server: &Server<S, impl TakeOver>,
     connections: &TaskTracker,
@@ -251,11 +251,11 @@ async fn serve_one<S: Store>(
     // the kernel's gathering them again.
     stream.set_nodelay(true)?;
     let (peer, local) = infinicache_socket::addresses(&stream)?;
-    let Entered {
+    let ClientStream {
         reader,
         writer,
         user,
-    } = entrance::enter(stream, tls.as_deref()).await?;
+    } = client_listener::establish(stream, tls.as_deref()).await?;
     let mut connection = Connection::new(reader, writer, server.config.timeouts);
     connection.limits().memory = server.client_memory.clone();
     connection.take_turns(server.turns.clone());

@@ -307,7 +307,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         self,
         adopt: impl FnOnce(R, W) -> io::Result<(R, W)>,
     ) -> io::Result<Self> {
-        let connection = self.connection.adopted(adopt)?;
+        let connection = self.connection.map_socket(adopt)?;
         Ok(Self { connection, ..self })
     }
 
@@ -418,7 +418,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     fn pays_for(&mut self, reply: usize) -> bool {
         let queued = self.connection.replies().remaining() + reply;
         let memory = &self.connection.limits().memory;
-        queued <= QUEUED || self.queued.cover(memory, queued)
+        queued <= QUEUED || self.queued.grow_to(memory, queued)
     }
 
     /// Queues some of what others have for the client, unless it has enough to read.
@@ -527,7 +527,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
         value: Option<PendingValue<S>>,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let Some(writer) = self.connection.lend() else {
+        let Some(writer) = self.connection.take_writer() else {
             return Err(io::Error::from(io::ErrorKind::NotConnected).into());
         };
         let sender = ReplySender {
@@ -543,7 +543,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
             .finish(timeout, state.unread.clone(), capacity)
             .await
         {
-            Ok(writer) => self.connection.take_back(writer?),
+            Ok(writer) => self.connection.restore_writer(writer?),
             Err(backlog) => self.backlog = Some(backlog),
         }
         Ok(())
@@ -556,7 +556,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
     /// When the connection cannot go on.
     pub(crate) async fn catch_up(&mut self) -> Result<(), Error> {
         if let Some(backlog) = self.backlog.take() {
-            self.connection.take_back(backlog.sent().await?);
+            self.connection.restore_writer(backlog.sent().await?);
         }
         Ok(())
     }
@@ -645,7 +645,7 @@ impl<S: Store, R: Input, W: Output> RedisSession<S, R, W> {
                 maps.iter().for_each(|map| replies.map(map));
             }
             Ok(Reply::Elements(count)) => replies.begin_array(count),
-            Ok(Reply::NoArray) => replies.no_array(),
+            Ok(Reply::NoArray) => replies.null_array(),
             Err(refused) => self.refuse(refused),
         }
     }

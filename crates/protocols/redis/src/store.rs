@@ -11,7 +11,7 @@ use std::{convert::Infallible, ops::Range, time::Duration};
 use bytes::Bytes;
 pub(crate) use infinicache_cache::{ClearScope, KeyHistory, ScriptTurn, ValueInfo};
 use infinicache_cache::{Database, KeySpace, PerTenant, key_changes::KeyChanges};
-use infinicache_engine::{CommitOutcome, Error, ReadError, Source, Terms};
+use infinicache_engine::{CommitOutcome, Error, ReadError, Source, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::{Version, control::ControlCommand};
 use tokio::time;
@@ -124,7 +124,7 @@ pub trait Store: Databases + Clone + Send + Sync + 'static {
         &self,
         key: &[u8],
         value: Bytes,
-        terms: Terms,
+        terms: WriteOptions,
     ) -> impl Future<Output = Result<SetOutcome<Self::Value>, Error>> + Send;
 
     /// Takes all of a value in. The terms of its commit ask nothing of the value before if it is
@@ -310,7 +310,7 @@ pub trait Upload: Send {
     /// Makes it the current value of its key, if the condition holds.
     fn commit(
         self,
-        terms: Terms,
+        terms: WriteOptions,
     ) -> impl Future<Output = Result<SetOutcome<Self::Value>, Error>> + Send;
 }
 

@@ -7,27 +7,24 @@ use redis_protocol::resp2::types::BytesFrame;
 use crate::{limits, stop::Stop};
 
 /// Maximum nesting depth of the tables that a script returns.
-// RENAME DEEPEST MAX_DEPTH
-const DEEPEST: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// Maximum size in bytes of one output of a script: its reply, a serialized value, or a command's
 /// arguments. The memory limit is not enough, because a table can refer to one string many times.
-// RENAME LONGEST MAX_OUTPUT_BYTES
-const LONGEST: usize = 64 << 20;
+const MAX_OUTPUT_BYTES: usize = 64 << 20;
 
 /// Bytes charged for each value in addition to its contents.
 const ITEM_COST: usize = 64;
 
 /// The remaining size allowed for one output. Charging it also fails once the script is stopped.
-// RENAME Room OutputBudget
-pub(crate) struct Room {
+pub(crate) struct OutputBudget {
     bytes: usize,
     stop: Stop,
 }
 
-impl Room {
+impl OutputBudget {
     pub(crate) fn new(stop: Stop) -> Self {
-        let bytes = LONGEST;
+        let bytes = MAX_OUTPUT_BYTES;
         Self { bytes, stop }
     }
 
@@ -71,12 +68,12 @@ pub(crate) fn to_lua(lua: &Lua, reply: &BytesFrame) -> Result<Value> {
 
 /// Converts a script's result to a reply. Numbers are truncated; a table ends at its first `nil`.
 pub(crate) fn from_lua(value: &Value, stop: &Stop) -> Result<BytesFrame> {
-    reply(value, DEEPEST, &mut Room::new(stop.clone()))
+    reply(value, MAX_DEPTH, &mut OutputBudget::new(stop.clone()))
 }
 
 /// Converts the arguments of a command that a script calls.
 pub(crate) fn arguments(args: &Table, stop: &Stop) -> Result<Vec<Bytes>> {
-    let mut room = Room::new(stop.clone());
+    let mut room = OutputBudget::new(stop.clone());
     let args = args.sequence_values::<LuaString>();
     args.map(|arg| {
         let arg = arg?;
@@ -93,7 +90,7 @@ fn length(value: &Value) -> usize {
     }
 }
 
-fn reply(value: &Value, deeper: usize, room: &mut Room) -> Result<BytesFrame> {
+fn reply(value: &Value, deeper: usize, room: &mut OutputBudget) -> Result<BytesFrame> {
     room.take(length(value))?;
     Ok(match value {
         Value::Boolean(true) => BytesFrame::Integer(1),
@@ -105,7 +102,7 @@ fn reply(value: &Value, deeper: usize, room: &mut Room) -> Result<BytesFrame> {
     })
 }
 
-fn of_table(table: &Table, deeper: usize, room: &mut Room) -> Result<BytesFrame> {
+fn of_table(table: &Table, deeper: usize, room: &mut OutputBudget) -> Result<BytesFrame> {
     let Some(deeper) = deeper.checked_sub(1) else {
         return Ok(error(b"ERR reached lua stack limit"));
     };

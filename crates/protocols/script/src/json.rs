@@ -8,7 +8,7 @@ use std::{cell::Cell, rc::Rc};
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::{
-    convert::Room,
+    convert::OutputBudget,
     fallible,
     json_settings::{FUNCTIONS, InvalidNumbers, JsonSettings},
     limits, number,
@@ -22,7 +22,7 @@ fn refuse<T>(why: impl ToString) -> Result<T> {
 fn encode(lua: &Lua, value: &Value, settings: JsonSettings) -> Result<LuaString> {
     let mut writer = JsonWriter {
         text: Vec::new(),
-        room: Room::new(Stop::of(lua)),
+        room: OutputBudget::new(Stop::of(lua)),
         settings,
     };
     writer.put(value, 0)?;
@@ -32,7 +32,7 @@ fn encode(lua: &Lua, value: &Value, settings: JsonSettings) -> Result<LuaString>
 /// A JSON encoder with its output buffer.
 struct JsonWriter {
     text: Vec<u8>,
-    room: Room,
+    room: OutputBudget,
     settings: JsonSettings,
 }
 

@@ -6,8 +6,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 use self::Setting::{Number, Word};
 
 /// Hard limit on nesting depth, regardless of the settings. It bounds stack usage.
-// RENAME DEEPEST MAX_DEPTH
-const DEEPEST: i32 = 1_000;
+const MAX_DEPTH: i32 = 1_000;
 
 /// The encoding of NaN and infinities, which JSON does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +41,8 @@ impl Default for JsonSettings {
             converts_sparse: 0,
             sparse_ratio: 2,
             sparse_safe: 10,
-            encode_depth: DEEPEST,
-            decode_depth: DEEPEST,
+            encode_depth: MAX_DEPTH,
+            decode_depth: MAX_DEPTH,
             precision: 14,
             keeps_buffer: 1,
             encodes_invalid: 0,
@@ -63,11 +62,10 @@ pub(crate) enum Setting<'a> {
 const SWITCH: &[&str] = &["off", "on"];
 
 /// A function that returns the settings of one Lua function, in argument order.
-// RENAME Places SettingsAccessor
-pub(crate) type Places = fn(&mut JsonSettings) -> Vec<Setting<'_>>;
+pub(crate) type SettingsAccessor = fn(&mut JsonSettings) -> Vec<Setting<'_>>;
 
 /// The configuration functions of `cjson`, by name.
-pub(crate) const FUNCTIONS: [(&str, Places); 7] = [
+pub(crate) const FUNCTIONS: [(&str, SettingsAccessor); 7] = [
     ("encode_sparse_array", |it| {
         vec![
             Word(&mut it.converts_sparse, SWITCH),
@@ -99,7 +97,7 @@ impl JsonSettings {
     /// Applies the non-nil `args` to the settings that `places` selects, and returns their values.
     pub(crate) fn set(
         &mut self,
-        places: Places,
+        places: SettingsAccessor,
         lua: &Lua,
         args: &MultiValue,
     ) -> Result<MultiValue> {
@@ -123,11 +121,11 @@ impl JsonSettings {
     }
 
     pub(crate) fn encode_depth(&self) -> usize {
-        self.encode_depth.min(DEEPEST) as usize
+        self.encode_depth.min(MAX_DEPTH) as usize
     }
 
     pub(crate) fn decode_depth(&self) -> usize {
-        self.decode_depth.min(DEEPEST) as usize
+        self.decode_depth.min(MAX_DEPTH) as usize
     }
 
     pub(crate) fn precision(&self) -> i32 {
@@ -165,7 +163,7 @@ impl Setting<'_> {
                 match arg {
                     Value::Nil => {}
                     Value::Boolean(arg) => *chosen = (*arg).into(),
-                    Value::String(arg) => *chosen = place(words, arg)?,
+                    Value::String(arg) => *chosen = word_index(words, arg)?,
                     _ => return Err(Error::runtime("string expected")),
                 }
                 match *chosen {
@@ -178,8 +176,7 @@ impl Setting<'_> {
 }
 
 /// Returns the index of `arg` in `words`.
-// RENAME place word_index
-fn place(words: &[&str], arg: &LuaString) -> Result<i32> {
+fn word_index(words: &[&str], arg: &LuaString) -> Result<i32> {
     let place = (0..).zip(words).find(|(_, word)| *arg == **word);
     let place = place.ok_or_else(|| {
         let arg = arg.as_bytes();

@@ -37,7 +37,7 @@ mod structs;
 mod tests;
 
 pub use self::{
-    sandbox::{Question, REDIS_VERSION, check, run},
+    sandbox::{HostRequest, REDIS_VERSION, check, run},
     script::{Digest, Script},
     shebang::Flags,
     stop::Stop,

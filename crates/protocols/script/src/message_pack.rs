@@ -3,29 +3,27 @@
 use bytes::{Buf, BufMut};
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
-use crate::{convert::Room, fallible, limits, stop::Stop};
+use crate::{convert::OutputBudget, fallible, limits, stop::Stop};
 
 /// Tables nested deeper than this are encoded as `nil`, as in Redis.
-// RENAME DEEPEST_PACKED MAX_PACK_DEPTH
-const DEEPEST_PACKED: usize = 16;
+const MAX_PACK_DEPTH: usize = 16;
 
 /// Maximum nesting depth when decoding.
-// RENAME DEEPEST_READ MAX_UNPACK_DEPTH
-const DEEPEST_READ: usize = 1_000;
+const MAX_UNPACK_DEPTH: usize = 1_000;
 
 /// Encodes the first `count` values of a table in sequence.
 fn pack(lua: &Lua, (values, count): (Table, usize)) -> Result<LuaString> {
     if count == 0 {
         return Err(Error::runtime("MessagePack pack needs input."));
     }
-    let (mut packed, mut room) = (Vec::new(), Room::new(Stop::of(lua)));
+    let (mut packed, mut room) = (Vec::new(), OutputBudget::new(Stop::of(lua)));
     for place in 1..=count {
         put(&mut packed, &values.raw_get(place)?, 0, &mut room)?;
     }
     lua.create_string(packed)
 }
 
-fn put(packed: &mut Vec<u8>, value: &Value, depth: usize, room: &mut Room) -> Result<()> {
+fn put(packed: &mut Vec<u8>, value: &Value, depth: usize, room: &mut OutputBudget) -> Result<()> {
     room.take(0)?;
     match value {
         Value::Boolean(value) => packed.put_u8(0xc2 + u8::from(*value)),
@@ -41,7 +39,7 @@ fn put(packed: &mut Vec<u8>, value: &Value, depth: usize, room: &mut Room) -> Re
             }
             packed.put_slice(&text);
         }
-        Value::Table(table) if depth < DEEPEST_PACKED => {
+        Value::Table(table) if depth < MAX_PACK_DEPTH => {
             return put_table(packed, table, depth + 1, room);
         }
         _ => packed.put_u8(0xc0),
@@ -110,7 +108,12 @@ fn put_length(packed: &mut Vec<u8>, kind: u8, length: usize) {
 }
 
 /// Writes a table as an array if its keys are 1 to n, and as a map otherwise.
-fn put_table(packed: &mut Vec<u8>, table: &Table, depth: usize, room: &mut Room) -> Result<()> {
+fn put_table(
+    packed: &mut Vec<u8>,
+    table: &Table,
+    depth: usize,
+    room: &mut OutputBudget,
+) -> Result<()> {
     let (mut count, mut highest) = (0, Some(0));
     for pair in table.pairs::<Value, Value>() {
         room.extend(0)?;
@@ -161,7 +164,7 @@ fn unpack(
     let (stop, values, mut count) = (Stop::of(lua), lua.create_table()?, 0);
     while !rest.is_empty() && count < limit {
         count += 1;
-        values.raw_set(count, read(lua, &stop, &mut rest, DEEPEST_READ)?)?;
+        values.raw_set(count, read(lua, &stop, &mut rest, MAX_UNPACK_DEPTH)?)?;
     }
     let next = match rest.len() {
         0 => -1,

@@ -63,8 +63,7 @@ impl OwnChunk {
 
 /// A request from a running script to its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME Question HostRequest
-pub enum Question {
+pub enum HostRequest {
     /// Runs a command and returns its reply.
     Call(Vec<Bytes>),
     /// Checks whether the client may run a command. The reply is 1 or 0.
@@ -80,7 +79,7 @@ pub fn run(
     keys: &[Bytes],
     args: &[Bytes],
     stop: &Stop,
-    ask: impl FnMut(Question) -> BytesFrame,
+    ask: impl FnMut(HostRequest) -> BytesFrame,
 ) -> BytesFrame {
     let reply = limits::with_interpreter_stack(|| evaluate(script, keys, args, stop, ask));
     reply.unwrap_or_else(|failed| {
@@ -113,8 +112,8 @@ pub fn check(script: &Script) -> std::result::Result<(), String> {
     });
     match why {
         Ok(None) => Ok(()),
-        Ok(Some(why)) | Err(mlua::Error::RuntimeError(why)) => Err(uncompiled(&why)),
-        Err(other) => Err(uncompiled(&other.to_string())),
+        Ok(Some(why)) | Err(mlua::Error::RuntimeError(why)) => Err(compile_error(&why)),
+        Err(other) => Err(compile_error(&other.to_string())),
     }
 }
 
@@ -124,8 +123,7 @@ fn compile_script(lua: &Lua, script: &Script, check: impl Fn() -> Result<()>) ->
 }
 
 /// Formats the error reply for a script that does not compile.
-// RENAME uncompiled compile_error
-fn uncompiled(why: &str) -> String {
+fn compile_error(why: &str) -> String {
     format!("ERR Error compiling script (new function): {why}")
 }
 
@@ -134,7 +132,7 @@ fn evaluate(
     keys: &[Bytes],
     args: &[Bytes],
     stop: &Stop,
-    mut ask: impl FnMut(Question) -> BytesFrame,
+    mut ask: impl FnMut(HostRequest) -> BytesFrame,
 ) -> Result<BytesFrame> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
     let lua = limits::interpreter(libraries, stop)?;
@@ -145,7 +143,7 @@ fn evaluate(
         Ok(compiled) => compiled,
         Err(why) => {
             return Ok(convert::error(
-                uncompiled(&why.to_string_lossy()).as_bytes(),
+                compile_error(&why.to_string_lossy()).as_bytes(),
             ));
         }
     };
@@ -153,9 +151,9 @@ fn evaluate(
         stop.check()?;
         let args = convert::arguments(&args, stop)?;
         let question = if is_call {
-            Question::Call(args)
+            HostRequest::Call(args)
         } else {
-            Question::MayCall(args)
+            HostRequest::MayCall(args)
         };
         convert::to_lua(lua, &ask(question))
     };
@@ -253,12 +251,14 @@ mod tests {
 
     fn eval(text: &str) -> BytesFrame {
         let echo = |question| match question {
-            Question::Call(args) if args == ["FAIL"] => BytesFrame::Error("WRONG it failed".into()),
-            Question::Call(args) if args == ["NONE"] => BytesFrame::Null,
-            Question::Call(args) => {
+            HostRequest::Call(args) if args == ["FAIL"] => {
+                BytesFrame::Error("WRONG it failed".into())
+            }
+            HostRequest::Call(args) if args == ["NONE"] => BytesFrame::Null,
+            HostRequest::Call(args) => {
                 BytesFrame::Array(args.into_iter().map(BytesFrame::BulkString).collect())
             }
-            Question::MayCall(args) => match &args[0][..] {
+            HostRequest::MayCall(args) => match &args[0][..] {
                 b"GET" => BytesFrame::Integer(1),
                 b"SET" => BytesFrame::Integer(0),
                 _ => BytesFrame::Error("ERR there is no such command".into()),

@@ -12,11 +12,10 @@
 
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
-use crate::{convert::Room, fallible, stop::Stop};
+use crate::{convert::OutputBudget, fallible, stop::Stop};
 
 /// Maximum size of an integer, in bytes.
-// RENAME LONGEST_INTEGER MAX_INTEGER_BYTES
-const LONGEST_INTEGER: usize = 32;
+const MAX_INTEGER_BYTES: usize = 32;
 
 /// The alignment of `!` without a number.
 const ALIGNMENT: usize = 8;
@@ -60,7 +59,7 @@ impl<'a> Format<'a> {
                 b's' => 0,
                 b'c' => self.number(1)?,
                 b'i' | b'I' => match self.number(4)? {
-                    size @ ..=LONGEST_INTEGER => size,
+                    size @ ..=MAX_INTEGER_BYTES => size,
                     size => return refuse(format!("integral size {size} is larger than 32")),
                 },
                 b' ' => continue,
@@ -120,7 +119,7 @@ fn refuse<T>(why: impl ToString) -> Result<T> {
 fn pack(lua: &Lua, (format, values): (LuaString, Table)) -> Result<LuaString> {
     let format = format.as_bytes();
     let (mut format, mut packed) = (Format::new(lua, &format), Vec::new());
-    let (mut room, mut place) = (Room::new(Stop::of(lua)), 0);
+    let (mut room, mut place) = (OutputBudget::new(Stop::of(lua)), 0);
     let mut next = || {
         place += 1;
         values.raw_get::<Value>(place)

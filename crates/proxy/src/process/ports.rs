@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
-use infinicache_socket::{Keepalive, Listener, entrance::Entrance, shared};
+use infinicache_socket::{Keepalive, Listener, client_listener::ClientListener, shared};
 
 use crate::{certificate::Certificate, config::Config};
 
@@ -11,7 +11,7 @@ use crate::{certificate::Certificate, config::Config};
 #[derive(Clone, Debug)]
 pub struct Ports {
     /// Where Redis clients connect: plain, and under TLS.
-    pub redis: Vec<Entrance>,
+    pub redis: Vec<ClientListener>,
     /// Where operators look.
     pub admin: Arc<Listener>,
     /// The certificate of the TLS port, if there is one.
@@ -27,7 +27,7 @@ pub(super) struct NodePort {
 
 impl NodePort {
     pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
-        let listener = bind(config.node_listen, Keepalive::PROMPT).await?;
+        let listener = bind(config.node_listen, Keepalive::INTERNAL).await?;
         let advertise = match &config.advertise {
             Some(advertise) => advertise.clone(),
             None => listener.local_addr()?.to_string(),
@@ -68,7 +68,7 @@ impl Ports {
             } else {
                 Arc::new(bind(config.listen, keepalive).await?).into()
             };
-            redis.push(Entrance {
+            redis.push(ClientListener {
                 is_for_peers,
                 ..entrance
             });
@@ -79,12 +79,12 @@ impl Ports {
                 Some(entrance) => entrance,
                 None => Arc::new(bind(address, keepalive).await?).into(),
             };
-            redis.push(Entrance {
+            redis.push(ClientListener {
                 tls: tls.clone(),
                 ..entrance
             });
         }
-        let admin = bind(config.admin_listen, Keepalive::PROMPT).await?;
+        let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
         Ok(Self {
             redis,
             admin: Arc::new(admin),

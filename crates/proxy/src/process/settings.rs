@@ -41,10 +41,10 @@ const EMPTYING: Duration = Duration::from_secs(300);
 /// The epoch of this run, above those of all before it as far as clocks tell.
 pub(super) fn epoch(clock: &PoolClock) -> anyhow::Result<Epoch> {
     if fail_point("distinct_epochs") {
-        return Ok(Epoch::beginning(1, 0));
+        return Ok(Epoch::new(1, 0));
     }
     let bits = random::u32().context("no source of random numbers")?;
-    Ok(Epoch::beginning(clock.unix_ms(), bits as u16))
+    Ok(Epoch::new(clock.unix_ms(), bits as u16))
 }
 
 /// What tells this process from any other run of the proxy.

@@ -13,7 +13,7 @@ use axum::{
 };
 use infinicache_daemon::{pages::status, process_metrics};
 use infinicache_host::watch;
-use infinicache_remote::Proxy;
+use infinicache_remote::LeaderClient;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use tower::ServiceExt;
 
@@ -28,7 +28,7 @@ const MAX_METRICS: usize = 16 << 20;
 pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) leader: watch::Receiver<Option<Proxy>>,
+    pub(crate) leader: watch::Receiver<Option<LeaderClient>>,
     /// The pages of the term, while there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
     pub(crate) readiness: Readiness,
@@ -68,7 +68,7 @@ async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
 async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
     match admin.term.borrow() {
         Some(routes) => routes.oneshot(request).await.into_response(),
-        None => status::of_follower(admin.leader.borrow().as_ref().map(Proxy::address)),
+        None => status::of_follower(admin.leader.borrow().as_ref().map(LeaderClient::address)),
     }
 }
 

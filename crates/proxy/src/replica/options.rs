@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use infinicache_daemon::{parse_duration, traces::TraceOptions};
 use infinicache_platform::{
-    Watched,
+    ClusterWatcher,
     witness::{FileWitness, Witness},
 };
 
@@ -116,9 +116,11 @@ impl ReplicaOptions {
         let witness = self.witness.clone();
         Ok(match witness.context("--peers needs --witness")? {
             WitnessAddress::File(path) => Arc::new(FileWitness::new(path)),
-            WitnessAddress::Kubernetes(name) => {
-                Arc::new(Watched::new(&self.proxy.discovery).await?.witness(name))
-            }
+            WitnessAddress::Kubernetes(name) => Arc::new(
+                ClusterWatcher::new(&self.proxy.discovery)
+                    .await?
+                    .witness(name),
+            ),
         })
     }
 

@@ -181,7 +181,7 @@ impl Peers {
 
     /// Hears a peer until the connection ends.
     async fn hear(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
-        let connecting = infinicache_socket::connect_to(address, Keepalive::PROMPT, &|_| Ok(()));
+        let connecting = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(()));
         let mut stream = time::timeout(TIMEOUT, connecting).await??;
         let nonce = format!("{:016x}", random::u64().map_err(io::Error::other)?);
         let asking = format!("{nonce}\n");

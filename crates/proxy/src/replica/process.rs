@@ -79,7 +79,7 @@ pub async fn beside_peers(
     options.check()?;
     let secret = options.proxy.secret.load()?;
     let ports = Ports::bind(&options.proxy, true).await?;
-    let peer_port = infinicache_socket::listen(options.peer_listen, Keepalive::PROMPT)
+    let peer_port = infinicache_socket::listen(options.peer_listen, Keepalive::INTERNAL)
         .await
         .with_context(|| format!("cannot listen on {}", options.peer_listen))?;
     let admin_port = ports.admin.clone();

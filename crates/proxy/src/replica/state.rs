@@ -15,7 +15,7 @@ use infinicache_engine::Budget;
 use infinicache_front::Counters;
 use infinicache_host::{clock, random, watch};
 use infinicache_platform::witness::Witness;
-use infinicache_remote::{Proxy, ProxyOptions};
+use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_wire::{RunId, Secret, control::FailoverCounts};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ pub(crate) struct Replica {
     /// What its peers hear of it.
     pub(crate) own: Arc<watch::Sender<Status>>,
     /// Whom its front serves clients of.
-    pub(crate) leader: watch::Sender<Option<Proxy>>,
+    pub(crate) leader: watch::Sender<Option<LeaderClient>>,
     /// The TLS port of that leader, if it has announced one.
     pub(crate) leader_tls_port: watch::Sender<Option<u16>>,
     /// Whether the front accepts any: while this replica leads, its proxy does.
@@ -149,7 +149,7 @@ impl Replica {
     pub(crate) fn know(&self, leader: Option<KnownLeader>) {
         let address = leader.map(|it| it.redis.to_string());
         let known = self.leader.borrow();
-        if known.as_ref().map(Proxy::address) == address.as_deref() {
+        if known.as_ref().map(LeaderClient::address) == address.as_deref() {
             return;
         }
         if let Some(leader) = leader {
@@ -166,17 +166,17 @@ impl Replica {
     }
 
     /// The way to a proxy.
-    fn proxy(&self, address: &str) -> Proxy {
+    fn proxy(&self, address: &str) -> LeaderClient {
         let options = ProxyOptions {
             login: None,
             connections: CONNECTIONS,
             links: 2,
             is_direct: true,
             deadline: DEADLINE,
-            longest_pause: LONGEST_PAUSE,
+            max_backoff: LONGEST_PAUSE,
             secret: Some(self.secret.clone()),
         };
         let address = address.parse().expect("an address and a port");
-        Proxy::new(address, &options, None, self.budget.clone())
+        LeaderClient::new(address, &options, None, self.budget.clone())
     }
 }

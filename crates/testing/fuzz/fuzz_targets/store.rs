@@ -104,14 +104,14 @@ fuzz_target!(|input: Input| {
                 length,
                 fill,
             } => {
-                let was_whole = store.is_whole(id(chunk), 1);
+                let was_whole = store.is_complete(id(chunk), 1);
                 let label = vec![b'l'; usize::from(label)];
                 let bytes = Bytes::from(vec![fill; 1 + usize::from(length)]);
                 let Some(whole) = LabelledUnit::new(&label, &bytes) else {
                     continue;
                 };
-                let outcome = store.keep(now, id(chunk), &whole, u64::from(fill));
-                assert_eq!(outcome == Put::Stored, store.is_whole(id(chunk), 1));
+                let outcome = store.put_and_finish(now, id(chunk), &whole, u64::from(fill));
+                assert_eq!(outcome == Put::Stored, store.is_complete(id(chunk), 1));
                 if outcome == Put::Stored && !was_whole {
                     put.insert((chunk % 8, 0), bytes);
                 }

@@ -19,24 +19,21 @@ use crate::{
     clients::{self, FILLERS, KEYS},
     history::{Completion, Invocation, name},
     pages,
-    platform::start_run,
+    platform::start_proxy,
     redis::Redis,
     successor,
     world::{Run, WAKES, World},
 };
 
 /// Timeout of one health check.
-// RENAME PATIENCE CHECK_TIMEOUT
-const PATIENCE: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Number of checks for leftover chunks, one second apart. They must outlast the timeouts of an
 /// open write and of a remote read.
-// RENAME MOST_LOOKS MAX_LEFTOVER_CHECKS
-const MOST_LOOKS: usize = 120;
+const MAX_LEFTOVER_CHECKS: usize = 120;
 
 /// Time within which a surplus proxy must exit.
-// RENAME ONE_TOO_MANY SURPLUS_PROXY_TIMEOUT
-const ONE_TOO_MANY: Duration = Duration::from_secs(20);
+const SURPLUS_PROXY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time for a paused proxy to confirm its leadership with its nodes.
 const LEADING: Duration = Duration::from_secs(3);
@@ -52,7 +49,7 @@ pub(crate) async fn unsettled(world: &World) -> Option<String> {
     if run.process.is_frozen() {
         return Some("the proxy is frozen".into());
     }
-    match timeout(PATIENCE, look(world, &run)).await {
+    match timeout(CHECK_TIMEOUT, check_leader(world, &run)).await {
         Ok(Ok(())) => None,
         Ok(Err(why)) => Some(why),
         Err(_) => Some("the proxy does not respond".into()),
@@ -66,7 +63,7 @@ pub(crate) async fn leader(world: &World) -> Option<Run> {
     }
     let runs: Vec<Run> = world.state().runs.values().cloned().collect();
     for run in runs.into_iter().filter(|it| !it.process.is_frozen()) {
-        let metrics = pages::figures(run.admin()).await.unwrap_or_default();
+        let metrics = pages::metrics(run.admin()).await.unwrap_or_default();
         if metrics.get("infinicache_replica_role{role=\"leader\"}") == Some(&1) {
             return Some(run);
         }
@@ -74,8 +71,7 @@ pub(crate) async fn leader(world: &World) -> Option<Run> {
     None
 }
 
-// RENAME look check_leader
-async fn look(world: &World, run: &Run) -> Result<(), String> {
+async fn check_leader(world: &World, run: &Run) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let (status, page) = pages::get(run.admin(), "/readyz").await.map_err(text)?;
     if status != 200 {
@@ -111,7 +107,7 @@ async fn look(world: &World, run: &Run) -> Result<(), String> {
         }
     }
     // Read the metrics after the view, so that any member lost by then shows as degraded objects.
-    let figures = pages::figures(run.admin()).await.map_err(text)?;
+    let figures = pages::metrics(run.admin()).await.map_err(text)?;
     let figure = |name: &str| figures.get(&format!("infinicache_proxy_{name}")).copied();
     for zero in ["objects_degraded", "tombstones", "view_change_pending"] {
         match figure(zero) {
@@ -138,15 +134,14 @@ async fn view(redis: &mut Redis) -> Result<PoolStatus, String> {
 }
 
 /// Reads every key once more, then compares the chunks on the nodes with the catalog.
-// RENAME look_at_everything final_audit
-pub(crate) async fn look_at_everything(world: &Arc<World>) {
+pub(crate) async fn final_audit(world: &Arc<World>) {
     let reader = clients::reader();
     let reading = world.clone();
     let read = reader.spawn(async move { read_everything(&reading).await });
     read.await.expect("the reader is never killed");
     // Expired values take time to be removed, and writes that clients left open take longer.
     let mut found = Vec::new();
-    for _ in 0..MOST_LOOKS {
+    for _ in 0..MAX_LEFTOVER_CHECKS {
         let looking = world.clone();
         found = match reader.spawn(async move { leftovers(&looking).await }).await {
             Ok(Ok(found)) => found,
@@ -181,8 +176,7 @@ async fn read_everything(world: &World) {
 }
 
 /// Checks that a second proxy, started by mistake, does not take over from a healthy leader.
-// RENAME start_one_too_many check_surplus_proxy
-pub(crate) async fn start_one_too_many(world: &Arc<World>) {
+pub(crate) async fn check_surplus_proxy(world: &Arc<World>) {
     let reader = clients::reader();
     // Check twice: the proxy may not have noticed broken connections, or may have just taken over.
     for _ in 0..2 {
@@ -194,7 +188,7 @@ pub(crate) async fn start_one_too_many(world: &Arc<World>) {
         }
     }
     let Some(first) = world.newest() else { return };
-    let figures = reader.spawn(async move { pages::figures(first.admin()).await });
+    let figures = reader.spawn(async move { pages::metrics(first.admin()).await });
     // Without members, a second proxy cannot find out that there is a leader.
     let has_members = figures.await.is_ok_and(|it| {
         it.is_ok_and(|figures| {
@@ -206,8 +200,8 @@ pub(crate) async fn start_one_too_many(world: &Arc<World>) {
     if !has_members {
         return;
     }
-    let second = start_run(world).id;
-    let end = Instant::now() + ONE_TOO_MANY;
+    let second = start_proxy(world).id;
+    let end = Instant::now() + SURPLUS_PROXY_TIMEOUT;
     while world.state().runs.contains_key(&second) && Instant::now() < end {
         sleep(Duration::from_millis(200)).await;
         if world.history().is_led_by(second) {
@@ -249,7 +243,7 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let instances: Vec<_> = world.state().instances.values().cloned().collect();
     for instance in instances {
         let address = SocketAddr::new(instance.process.address(), WAKES);
-        let figures = pages::figures(address).await.map_err(text)?;
+        let figures = pages::metrics(address).await.map_err(text)?;
         let held = figures.get("infinicache_node_chunks").copied();
         let node = view
             .nodes

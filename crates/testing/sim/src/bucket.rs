@@ -116,8 +116,7 @@ impl SimulatedBucket {
         Some((id, Some(entry.expiry.at_ms).filter(|at| *at > 0)))
     }
 
-    // RENAME ask request
-    async fn ask<T: Send + 'static>(
+    async fn request<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T + Send + 'static,
     ) -> Result<T, TierError> {
@@ -147,7 +146,7 @@ impl Bucket for SimulatedBucket {
     async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
         let name = name.to_owned();
         let bytes = self
-            .ask(move |objects| objects.get(&name).cloned())
+            .request(move |objects| objects.get(&name).cloned())
             .await?
             .ok_or(TierError::Gone)?;
         Ok(range.map_or(bytes.clone(), |it| {
@@ -159,7 +158,7 @@ impl Bucket for SimulatedBucket {
         // S3 reports a conflict while another request is creating the object, even if that fails.
         let (name, is_contended) = (name.to_owned(), chance(self.state().faults));
         let capacity = self.state().capacity;
-        self.ask(move |objects| {
+        self.request(move |objects| {
             if capacity.is_some_and(|it| objects.len() >= it) {
                 return Err(TierError::Full("no space".into()));
             }
@@ -173,7 +172,7 @@ impl Bucket for SimulatedBucket {
 
     async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
         let (name, bytes) = (name.to_owned(), parts.try_concat().await?.concat());
-        self.ask(move |objects| _ = objects.insert(name, bytes.into()))
+        self.request(move |objects| _ = objects.insert(name, bytes.into()))
             .await
     }
 
@@ -182,14 +181,14 @@ impl Bucket for SimulatedBucket {
         let listed = move |(name, bytes): (&String, &Bytes)| {
             Some((name.strip_prefix(&folder)?.to_owned(), bytes.len() as u64))
         };
-        self.ask(|objects| objects.iter().filter_map(listed).collect())
+        self.request(|objects| objects.iter().filter_map(listed).collect())
             .await
     }
 
     async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
         debug!(?names, "delete");
         let deleted = self
-            .ask(move |objects| objects.retain(|name, _| !names.contains(name)))
+            .request(move |objects| objects.retain(|name, _| !names.contains(name)))
             .await;
         let state = self.state();
         for (key, _) in state

@@ -30,15 +30,13 @@ const CLIENTS: u32 = 4;
 const ANY: u32 = u32::MAX;
 
 /// Timeout for connecting and for each command.
-// RENAME PATIENCE CLIENT_TIMEOUT
-const PATIENCE: Duration = Duration::from_secs(15);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The TTL that stands in for no expiry, in milliseconds: a hundred years.
 const NEVER: u64 = 3_200_000_000_000;
 
 /// The protocol that a client uses.
-// RENAME Speaks Transport
-enum Speaks {
+enum Transport {
     Redis(Redis),
     /// The Rust client library.
     Library(Box<Client>),
@@ -47,7 +45,7 @@ enum Speaks {
 /// Starts all clients, plus one that fills the cache if nodes have little memory.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut clients: Vec<_> = (0..CLIENTS)
-        .map(|id| process(id).spawn(live(world.clone(), id)))
+        .map(|id| process(id).spawn(run_client(world.clone(), id)))
         .collect();
     if world.swarm.node_memory < 2 << 20 {
         clients.push(process(CLIENTS).spawn(fill(world.clone(), CLIENTS)));
@@ -65,10 +63,9 @@ pub(crate) fn reader() -> Process {
 }
 
 /// Sends random commands until the fault phase ends.
-// RENAME live run_client
-async fn live(world: Arc<World>, id: u32) {
+async fn run_client(world: Arc<World>, id: u32) {
     let mut connection = None;
-    while now() < world.trouble() {
+    while now() < world.fault_phase() {
         sleep(Duration::from_millis(range(1, world.swarm.pace))).await;
         let key = range(0, world.swarm.keys.into()) as u8;
         let after = if chance(world.swarm.expiring) {
@@ -102,7 +99,7 @@ async fn live(world: Arc<World>, id: u32) {
 /// Writes large values under many keys.
 async fn fill(world: Arc<World>, id: u32) {
     let mut connection = None;
-    while now() < world.trouble() {
+    while now() < world.fault_phase() {
         sleep(Duration::from_millis(range(1, 1_000))).await;
         let key = KEYS + range(0, FILLERS.into()) as u8;
         let command = if chance(70) {
@@ -122,23 +119,26 @@ async fn fill(world: Arc<World>, id: u32) {
 }
 
 /// Sends one command to `run` on a new connection, concurrently with the caller.
-// RENAME ask_of spawn_command
-pub(crate) fn ask_of(world: &Arc<World>, run: &Run, command: Invocation) -> JoinHandle<Completion> {
+pub(crate) fn spawn_command(
+    world: &Arc<World>,
+    run: &Run,
+    command: Invocation,
+) -> JoinHandle<Completion> {
     let (world, run) = (world.clone(), run.clone());
     reader().spawn(async move {
-        let connecting = timeout(PATIENCE, Redis::connect(run.redis()));
+        let connecting = timeout(CLIENT_TIMEOUT, Redis::connect(run.redis()));
         let Ok(Ok(redis)) = connecting.await else {
             return Completion::Failed;
         };
-        let mut connection = Some(connected(&world, Speaks::Redis(redis), &run));
+        let mut connection = Some(connected(&world, Transport::Redis(redis), &run));
         ask(&world, CLIENTS + 1, &mut connection, command).await
     })
 }
 
 /// A client connection and the ID of its proxy.
-pub(crate) struct Connected(Speaks, u32);
+pub(crate) struct Connected(Transport, u32);
 
-fn connected(world: &World, speaks: Speaks, to: &Run) -> Connected {
+fn connected(world: &World, speaks: Transport, to: &Run) -> Connected {
     // With replicas, the command may run on any proxy.
     let run = if world.has_replicas() { ANY } else { to.id };
     Connected(speaks, run)
@@ -147,7 +147,7 @@ fn connected(world: &World, speaks: Speaks, to: &Run) -> Connected {
 /// Connects to `run` with the Rust client library.
 pub(crate) async fn library(world: &World, run: &Run) -> Option<Connected> {
     let client = Client::connect([run.redis().to_string()]).await.ok()?;
-    Some(connected(world, Speaks::Library(Box::new(client)), run))
+    Some(connected(world, Transport::Library(Box::new(client)), run))
 }
 
 /// Sends one command and records its outcome in the history.
@@ -176,18 +176,18 @@ pub(crate) async fn ask(
         },
         command => command,
     };
-    world.history().name(operation, command);
+    world.history().set_command(operation, command);
     info!("client {id} sends operation {operation} to proxy {run}: {command:?}");
     let asking = async {
         match speaks {
-            Speaks::Redis(redis) if world.swarm.renamed > 0 && chance(world.swarm.renamed) => {
+            Transport::Redis(redis) if world.swarm.renamed > 0 && chance(world.swarm.renamed) => {
                 over_another_key(world, redis, command).await
             }
-            Speaks::Redis(redis) => over_redis(redis, command).await,
-            Speaks::Library(library) => over_library(library, command).await,
+            Transport::Redis(redis) => over_redis(redis, command).await,
+            Transport::Library(library) => over_library(library, command).await,
         }
     };
-    let asked = timeout(PATIENCE, asking).await;
+    let asked = timeout(CLIENT_TIMEOUT, asking).await;
     let answer = asked.unwrap_or(Ok(Completion::Unknown));
     let answer = answer.unwrap_or_else(|text| {
         world.violation(text);
@@ -201,7 +201,7 @@ pub(crate) async fn ask(
         *connection = None;
     }
     world.history().answer(operation, command, answer, now());
-    successor::look(world, command.key());
+    successor::check_recovery(world, command.key());
     answer
 }
 
@@ -217,8 +217,8 @@ async fn connect<'a>(
             pick(&runs)
         }?;
         *connection = if chance(70) {
-            let redis = timeout(PATIENCE, Redis::connect(run.redis())).await;
-            Some(connected(world, Speaks::Redis(redis.ok()?.ok()?), &run))
+            let redis = timeout(CLIENT_TIMEOUT, Redis::connect(run.redis())).await;
+            Some(connected(world, Transport::Redis(redis.ok()?.ok()?), &run))
         } else {
             library(world, &run).await
         };

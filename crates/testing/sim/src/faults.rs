@@ -12,7 +12,7 @@ use std::{
 };
 
 use infinicache_host::{
-    simulation::{Process, Stalls, range, stall_often},
+    simulation::{Process, Stalls, range, set_stall_rates},
     task,
 };
 use infinicache_socket::simulation as network;
@@ -24,10 +24,10 @@ use crate::{
     clients,
     draw::{chance, pick},
     history::{Millis, now},
-    platform::{self, MOST_RUNS, end_node, end_run, start_node, start_run},
+    platform::{self, MAX_PROXIES, kill_node, kill_proxy, start_node, start_proxy},
     scenario::Faults,
     successor,
-    swarm::{NodeFault, RunFault, Strike, Theme},
+    swarm::{FaultKind, NodeFault, RunFault, Theme},
     world::{Instance, Run, World, instance_address, run_address, service},
 };
 
@@ -42,27 +42,25 @@ async fn pause(from: Millis, to: Millis) {
 }
 
 /// Returns why the pool is unhealthy, if it is. Runs in a client process, because it needs sockets.
-// RENAME look health_problem
-pub(crate) async fn look(world: &Arc<World>) -> Option<String> {
+pub(crate) async fn health_problem(world: &Arc<World>) -> Option<String> {
     let looking = world.clone();
     let looked = clients::reader().spawn(async move { unsettled(&looking).await });
     looked.await.unwrap_or_else(|error| Some(error.to_string()))
 }
 
 /// Starts the proxies and injects random faults until the fault phase ends.
-// RENAME strike inject
-pub(crate) async fn strike(world: &Arc<World>) {
+pub(crate) async fn inject(world: &Arc<World>) {
     platform::start(world);
-    (0..world.replicas).for_each(|_| drop(start_run(world)));
-    stall_often(world.swarm.stalls);
-    while now() < world.trouble() {
+    (0..world.replicas).for_each(|_| drop(start_proxy(world)));
+    set_stall_rates(world.swarm.stalls);
+    while now() < world.fault_phase() {
         pause(50, world.swarm.pause).await;
         match world.swarm.strikes.pick() {
-            Strike::Links => sever_links(world),
-            Strike::Split => split(world),
-            Strike::Run => strike_run(world),
-            Strike::Nodes => strike_nodes(world).await,
-            Strike::Idle => idle(world).await,
+            FaultKind::Links => sever_links(world),
+            FaultKind::Split => split(world),
+            FaultKind::Run => inject_proxy_fault(world),
+            FaultKind::Nodes => inject_node_faults(world).await,
+            FaultKind::Idle => idle(world).await,
         }
     }
 }
@@ -73,7 +71,7 @@ pub(crate) async fn settle(world: &Arc<World>) {
     let mut why = None;
     let settling = async {
         loop {
-            why = look(world).await;
+            why = health_problem(world).await;
             if why.is_none() {
                 return;
             }
@@ -103,8 +101,7 @@ fn sever_links(world: &World) {
     }
 }
 
-// RENAME strike_run inject_proxy_fault
-fn strike_run(world: &Arc<World>) {
+fn inject_proxy_fault(world: &Arc<World>) {
     let victim = if world.has_replicas() && chance(30) {
         pick(&world.state().runs.values().cloned().collect::<Vec<_>>())
     } else {
@@ -122,7 +119,7 @@ fn strike_run(world: &Arc<World>) {
     }
     let fault = world.swarm.run_faults.pick();
     match fault {
-        RunFault::Killed => end_run(world, &victim),
+        RunFault::Killed => kill_proxy(world, &victim),
         RunFault::SwitchedOff => platform::switch_run_off(world, &victim),
         RunFault::Terminated => {
             info!(run = victim.id, "a proxy gets SIGTERM");
@@ -163,8 +160,8 @@ fn strike_run(world: &Arc<World>) {
         let runs = later.state().runs.len();
         // See `split`: a second proxy can detect the first only through members.
         let is_noticed = runs == 0 || successor::finds_members(&later);
-        if !later.is_calm() && runs < MOST_RUNS && is_noticed {
-            start_run(&later);
+        if !later.is_calm() && runs < MAX_PROXIES && is_noticed {
+            start_proxy(&later);
         }
     });
 }
@@ -180,10 +177,10 @@ fn cut_off_from_peers(world: &Arc<World>, run: &Run) {
     };
     for other in others.into_iter().filter(|it| *it != run.id) {
         let ends = [run_address(run.id), run_address(other)];
-        network::part(ends[0], ends[1]);
+        network::partition(ends[0], ends[1]);
         task::spawn(async move {
             pause(from, to).await;
-            network::rejoin(ends[0], ends[1]);
+            network::heal_partition(ends[0], ends[1]);
         });
     }
 }
@@ -204,7 +201,7 @@ fn split(world: &Arc<World>) {
     if world.history().hits == 0 || world.faults == Faults::Within && is_losing {
         return;
     }
-    let second = start_run(world).id;
+    let second = start_proxy(world).id;
     let cut = |name| match range(0, 5) {
         0 | 1 => Some((first.id, name)),
         2 | 3 => Some((second, name)),
@@ -227,23 +224,22 @@ pub(crate) fn separate(
             let of_name = state.instances.values().filter(|it| it.name == name);
             of_name.map(|it| it.id).collect::<Vec<_>>()
         };
-        network::part(run_address(cut), service(name));
+        network::partition(run_address(cut), service(name));
         for instance in instances {
-            network::part(run_address(cut), instance_address(instance));
+            network::partition(run_address(cut), instance_address(instance));
         }
     }
     let later = world.clone();
     task::spawn(async move {
         pause(during.start, during.end).await;
-        reunite(&later);
+        heal_partitions(&later);
     });
 }
 
 /// Heals all partitions.
-// RENAME reunite heal_partitions
-pub(crate) fn reunite(world: &World) {
+pub(crate) fn heal_partitions(world: &World) {
     world.state().cuts.clear();
-    network::reunite();
+    network::heal_partitions();
 }
 
 fn thaw_after(process: Process, millis: Millis) {
@@ -264,11 +260,10 @@ fn impair(world: &Arc<World>, end: impl Future<Output = ()> + Send + 'static) {
     });
 }
 
-// RENAME strike_nodes inject_node_faults
-async fn strike_nodes(world: &Arc<World>) {
+async fn inject_node_faults(world: &Arc<World>) {
     let is_impaired = world.state().impaired > 0;
     let count = match world.faults {
-        Faults::Within if is_impaired || look(world).await.is_some() => return,
+        Faults::Within if is_impaired || health_problem(world).await.is_some() => return,
         // Leave a majority responsive.
         Faults::Within if world.swarm.theme == Theme::SilentNodes => range(
             1,
@@ -286,7 +281,7 @@ async fn strike_nodes(world: &Arc<World>) {
             continue;
         };
         match world.swarm.node_faults.pick() {
-            NodeFault::Killed => end_node(world, &node),
+            NodeFault::Killed => kill_node(world, &node),
             NodeFault::SwitchedOff => platform::switch_node_off(world, &node),
             NodeFault::Frozen => freeze(world, node),
             NodeFault::CutOff => cut_off(world, &node),
@@ -302,10 +297,10 @@ fn cut_off(world: &Arc<World>, node: &Instance) {
     let Some(run) = world.newest() else { return };
     info!(instance = node.id, run = run.id, "node partitioned");
     let ends = [run_address(run.id), instance_address(node.id)];
-    network::part(ends[0], ends[1]);
+    network::partition(ends[0], ends[1]);
     impair(world, async move {
         pause(50, 12_000).await;
-        network::rejoin(ends[0], ends[1]);
+        network::heal_partition(ends[0], ends[1]);
     });
 }
 
@@ -344,7 +339,7 @@ async fn idle(world: &Arc<World>) {
     info!(run = run.id, "a proxy without members freezes");
     run.process.freeze();
     thaw_after(run.process.clone(), range(4_000, 9_000));
-    start_run(world);
+    start_proxy(world);
     pause(9_000, 10_000).await;
 }
 
@@ -353,7 +348,7 @@ fn replace(world: &Arc<World>, name: usize, old: Instance) {
     let later = world.clone();
     impair(world, async move {
         pause(100, 8_000).await;
-        end_node(&later, &old);
+        kill_node(&later, &old);
     });
 }
 
@@ -361,9 +356,9 @@ fn replace(world: &Arc<World>, name: usize, old: Instance) {
 fn heal(world: &Arc<World>) {
     info!("fault phase ended");
     world.is_calm.store(true, Relaxed);
-    stall_often(Stalls::default());
+    set_stall_rates(Stalls::default());
     world.state().cuts.clear();
-    network::mend();
+    network::heal_network();
     world.witness.mend();
     if let Some(bucket) = &world.bucket {
         bucket.state().faults = 0;
@@ -372,11 +367,11 @@ fn heal(world: &Arc<World>) {
     match runs.split_last() {
         Some(_) if world.has_replicas() => runs.iter().for_each(|it| it.process.thaw()),
         Some((last, others)) => {
-            others.iter().for_each(|it| end_run(world, it));
+            others.iter().for_each(|it| kill_proxy(world, it));
             last.process.thaw();
         }
         None => {
-            start_run(world);
+            start_proxy(world);
         }
     }
     let instances: Vec<_> = world.state().instances.values().cloned().collect();
@@ -387,11 +382,11 @@ fn heal(world: &Arc<World>) {
             sleep(Duration::from_millis(500)).await;
             match later.newest() {
                 None => {
-                    start_run(&later);
+                    start_proxy(&later);
                 }
                 // Restart a proxy that was fenced by a now dead one, as an operator would.
                 Some(run) if !later.has_replicas() && later.is_fenced(&run) => {
-                    end_run(&later, &run);
+                    kill_proxy(&later, &run);
                 }
                 Some(_) => {}
             }

@@ -36,8 +36,7 @@ pub(crate) type Operation = u64;
 pub(crate) const CLOCK_TOLERANCE: Millis = 2_000;
 
 /// Maximum number of states tracked per key. Each command without a reply can double them.
-// RENAME MOST_STATES MAX_STATES
-const MOST_STATES: usize = 1_000;
+const MAX_STATES: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Invocation {
@@ -144,8 +143,7 @@ impl KeyState {
 }
 
 #[derive(Clone, Copy, Debug)]
-// RENAME Asked PendingOperation
-struct Asked {
+struct PendingOperation {
     command: Invocation,
     /// ID of the proxy that received the command.
     run: u32,
@@ -156,7 +154,7 @@ struct Asked {
     unsure_since: Option<Millis>,
 }
 
-impl Asked {
+impl PendingOperation {
     /// Returns whether this operation, completing with `answer`, is a change that is ordered after
     /// any possible effect of `other`.
     fn closes(&self, answer: Completion, other: &Self) -> bool {
@@ -172,7 +170,7 @@ impl Asked {
 #[derive(Clone, Debug)]
 struct Key {
     states: Vec<KeyState>,
-    pending: BTreeMap<Operation, Asked>,
+    pending: BTreeMap<Operation, PendingOperation>,
 }
 
 impl Default for Key {
@@ -226,7 +224,7 @@ impl History {
         let key = self.keys.entry(command.key()).or_default();
         key.pending.insert(
             self.asked,
-            Asked {
+            PendingOperation {
                 command,
                 run,
                 at,
@@ -238,8 +236,7 @@ impl History {
     }
 
     /// Replaces the command of a pending operation, once its value is known.
-    // RENAME name set_command
-    pub(crate) fn name(&mut self, operation: Operation, command: Invocation) {
+    pub(crate) fn set_command(&mut self, operation: Operation, command: Invocation) {
         let key = self.keys.entry(command.key()).or_default();
         if let Some(asked) = key.pending.get_mut(&operation) {
             asked.command = command;
@@ -261,13 +258,13 @@ impl History {
         let key = self.keys.entry(command.key()).or_default();
         let asked = key.pending.get(&operation).copied();
         if let Some(asked) = asked {
-            self.note_change(&asked, answer, at);
+            self.record_change(&asked, answer, at);
         }
         let key = self.keys.entry(command.key()).or_default();
         if key.is_unclear() {
             return;
         }
-        if asked.is_some_and(|asked| self.is_answered_beside_leader(&asked, answer)) {
+        if asked.is_some_and(|asked| self.is_served_by_stale_leader(&asked, answer)) {
             let leader = self.leader;
             let text = format!(
                 "{command:?} (operation {operation}) was served by a stale leader, not by {leader:?}"
@@ -294,8 +291,7 @@ impl History {
     }
 
     /// Records the completion time of a write and the start time of an acknowledged change.
-    // RENAME note_change record_change
-    fn note_change(&mut self, asked: &Asked, answer: Completion, at: Millis) {
+    fn record_change(&mut self, asked: &PendingOperation, answer: Completion, at: Millis) {
         use Completion::{Absent, Done, Unknown};
         let key = asked.command.key();
         if let Invocation::Set { value, .. } = asked.command {
@@ -368,8 +364,7 @@ impl History {
     }
 
     /// Returns whether a proxy served a command that was sent after another proxy took over.
-    // RENAME is_answered_beside_leader is_served_by_stale_leader
-    fn is_answered_beside_leader(&mut self, asked: &Asked, answer: Completion) -> bool {
+    fn is_served_by_stale_leader(&mut self, asked: &PendingOperation, answer: Completion) -> bool {
         use Completion::{Absent, Done, Refused, Value};
         if !matches!(answer, Value(_) | Absent | Done | Refused) {
             return false;
@@ -477,13 +472,13 @@ impl Key {
 
     /// Returns whether the key exceeded the state limit and is no longer checked.
     fn is_unclear(&self) -> bool {
-        self.states.len() > MOST_STATES
+        self.states.len() > MAX_STATES
     }
 
     /// Returns whether a pending command may remove the value or change its expiry.
     fn may_change(&self) -> bool {
         let mut pending = self.pending.values();
-        let is_harmless = |it: &Asked| match it.command {
+        let is_harmless = |it: &PendingOperation| match it.command {
             Invocation::Get { .. } => true,
             Invocation::Set { after, .. } => after == 0,
             _ => false,
@@ -514,7 +509,7 @@ impl Key {
 
     /// Returns whether `asked` can no longer take effect in `state`, because a change that started
     /// after it ended has been applied.
-    fn is_over(&self, asked: &Asked, state: &KeyState) -> bool {
+    fn is_over(&self, asked: &PendingOperation, state: &KeyState) -> bool {
         let mut answers = state.answers.iter();
         answers.any(|(operation, answer)| {
             let by = self.pending.get(operation);
@@ -523,7 +518,7 @@ impl Key {
     }
 
     /// Drops the unsure commands that ended before the acknowledged change `by` started.
-    fn close(&mut self, by: Asked, answer: Completion) {
+    fn close(&mut self, by: PendingOperation, answer: Completion) {
         let before = self.pending.len();
         self.pending.retain(|_, asked| !by.closes(answer, asked));
         if self.pending.len() < before {
@@ -547,7 +542,7 @@ impl Key {
 
 impl KeyState {
     /// Returns the states that an operation can lead to.
-    fn after(&self, operation: Operation, asked: &Asked, now: Millis) -> Vec<Self> {
+    fn after(&self, operation: Operation, asked: &PendingOperation, now: Millis) -> Vec<Self> {
         let may_be_present = self
             .value
             .is_some_and(|value| asked.at <= value.expires.1.saturating_add(CLOCK_TOLERANCE));
@@ -628,7 +623,7 @@ impl KeyState {
     }
 
     /// Makes the effects of an acknowledged operation final.
-    fn acknowledge(&mut self, operation: Operation, asked: &Asked, at: Millis) {
+    fn acknowledge(&mut self, operation: Operation, asked: &PendingOperation, at: Millis) {
         self.value.take_if(|it| it.deleter == Some(operation));
         if let Invocation::Expire { after, .. } | Invocation::Set { after, .. } = asked.command
             && let Some(value) = &mut self.value

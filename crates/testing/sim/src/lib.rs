@@ -129,7 +129,7 @@ fn play(scenario: &Scenario) -> Outcome {
             match scenario.directed {
                 None => {
                     let clients = clients::start(&world);
-                    faults::strike(&world).await;
+                    faults::inject(&world).await;
                     faults::settle(&world).await;
                     clients.iter().for_each(JoinHandle::abort);
                 }
@@ -141,11 +141,11 @@ fn play(scenario: &Scenario) -> Outcome {
                 }
             }
             if world.is_sound() {
-                audit::look_at_everything(&world).await;
+                audit::final_audit(&world).await;
             }
             if world.is_sound() && scenario.directed.is_none() && scenario.faults == Faults::Within
             {
-                audit::start_one_too_many(&world).await;
+                audit::check_surplus_proxy(&world).await;
             }
             (log, history::now())
         },

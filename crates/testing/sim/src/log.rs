@@ -68,7 +68,7 @@ impl Log {
     /// Returns whether a proxy knows of a newer leader.
     pub(crate) fn is_fenced(&self, proxy: &Process) -> bool {
         let fenced = self.0.fenced.lock().expect("lock is not poisoned");
-        fenced.contains(proxy.whole().name())
+        fenced.contains(proxy.root().name())
     }
 
     pub(crate) fn log_readers(&self) -> MutexGuard<'_, BTreeSet<u32>> {
@@ -146,7 +146,7 @@ impl Log {
                 history.unsafe_view_changes += 1;
             }
             "leader_fenced" => {
-                let proxy = Process::current().map(|it| it.whole().name().to_owned());
+                let proxy = Process::current().map(|it| it.root().name().to_owned());
                 let mut fenced = self.0.fenced.lock().expect("lock is not poisoned");
                 fenced.extend(proxy);
             }
@@ -204,7 +204,7 @@ fn run_of_process() -> u32 {
     let process = Process::current();
     let number = process
         .as_ref()
-        .and_then(|it| it.whole().name().strip_prefix("proxy "));
+        .and_then(|it| it.root().name().strip_prefix("proxy "));
     number.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 

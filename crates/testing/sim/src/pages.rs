@@ -9,8 +9,7 @@ use tokio::{
 };
 
 /// Timeout of one request.
-// RENAME PATIENCE REQUEST_TIMEOUT
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches `path` and returns the status code and the raw response.
 pub(crate) async fn get(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
@@ -24,12 +23,11 @@ pub(crate) async fn get(at: SocketAddr, path: &str) -> io::Result<(u16, String)>
         let status = status.ok_or(io::ErrorKind::InvalidData)?;
         Ok((status, page))
     };
-    timeout(PATIENCE, asking).await?
+    timeout(REQUEST_TIMEOUT, asking).await?
 }
 
 /// Fetches `/metrics` and returns the samples, keyed by name including any labels.
-// RENAME figures metrics
-pub(crate) async fn figures(at: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
+pub(crate) async fn metrics(at: SocketAddr) -> io::Result<BTreeMap<String, u64>> {
     let (_, page) = get(at, "/metrics").await?;
     let figures = page.lines().filter_map(|line| {
         let (name, value) = line.split_once(' ')?;

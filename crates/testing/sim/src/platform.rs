@@ -9,7 +9,9 @@ use infinicache_host::{
 };
 use infinicache_node::{Node, config::memory_for_disk};
 use infinicache_proxy::replica::{ReplicaOptions, beside_peers};
-use infinicache_socket::simulation::{Listener, SimulatedStream, connect, name, part, switch_off};
+use infinicache_socket::simulation::{
+    Listener, SimulatedStream, connect, partition, register_name, switch_off,
+};
 use infinicache_tiers::policy::parse_delay;
 use tokio::{io::copy_bidirectional, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -28,8 +30,7 @@ use crate::{
 };
 
 /// Maximum number of concurrent proxy processes.
-// RENAME MOST_RUNS MAX_PROXIES
-pub(crate) const MOST_RUNS: usize = 3;
+pub(crate) const MAX_PROXIES: usize = 3;
 
 const SECRET: &str = "the secret of the simulation";
 
@@ -102,7 +103,7 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         state.instances.insert(id, instance.clone());
         for (run, cut) in &state.cuts {
             if *cut == name {
-                part(run_address(*run), address);
+                partition(run_address(*run), address);
             }
         }
     }
@@ -136,14 +137,13 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         if let Err(error) = running.await {
             world.violation(format!("node {} failed: {error:#}", ending.id));
         }
-        end_node(&world, &ending);
+        kill_node(&world, &ending);
     });
     instance
 }
 
 /// Kills an instance.
-// RENAME end_node kill_node
-pub(crate) fn end_node(world: &World, instance: &Instance) {
+pub(crate) fn kill_node(world: &World, instance: &Instance) {
     info!(instance = instance.id, "node stopped");
     {
         let mut state = world.state();
@@ -157,12 +157,11 @@ pub(crate) fn end_node(world: &World, instance: &Instance) {
 /// Kills an instance and powers off its host.
 pub(crate) fn switch_node_off(world: &World, instance: &Instance) {
     switch_off(instance.process.address());
-    end_node(world, instance);
+    kill_node(world, instance);
 }
 
 /// Starts a proxy process in addition to the existing ones.
-// RENAME start_run start_proxy
-pub(crate) fn start_run(world: &Arc<World>) -> Run {
+pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     let id = {
         let mut state = world.state();
         state.made_runs += 1;
@@ -267,7 +266,7 @@ fn name_proxies(world: &World) {
     let runs: Vec<u32> = world.state().runs.keys().copied().collect();
     for (known, port) in [(PROXIES, PEERS), (LEADERS, NODES)] {
         let address = |run: &u32| SocketAddr::new(run_address(*run), port);
-        name(known, runs.iter().map(address).collect());
+        register_name(known, runs.iter().map(address).collect());
     }
 }
 
@@ -284,24 +283,23 @@ async fn restart_crashed(world: Arc<World>) {
 
 /// Replaces a proxy that has exited, after a random delay.
 pub(crate) async fn restart(world: Arc<World>, run: Run) {
-    end_run(&world, &run);
+    kill_proxy(&world, &run);
     sleep(Duration::from_millis(range(500, 3_000))).await;
     // Without members, a second proxy could not detect an existing leader.
     let is_idle = world.swarm.theme == Theme::IdlePool || !successor::finds_members(&world);
     let is_alone = world.is_calm() || is_idle;
     let most = match world.replicas {
         1 if is_alone => 1,
-        1 => MOST_RUNS,
+        1 => MAX_PROXIES,
         replicas => replicas,
     };
     if world.state().runs.len() < most {
-        start_run(&world);
+        start_proxy(&world);
     }
 }
 
 /// Kills a proxy process.
-// RENAME end_run kill_proxy
-pub(crate) fn end_run(world: &World, run: &Run) {
+pub(crate) fn kill_proxy(world: &World, run: &Run) {
     info!(run = run.id, "proxy stopped");
     world.state().runs.remove(&run.id);
     name_proxies(world);
@@ -315,5 +313,5 @@ pub(crate) fn switch_run_off(world: &World, run: &Run) {
     if world.faults != Faults::Within || chance(50) {
         switch_off(run.process.address());
     }
-    end_run(world, run);
+    kill_proxy(world, run);
 }

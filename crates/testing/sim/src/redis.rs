@@ -9,8 +9,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Maximum reply size in bytes. Values are at most 1.4 MB.
-// RENAME MOST_REPLY MAX_REPLY_BYTES
-const MOST_REPLY: usize = 4 << 20;
+const MAX_REPLY_BYTES: usize = 4 << 20;
 
 /// A connection to a proxy.
 #[derive(Debug)]
@@ -35,7 +34,7 @@ impl Redis {
         self.stream.write_all(&command).await?;
         loop {
             if let Some(reply) =
-                reply::take(&mut self.received, MOST_REPLY).map_err(io::Error::other)?
+                reply::take(&mut self.received, MAX_REPLY_BYTES).map_err(io::Error::other)?
             {
                 return Ok(reply);
             }

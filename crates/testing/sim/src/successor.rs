@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use infinicache_host::{clock, simulation::BEGINNING};
+use infinicache_host::{clock, simulation::START_UNIX_MS};
 use infinicache_membership::{
     label::{self, Label},
     prepare::{Prepare, PrepareStatus, PrepareTimeouts},
@@ -128,8 +128,7 @@ pub(crate) fn witnesses(world: &World) -> Vec<Instance> {
 }
 
 /// Records a violation if a new leader could recover a wrong value for a key, or lose its value.
-// RENAME look check_recovery
-pub(crate) fn look(world: &World, key: u8) {
+pub(crate) fn check_recovery(world: &World, key: u8) {
     let is_excused = {
         let history = world.history();
         world.faults != Faults::Within && history.unsafe_view_changes + history.undecided > 0
@@ -154,7 +153,7 @@ pub(crate) fn look(world: &World, key: u8) {
         // A terminating node may have exited by the time of the recovery.
         let stays = |it: &&Responder| !it.instance.term.is_cancelled();
         let reachable: Vec<&Responder> = responders.iter().filter(stays).collect();
-        let is_there = believed(world, &reachable).is_some_and(|view| {
+        let is_there = adopted_view(world, &reachable).is_some_and(|view| {
             let counts = |it: &Responder| view.contains(it.link.instance());
             find(&reachable, counts).is_some()
         });
@@ -170,7 +169,7 @@ pub(crate) fn look(world: &World, key: u8) {
         if find(&reachable, |_| true).filter(wrong).is_none() {
             continue;
         }
-        let Some(view) = believed(world, &reachable) else {
+        let Some(view) = adopted_view(world, &reachable) else {
             continue;
         };
         let counts = |it: &Responder| {
@@ -194,20 +193,19 @@ fn find(
     let mut inventories = ChunkInventories::default();
     for (index, responder) in reachable.iter().enumerate().filter(|(_, it)| counts(it)) {
         let entries = responder.chunks.iter().map(|(entry, _)| entry.clone());
-        inventories.found(index, vec![entries.collect()]);
+        inventories.add(index, vec![entries.collect()]);
     }
-    inventories.decide(BEGINNING + now()).recovered.pop()
+    inventories.decide(START_UNIX_MS + now()).recovered.pop()
 }
 
 /// Returns the view that a new leader would adopt if it reached only these nodes.
-// RENAME believed adopted_view
-fn believed(world: &World, reachable: &[&Responder]) -> Option<MembershipView> {
+fn adopted_view(world: &World, reachable: &[&Responder]) -> Option<MembershipView> {
     let now = clock::now();
     let mut prepare = Prepare::new(world.swarm.names, world.swarm.parity, TIMEOUTS, now);
     for it in reachable {
         let pod = it.instance.id.to_string();
         let (node, instance) = (name_of(it.instance.name), it.link.instance());
-        prepare.heard(&node, &pod, instance, promise(&it.link), now);
+        prepare.record_promise(&node, &pod, instance, promise(&it.link), now);
     }
     let is_ready = prepare.status(now + LATE) == PrepareStatus::Ready;
     is_ready.then(|| prepare.view()).flatten()
@@ -238,14 +236,13 @@ fn is_right(
 }
 
 fn may_be_found(world: &World, key: u8, id: u64, expires_at: Option<u64>) -> bool {
-    let expires = expires_at.map_or(u64::MAX, |at| at.saturating_sub(BEGINNING));
+    let expires = expires_at.map_or(u64::MAX, |at| at.saturating_sub(START_UNIX_MS));
     let expires = if expires > NEVER { u64::MAX } else { expires };
     world.history().may_be_found(key, id, expires)
 }
 
 /// Returns whether every member would make a new leader wait for a previous leader's lease.
-// RENAME all_tell_of_leases all_report_leases
-pub(crate) fn all_tell_of_leases(world: &World) -> bool {
+pub(crate) fn all_report_leases(world: &World) -> bool {
     of_members(world).iter().all(|it| !it.leases.is_empty())
 }
 

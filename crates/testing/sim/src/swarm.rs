@@ -58,7 +58,7 @@ pub(crate) struct Swarm {
     pub(crate) renamed: u64,
     pub(crate) commands: Weighted<CommandKind>,
     pub(crate) sizes: Weighted<Size>,
-    pub(crate) strikes: Weighted<Strike>,
+    pub(crate) strikes: Weighted<FaultKind>,
     pub(crate) run_faults: Weighted<RunFault>,
     pub(crate) node_faults: Weighted<NodeFault>,
     /// Maximum pause between two faults.
@@ -117,8 +117,7 @@ pub(crate) enum Size {
 
 /// The kind of the next fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Strike FaultKind
-pub(crate) enum Strike {
+pub(crate) enum FaultKind {
     /// Connections break.
     Links,
     /// The nodes are split between two proxies.
@@ -161,7 +160,7 @@ impl Swarm {
     /// Creates the configuration of a directed scenario, which has no random faults. The tuple is
     /// (nodes, data chunks, parity chunks), and all values have the given `size`.
     pub(crate) fn directed((names, data, parity): (usize, usize, usize), size: Size) -> Self {
-        use {CommandKind as C, NodeFault as N, RunFault as R, Strike as S};
+        use {CommandKind as C, FaultKind as S, NodeFault as N, RunFault as R};
         Self {
             names,
             disks: 0,
@@ -287,7 +286,7 @@ impl Swarm {
         let (names, data, parity) = one_of(&shapes);
         // So little memory that values are evicted.
         let is_tight = is_mixed && faults != Faults::Within && chance(30);
-        use {CommandKind as C, NodeFault as N, RunFault as R, Size as V, Strike as S};
+        use {CommandKind as C, FaultKind as S, NodeFault as N, RunFault as R, Size as V};
         Self {
             names,
             disks: 0,

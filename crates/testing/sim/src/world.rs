@@ -122,8 +122,7 @@ impl World {
 
     /// Returns the length of the fault phase. It is longer with tiers, because values take seconds
     /// to move between them.
-    // RENAME trouble fault_phase
-    pub(crate) fn trouble(&self) -> Millis {
+    pub(crate) fn fault_phase(&self) -> Millis {
         if self.bucket.is_some() || self.swarm.disks > 0 {
             75_000
         } else {

@@ -41,8 +41,7 @@ const REPLICA_SEEDS: Seeds = Seeds { short: 3, full: 40 };
 /// Seeds per directed scenario.
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 8 };
 
-// RENAME hold check_random
-fn hold(faults: Faults) {
+fn check_random(faults: Faults) {
     if chosen_faults().is_some_and(|chosen| chosen != faults) {
         return;
     }
@@ -99,22 +98,24 @@ fn directed_scenarios_pass_and_reach_their_fail_points() {
 
 #[test]
 fn no_data_is_lost_within_the_fault_tolerance() {
-    hold(Faults::Within);
+    check_random(Faults::Within);
 }
 
 #[test]
 fn consistent_when_faults_precede_repair() {
-    hold(Faults::Often);
+    check_random(Faults::Often);
 }
 
 #[test]
 fn consistent_beyond_the_fault_tolerance() {
-    hold(Faults::Beyond);
+    check_random(Faults::Beyond);
 }
 
 /// Runs a scenario under each fault severity. `is_busy` checks that the seeds made enough progress.
-// RENAME hold_all check_all_severities
-fn hold_all(world: impl Fn(Scenario) -> Scenario, is_busy: impl Fn(&Outcome, u64) -> bool) {
+fn check_all_severities(
+    world: impl Fn(Scenario) -> Scenario,
+    is_busy: impl Fn(&Outcome, u64) -> bool,
+) {
     let count = REPLICA_SEEDS.count();
     for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
         if chosen_faults().is_none_or(|chosen| chosen == faults) {
@@ -131,7 +132,7 @@ fn moves_values(sum: &Outcome, count: u64) -> bool {
 #[test]
 fn consistent_with_replicas() {
     for replicas in [2, 3] {
-        hold_all(
+        check_all_severities(
             |it| it.with_replicas(replicas),
             |sum, count| sum.acknowledged > count,
         );
@@ -141,25 +142,25 @@ fn consistent_with_replicas() {
 #[test]
 fn consistent_with_a_backing_store() {
     for replicas in [1, 2] {
-        hold_all(|it| it.with_replicas(replicas).with_store(), moves_values);
+        check_all_severities(|it| it.with_replicas(replicas).with_store(), moves_values);
     }
 }
 
 #[test]
 fn consistent_with_node_classes() {
-    hold_all(Scenario::with_classes, moves_values);
+    check_all_severities(Scenario::with_classes, moves_values);
 }
 
 #[test]
 fn consistent_while_the_pool_grows_and_shrinks() {
     for replicas in [1, 2] {
-        hold_all(|it| it.with_replicas(replicas).elastic(), moves_values);
+        check_all_severities(|it| it.with_replicas(replicas).elastic(), moves_values);
     }
 }
 
 #[test]
 fn consistent_with_classes_store_and_replicas() {
-    hold_all(
+    check_all_severities(
         |it| it.with_classes().with_store().with_replicas(2),
         moves_values,
     );

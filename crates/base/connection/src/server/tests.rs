@@ -97,7 +97,7 @@ async fn command_is_buffered_within_memory_limit() {
         let request = set(&vec![7; length], EX);
         let (sent, args) = tokio::join!(peer.write_all(&request), async {
             let command = next(&mut connection).await;
-            connection.whole(command).await.unwrap()
+            connection.read_all_arguments(command).await.unwrap()
         });
         sent.unwrap();
         let args = args.unwrap();
@@ -111,7 +111,7 @@ async fn command_is_buffered_within_memory_limit() {
     let begun = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${CLAIM_MAX}\r\n");
     peer.write_all(begun.as_bytes()).await.unwrap();
     let command = next(&mut connection).await;
-    assert_eq!(connection.whole(command).await.unwrap(), None);
+    assert_eq!(connection.read_all_arguments(command).await.unwrap(), None);
     assert_eq!(memory.used(), 0, "a declared length must not claim memory");
 }
 
@@ -123,7 +123,7 @@ async fn claim_is_released_by_next_command() {
     let requests = [&set(&[7; STREAM_THRESHOLD + 1], EX)[..], b"PING\r\n"].concat();
     peer.write_all(&requests).await.unwrap();
     let command = next(&mut connection).await;
-    connection.whole(command).await.unwrap();
+    connection.read_all_arguments(command).await.unwrap();
     assert!(memory.used() > STREAM_THRESHOLD);
     assert_eq!(connection.ready().unwrap().args, ["PING"]);
     assert_eq!(memory.used(), 0);

@@ -39,9 +39,8 @@ impl Answers {
     }
 
     /// Returns whether `dot` computes the expected outputs for all cases.
-    // RENAME are_of verify
-    pub(super) fn are_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> bool {
-        let same = |answer: &Answer| answer.asked_of(&dot) == answer.outputs;
+    pub(super) fn verify(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> bool {
+        let same = |answer: &Answer| answer.compute_with(&dot) == answer.outputs;
         self.0.iter().all(same)
     }
 }
@@ -53,12 +52,11 @@ impl Answer {
             inputs,
             outputs: Vec::new(),
         };
-        answer.outputs = answer.asked_of(portable::dot);
+        answer.outputs = answer.compute_with(portable::dot);
         answer
     }
 
-    // RENAME asked_of compute_with
-    fn asked_of(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> Vec<Vec<u8>> {
+    fn compute_with(&self, dot: impl Fn(&[u8], &[&[u8]], &mut [&mut UninitBytes])) -> Vec<Vec<u8>> {
         let outputs = self.coefficients.len() / self.inputs.len();
         let mut outputs = vec![vec![0xee; self.inputs[0].len()]; outputs];
         let mut buffers: Vec<&mut UninitBytes> =

@@ -2,7 +2,10 @@
 //!
 //! Zeroing them first would cost an extra pass over all parity.
 
-#![allow(unsafe_code, reason = "converts between initialized and uninitialized bytes")]
+#![allow(
+    unsafe_code,
+    reason = "converts between initialized and uninitialized bytes"
+)]
 
 use std::{mem::MaybeUninit, ptr};
 

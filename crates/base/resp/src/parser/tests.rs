@@ -17,7 +17,7 @@ fn parse_all(bytes: &[u8], step: usize) -> Result<(Vec<Args>, Parser), ProtocolE
     loop {
         let here = parser.large().min(input.len() as u64) as usize;
         large.extend_from_slice(&input.split_to(here));
-        parser.took(here);
+        parser.consume(here);
         match parser.parse(&mut input)? {
             Some(command) => {
                 if !large.is_empty() {
@@ -108,7 +108,7 @@ proptest! {
         let stopped = parser.parse(&mut input).unwrap().unwrap();
         let taken = taken.index(stopped.large.unwrap() as usize + 1);
         input.advance(taken);
-        parser.took(taken);
+        parser.consume(taken);
 
         let rest = input.split();
         let mut pieces = rest.chunks(step);
@@ -219,11 +219,14 @@ fn empty_requests_are_ignored() {
 fn unauthenticated_peer_has_lower_limits() {
     for (request, refused) in [
         ("*10\r\n$16384\r\n", None),
-        ("*11\r\n", Some(ProtocolError::UnknownPeerCount)),
-        ("*2\r\n$16385\r\n", Some(ProtocolError::UnknownPeerLength)),
+        ("*11\r\n", Some(ProtocolError::UnauthenticatedCount)),
+        (
+            "*2\r\n$16385\r\n",
+            Some(ProtocolError::UnauthenticatedLength),
+        ),
     ] {
         let mut parser = Parser::default();
-        parser.limits.is_unknown = true;
+        parser.limits.is_unauthenticated = true;
         let parsed = parser.parse(&mut request.into());
         assert_eq!(parsed.err(), refused, "{request:?}");
     }
@@ -234,7 +237,7 @@ fn argument_is_streamed_when_memory_is_exhausted() {
     let memory = ClientMemory::default();
     let all: Vec<MemoryClaim> = std::iter::repeat_with(|| {
         let mut claim = MemoryClaim::default();
-        claim.cover(&memory, 80 << 10).then_some(claim)
+        claim.grow_to(&memory, 80 << 10).then_some(claim)
     })
     .map_while(|claim| claim)
     .collect();
@@ -259,7 +262,7 @@ fn references_are_accepted_only_if_allowed() {
 
     for is_taken in [true, false] {
         let mut parser = Parser::default();
-        parser.limits.may_refer = true;
+        parser.limits.allows_references = true;
         let mut input = BytesMut::from(request);
         let command = parser.parse(&mut input).unwrap().unwrap();
         assert_eq!(
@@ -274,7 +277,7 @@ fn references_are_accepted_only_if_allowed() {
         } else {
             assert!(parser.discard(&mut input).unwrap());
         }
-        assert_eq!(parser.refused.is_empty(), is_taken);
+        assert_eq!(parser.discarded_references.is_empty(), is_taken);
         assert_eq!(parser.parse(&mut input).unwrap().unwrap().args, ["PING"]);
     }
 }

@@ -25,14 +25,12 @@ const SEGMENT: usize = 64 << 10;
 pub(super) struct Pipe {
     id: u64,
     ends: [SocketAddr; 2],
-    // RENAME ways directions
-    ways: Mutex<[Way; 2]>,
+    directions: Mutex<[Direction; 2]>,
 }
 
 /// The state of one direction, indexed by its receiving end.
 #[derive(Debug, Default)]
-// RENAME Way Direction
-struct Way {
+struct Direction {
     segments: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     /// The arrival time of the last segment. Later segments never arrive before it.
@@ -49,7 +47,7 @@ struct Way {
     writer: Option<Waker>,
 }
 
-impl Way {
+impl Direction {
     /// Returns the arrival time for data sent now.
     fn arrival(&mut self) -> Instant {
         let due = clock::now() + latency();
@@ -104,7 +102,7 @@ impl Pipe {
         Self {
             id,
             ends,
-            ways: Mutex::default(),
+            directions: Mutex::default(),
         }
     }
 
@@ -116,21 +114,21 @@ impl Pipe {
         self.ends
     }
 
-    // RENAME ways directions
-    fn ways(&self) -> MutexGuard<'_, [Way; 2]> {
-        self.ways.lock().expect("lock poisoned")
+    fn directions(&self) -> MutexGuard<'_, [Direction; 2]> {
+        self.directions.lock().expect("lock poisoned")
     }
 
     /// Returns whether data is delivered in both directions.
     pub(super) fn is_up(&self) -> bool {
-        let ways = self.ways();
-        let is_up = |way: &Way| way.broken.is_none() && way.ended.is_none() && !way.is_severed;
+        let ways = self.directions();
+        let is_up =
+            |way: &Direction| way.broken.is_none() && way.ended.is_none() && !way.is_severed;
         ways.iter().all(is_up)
     }
 
     /// Delays all data sent from now on until at least `at`.
     pub(super) fn delay_until(&self, at: Instant) {
-        for way in self.ways().iter_mut() {
+        for way in self.directions().iter_mut() {
             way.last = way.last.max(Some(at));
         }
     }
@@ -138,7 +136,7 @@ impl Pipe {
     /// Drops the in-flight data. The two ends notice after `one` and `other`.
     pub(super) fn sever(&self, one: Duration, other: Duration) {
         let now = clock::now();
-        for (way, notices) in self.ways().iter_mut().zip([one, other]) {
+        for (way, notices) in self.directions().iter_mut().zip([one, other]) {
             let arrived = way
                 .segments
                 .iter()
@@ -155,7 +153,7 @@ impl Pipe {
 
     /// Returns when `end` becomes readable, and registers a waker if it is not readable now.
     pub(super) fn readable(&self, end: usize, context: &Context<'_>) -> Readable {
-        let way = &mut self.ways()[end];
+        let way = &mut self.directions()[end];
         match way.due() {
             Some(due) if due <= clock::now() => Readable::Now,
             due => {
@@ -168,7 +166,7 @@ impl Pipe {
     /// Reads the data that has arrived at `end`.
     pub(super) fn read(&self, end: usize, mut buffer: impl BufMut) -> io::Result<usize> {
         let now = clock::now();
-        let way = &mut self.ways()[end];
+        let way = &mut self.directions()[end];
         if way.is_broken() {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
@@ -198,7 +196,7 @@ impl Pipe {
 
     /// Polls whether `end` can write.
     pub(super) fn poll_writable(&self, end: usize, context: &Context<'_>) -> Poll<()> {
-        let ways = &mut *self.ways();
+        let ways = &mut *self.directions();
         if ways[end].is_broken() || ways[1 - end].bytes < WINDOW {
             return Poll::Ready(());
         }
@@ -208,7 +206,7 @@ impl Pipe {
 
     /// Writes as much from `end` as the window allows.
     pub(super) fn write(&self, end: usize, mut bytes: impl Buf) -> io::Result<usize> {
-        let ways = &mut *self.ways();
+        let ways = &mut *self.directions();
         if ways[end].is_broken() {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
@@ -238,7 +236,7 @@ impl Pipe {
 
     /// Shuts down the write direction of `end`.
     pub(super) fn shut_down(&self, end: usize) {
-        let way = &mut self.ways()[1 - end];
+        let way = &mut self.directions()[1 - end];
         if way.ended.is_none() && !way.is_severed {
             way.ended = Some(way.arrival());
             way.wake_reader();
@@ -248,7 +246,7 @@ impl Pipe {
     /// Closes `end`. If it has unread data, the peer gets a reset.
     pub(super) fn close(&self, end: usize) {
         let is_unread = {
-            let ways = &mut *self.ways();
+            let ways = &mut *self.directions();
             ways[end].is_closed = true;
             ways[end].wake_writer();
             let is_unread = !ways[end].segments.is_empty() && !ways[end].is_severed;

@@ -94,13 +94,13 @@ fn close_with_unread_data_resets_the_connection() {
 fn partition_blocks_all_traffic() {
     run(async || {
         let (mut near, _far) = connected().await;
-        part(ONE, OTHER);
+        partition(ONE, OTHER);
         near.write_all(b"on").await.unwrap();
         let listener = Listener::bind(SocketAddr::new(OTHER, 81)).unwrap();
         let to = listener.local_addr();
         let dialling = process().spawn(timeout(Duration::from_secs(100), connect(to)));
         assert!(dialling.await.unwrap().is_err());
-        mend();
+        heal_network();
         process().spawn(connect(to)).await.unwrap().unwrap();
         assert!(near.read_u8().await.is_err());
     });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     id::{MemberId, Version, WriteId},
-    terms::{Terms, TermsError},
+    write_options::{WriteOptions, WriteOptionsError},
 };
 
 /// A smart client command. See the [parent module](super) for the protocol.
@@ -48,7 +48,7 @@ pub enum ControlCommand {
         /// The size of the value.
         size: u64,
         /// The write options. Returning the previous value is not supported.
-        terms: Terms,
+        terms: WriteOptions,
     },
     /// `IC.ABORT`: aborts a write.
     Abort {
@@ -104,17 +104,15 @@ pub enum CommandError {
     Arity,
     /// The write ID is invalid.
     #[error("invalid write ID")]
-    // RENAME NotAWrite InvalidWriteId
-    NotAWrite,
+    InvalidWriteId,
     /// An option is unknown or misplaced, or the write options of a commit are invalid.
     #[error(transparent)]
-    // RENAME Terms Options
-    Terms(#[from] TermsError),
+    Options(#[from] WriteOptionsError),
 }
 
 impl CommandError {
-    const SYNTAX: Self = Self::Terms(TermsError::Syntax);
-    const NOT_AN_INTEGER: Self = Self::Terms(TermsError::NotAnInteger);
+    const SYNTAX: Self = Self::Options(WriteOptionsError::Syntax);
+    const NOT_AN_INTEGER: Self = Self::Options(WriteOptionsError::NotAnInteger);
 }
 
 impl Verb {
@@ -275,9 +273,9 @@ impl ControlCommand {
                 } else {
                     None
                 };
-                let terms = Terms {
+                let terms = WriteOptions {
                     replaces,
-                    ..Terms::parse(options)?
+                    ..WriteOptions::parse(options)?
                 };
                 if terms.previous {
                     return Err(CommandError::SYNTAX);
@@ -356,7 +354,7 @@ fn version(options: &mut &[Bytes]) -> Result<Version, CommandError> {
 }
 
 fn write_id(arg: &[u8]) -> Result<WriteId, CommandError> {
-    parsed(arg).ok_or(CommandError::NotAWrite)
+    parsed(arg).ok_or(CommandError::InvalidWriteId)
 }
 
 fn number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, CommandError> {
@@ -372,7 +370,7 @@ mod tests {
     use proptest::{collection::vec, option, prelude::*};
 
     use super::*;
-    use crate::terms::tests::terms;
+    use crate::write_options::tests::terms;
 
     fn writes() -> impl Strategy<Value = WriteId> {
         any::<(u64, u64)>().prop_map(|(epoch, sequence)| WriteId { epoch, sequence })
@@ -386,7 +384,7 @@ mod tests {
         let members = vec(any::<u32>().prop_map(MemberId), 0..15);
         let open = (keys(), any::<Option<u64>>(), members, any::<[bool; 2]>());
         let version = any::<(u64, u64)>().prop_map(|(epoch, counter)| Version { epoch, counter });
-        let terms = (terms(), option::of(version)).prop_map(|(terms, replaces)| Terms {
+        let terms = (terms(), option::of(version)).prop_map(|(terms, replaces)| WriteOptions {
             previous: false,
             replaces,
             ..terms
@@ -508,7 +506,7 @@ mod tests {
             ("IC.RESERVE 1-1", CommandError::Arity),
             ("IC.RESERVE 1-1 1 1", CommandError::Arity),
             ("IC.RELEASE 1-", CommandError::NOT_AN_INTEGER),
-            ("IC.ABORT 1", CommandError::NotAWrite),
+            ("IC.ABORT 1", CommandError::InvalidWriteId),
             ("IC.OPEN k ? 4294967296", CommandError::NOT_AN_INTEGER),
             ("IC.OPEN k ? - BLIND DIRECT", CommandError::SYNTAX),
             ("IC.REPLACE 1-1 256", CommandError::NOT_AN_INTEGER),
@@ -517,7 +515,7 @@ mod tests {
             ("IC.COMMIT 1-1 1 GET", CommandError::SYNTAX),
             ("IC.COMMIT 1-1 1 REPLACES", CommandError::SYNTAX),
             ("IC.COMMIT 1-1 1 REPLACES XX", CommandError::SYNTAX),
-            ("IC.COMMIT 1-1 1 PX 0", TermsError::ExpireTime.into()),
+            ("IC.COMMIT 1-1 1 PX 0", WriteOptionsError::ExpireTime.into()),
         ] {
             assert_eq!(ControlCommand::parse(&words(line)), Err(error), "{line}");
         }

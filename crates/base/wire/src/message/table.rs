@@ -59,8 +59,7 @@ impl MessageParts {
 }
 
 /// A value that is encoded in the frame field, or tuple of frame fields, `P`.
-// RENAME Travels FrameField
-trait Travels<P>: Sized {
+trait FrameField<P>: Sized {
     fn put(self) -> P;
 
     fn take(part: P) -> Result<Self, FrameError>;
@@ -97,12 +96,12 @@ macro_rules! requests {
                 let parts = MessageParts::of(frame);
                 let request = match kind {
                     $(Kind::$kind => {
-                        $(let $field = Travels::take(($(parts.$part),+))?;)*
+                        $(let $field = FrameField::take(($(parts.$part),+))?;)*
                         Self::$kind $fields
                     })*
                     _ => return Err(FrameError::Unexpected(kind)),
                 };
-                request.makes_sense().then_some(request).ok_or(FrameError::Malformed(kind))
+                request.is_valid().then_some(request).ok_or(FrameError::Malformed(kind))
             }
         }
     };
@@ -113,7 +112,7 @@ requests! {
     Put { chunk, unit, checksum, bytes }:
         chunk = chunk, unit = unit, checksum = checksum, bytes = payload;
     Finish { chunk, units, label }: chunk = chunk, units = unit, label = payload;
-    Store { chunk, checksum, whole }: chunk = chunk, checksum = checksum, whole = payload unit;
+    Store { chunk, checksum, labelled: whole }: chunk = chunk, checksum = checksum, whole = payload unit;
     Get { chunk, unit, want }: chunk = chunk, unit = unit, want = want;
     Delete { chunk, removed }: chunk = chunk, removed = checksum;
     Free { chunk, removed }: chunk = chunk, removed = checksum;
@@ -125,7 +124,7 @@ requests! {
     ReadState {}: ;
 }
 
-impl<P> Travels<P> for P {
+impl<P> FrameField<P> for P {
     fn put(self) -> P {
         self
     }
@@ -135,7 +134,7 @@ impl<P> Travels<P> for P {
     }
 }
 
-impl Travels<(u32, u32)> for LeaseOffer {
+impl FrameField<(u32, u32)> for LeaseOffer {
     fn put(self) -> (u32, u32) {
         (self.ms, self.leads.into())
     }
@@ -146,7 +145,7 @@ impl Travels<(u32, u32)> for LeaseOffer {
     }
 }
 
-impl Travels<(u32, u64)> for Expiry {
+impl FrameField<(u32, u64)> for Expiry {
     fn put(self) -> (u32, u64) {
         (self.sequence, self.at_ms)
     }
@@ -156,7 +155,7 @@ impl Travels<(u32, u64)> for Expiry {
     }
 }
 
-impl Travels<(u32, ChunkId)> for Option<ChunkId> {
+impl FrameField<(u32, ChunkId)> for Option<ChunkId> {
     fn put(self) -> (u32, ChunkId) {
         let none = Header::of(Kind::Inventory).chunk_id();
         (self.is_some().into(), self.unwrap_or(none))
@@ -167,7 +166,7 @@ impl Travels<(u32, ChunkId)> for Option<ChunkId> {
     }
 }
 
-impl Travels<(u32, u32)> for Range<u32> {
+impl FrameField<(u32, u32)> for Range<u32> {
     fn put(self) -> (u32, u32) {
         (self.start, self.end)
     }
@@ -178,7 +177,7 @@ impl Travels<(u32, u32)> for Range<u32> {
 }
 
 /// Encoded as text in the payload, because the header has space for only one write ID.
-impl Travels<Bytes> for WriteId {
+impl FrameField<Bytes> for WriteId {
     fn put(self) -> Bytes {
         self.to_string().into()
     }
@@ -189,7 +188,7 @@ impl Travels<Bytes> for WriteId {
     }
 }
 
-impl Travels<(Bytes, u32)> for LabelledUnit {
+impl FrameField<(Bytes, u32)> for LabelledUnit {
     fn put(self) -> (Bytes, u32) {
         (self.payload().clone(), self.split())
     }
@@ -199,7 +198,7 @@ impl Travels<(Bytes, u32)> for LabelledUnit {
     }
 }
 
-impl Travels<Bytes> for Target {
+impl FrameField<Bytes> for Target {
     fn put(self) -> Bytes {
         self.to_bytes().into()
     }
@@ -209,7 +208,7 @@ impl Travels<Bytes> for Target {
     }
 }
 
-impl Travels<Bytes> for MembershipView {
+impl FrameField<Bytes> for MembershipView {
     fn put(self) -> Bytes {
         self.to_bytes()
     }

@@ -17,15 +17,14 @@ pub enum TraceError {
         "line 1: expected a header that has each of the columns timestamp_ms, op, key and bytes \
          once, in any order, separated by commas, semicolons, tabs or |"
     )]
-    // RENAME Head Header
-    Head,
+    Header,
     /// A line is invalid.
     #[error("line {line}: {wrong}")]
     Line {
         /// The line number, starting at 1.
         line: u64,
         /// The problem with the line.
-        wrong: Wrong,
+        wrong: LineError,
     },
     /// There is nothing to replay.
     #[error("nothing to replay: expected at least one GET, SET, PUT, DEL or DELETE")]
@@ -34,12 +33,10 @@ pub enum TraceError {
 
 /// A problem with one line of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME Wrong LineError
-pub enum Wrong {
+pub enum LineError {
     /// The row is too long.
     #[error("the row is longer than {MAX_ROW_BYTES} bytes, or a quote is not closed")]
-    // RENAME Long TooLong
-    Long,
+    TooLong,
     /// A quoted field continues to the end of the file.
     #[error("a quote is not closed")]
     Quote,

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Chain, Read, Take};
 use csv::{ByteRecord, ReaderBuilder};
 use infinicache_host::text::TextReader;
 
-use super::error::{MAX_ROW_BYTES, TraceError, Wrong};
+use super::error::{LineError, MAX_ROW_BYTES, TraceError};
 
 /// The required columns, in the order of [`Columns::positions`].
 const NAMES: [&[u8]; 4] = [b"timestamp_ms", b"op", b"key", b"bytes"];
@@ -73,7 +73,7 @@ impl<R: Read> Rows<R> {
                 });
             }
         }
-        Err(TraceError::Head)
+        Err(TraceError::Header)
     }
 
     /// Moves to the next row that is not blank. Returns `false` at the end of the file.
@@ -84,11 +84,11 @@ impl<R: Read> Rows<R> {
             let has_record = read.map_err(io::Error::from)?;
             let source = self.csv.get_ref();
             let wrong = if source.limit() == 0 {
-                Wrong::Long
+                LineError::TooLong
             } else if !has_record {
                 return Ok(false);
             } else if source.get_ref().is_at_end {
-                Wrong::Quote
+                LineError::Quote
             } else if self.record.iter().all(is_blank) {
                 continue;
             } else {
@@ -121,7 +121,7 @@ impl<R: Read> Rows<R> {
     }
 
     /// Returns the required fields of the current row.
-    pub(super) fn row(&self) -> Result<Row<'_>, Wrong> {
+    pub(super) fn row(&self) -> Result<Row<'_>, LineError> {
         let Columns {
             positions, count, ..
         } = self.columns;
@@ -132,7 +132,7 @@ impl<R: Read> Rows<R> {
             remove_comment(&mut fields, count - 1);
         }
         if fields.len() < count || !fields[count..].iter().copied().all(is_blank) {
-            return Err(Wrong::Fields);
+            return Err(LineError::Fields);
         }
         let [timestamp, operation, key, bytes] = positions.map(|position| fields[position]);
         // White space is part of a key, unless the other fields show that it is padding.

@@ -98,26 +98,26 @@ fn skipped_operations_are_counted() {
 #[test]
 fn error_names_the_first_invalid_line() {
     for (line, expected) in [
-        ("x,GET,a,1", Wrong::Timestamp),
-        ("#N/A,GET,a,1", Wrong::Timestamp),
-        ("-1,GET,a,1", Wrong::Timestamp),
-        ("+7,GET,a,1", Wrong::Timestamp),
-        ("5.5,GET,a,1", Wrong::Timestamp),
-        ("99999999999999999999,GET,a,1", Wrong::Timestamp),
-        (",GET,a,1", Wrong::Timestamp),
-        ("4,GET,a,1", Wrong::Backwards),
-        ("5,,a,1", Wrong::Operation),
-        ("5,G\0T,a,1", Wrong::Operation),
-        ("5,ABCDEFGHIJKLMNOPQ,a,1", Wrong::Operation),
-        ("5,GET,,1", Wrong::Key),
-        ("5,GET,a,", Wrong::Bytes),
-        ("5,GET,a,1.5", Wrong::Bytes),
-        ("5,GET,a", Wrong::Fields),
-        ("5,GET,a,1,2", Wrong::Fields),
-        ("5,GET,a,1.000", Wrong::Bytes),
-        ("5,GET,a,\"1,000\"", Wrong::Bytes),
-        ("5,GET,\"a\nb\",x", Wrong::Bytes),
-        ("5,GET,a,\"1\n6,GET,a,1", Wrong::Quote),
+        ("x,GET,a,1", LineError::Timestamp),
+        ("#N/A,GET,a,1", LineError::Timestamp),
+        ("-1,GET,a,1", LineError::Timestamp),
+        ("+7,GET,a,1", LineError::Timestamp),
+        ("5.5,GET,a,1", LineError::Timestamp),
+        ("99999999999999999999,GET,a,1", LineError::Timestamp),
+        (",GET,a,1", LineError::Timestamp),
+        ("4,GET,a,1", LineError::Backwards),
+        ("5,,a,1", LineError::Operation),
+        ("5,G\0T,a,1", LineError::Operation),
+        ("5,ABCDEFGHIJKLMNOPQ,a,1", LineError::Operation),
+        ("5,GET,,1", LineError::Key),
+        ("5,GET,a,", LineError::Bytes),
+        ("5,GET,a,1.5", LineError::Bytes),
+        ("5,GET,a", LineError::Fields),
+        ("5,GET,a,1,2", LineError::Fields),
+        ("5,GET,a,1.000", LineError::Bytes),
+        ("5,GET,a,\"1,000\"", LineError::Bytes),
+        ("5,GET,\"a\nb\",x", LineError::Bytes),
+        ("5,GET,a,\"1\n6,GET,a,1", LineError::Quote),
     ] {
         let text = with_head(&format!("5,GET,a,1\n{line}\n"));
         match read(&text) {
@@ -130,7 +130,7 @@ fn error_names_the_first_invalid_line() {
         read(long_key),
         Err(TraceError::Line {
             line: 2,
-            wrong: Wrong::Key
+            wrong: LineError::Key
         })
     ));
 }
@@ -152,14 +152,14 @@ fn endless_line_is_rejected() {
             error,
             TraceError::Line {
                 line: 2,
-                wrong: Wrong::Long
+                wrong: LineError::TooLong
             }
         ),
         "{error}"
     );
     assert!(matches!(
         Trace::read(io::BufReader::new(Endless), LIMITS),
-        Err(TraceError::Head)
+        Err(TraceError::Header)
     ));
 }
 
@@ -178,10 +178,10 @@ fn reading_stops_at_the_request_limit() {
 
 #[test]
 fn missing_header_or_requests_is_an_error() {
-    assert!(matches!(read(""), Err(TraceError::Head)));
-    assert!(matches!(read("0,GET,a,1\n"), Err(TraceError::Head)));
+    assert!(matches!(read(""), Err(TraceError::Header)));
+    assert!(matches!(read("0,GET,a,1\n"), Err(TraceError::Header)));
     let twice = "timestamp_ms,op,key,key,bytes\n0,GET,a,b,1";
-    assert!(matches!(read(twice), Err(TraceError::Head)));
+    assert!(matches!(read(twice), Err(TraceError::Header)));
     assert!(matches!(read(with_head("")), Err(TraceError::Empty)));
     assert!(matches!(
         read(with_head("0,HEAD,a,1")),

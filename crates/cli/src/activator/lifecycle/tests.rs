@@ -10,13 +10,12 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 const MOMENT: Duration = Duration::from_millis(1);
 
 /// A state machine and the current time.
-// RENAME Scene Fixture
-struct Scene {
+struct Fixture {
     processes: NodeProcesses,
     now: Instant,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         Self::with(|_| {})
     }
@@ -84,7 +83,7 @@ impl Scene {
 
 #[test]
 fn unused_node_has_no_process_or_timer() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     assert_eq!(fixture.after(IDLE * 100), []);
     assert_eq!(fixture.processes.deadline(), None);
     assert_eq!(fixture.processes.started(), 0);
@@ -92,7 +91,7 @@ fn unused_node_has_no_process_or_timer() {
 
 #[test]
 fn concurrent_requests_start_one_process() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     assert_eq!(
         fixture.on(ProcessEvent::Request),
         [ProcessAction::Launch(1)]
@@ -110,14 +109,14 @@ fn concurrent_requests_start_one_process() {
 
 #[test]
 fn serving_process_admits_immediately() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
     assert_eq!(fixture.processes.started(), 1);
 }
 
 #[test]
 fn request_in_flight_prevents_idling() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(fixture.processes.deadline(), None);
     assert_eq!(fixture.after(IDLE * 10), []);
     assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
@@ -131,7 +130,7 @@ fn request_in_flight_prevents_idling() {
 
 #[test]
 fn idle_window_starts_after_last_request() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.after(IDLE);
     fixture.on(ProcessEvent::Ended(1));
     assert_eq!(fixture.processes.deadline(), Some(fixture.now + IDLE));
@@ -139,7 +138,7 @@ fn idle_window_starts_after_last_request() {
 
 #[test]
 fn request_restarts_idle_window() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.on(ProcessEvent::Ended(1));
     fixture.after(IDLE - MOMENT);
     assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
@@ -151,7 +150,7 @@ fn request_restarts_idle_window() {
 
 #[test]
 fn process_idles_after_abandoned_requests() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Request);
     fixture.on(ProcessEvent::Healthy(1));
     fixture.on(ProcessEvent::Ended(1));
@@ -161,7 +160,7 @@ fn process_idles_after_abandoned_requests() {
 
 #[test]
 fn idle_process_gets_sigterm_then_sigkill() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.on(ProcessEvent::Ended(1));
     assert_eq!(fixture.after(IDLE - MOMENT), []);
     assert_eq!(fixture.after(MOMENT), []);
@@ -177,7 +176,7 @@ fn idle_process_gets_sigterm_then_sigkill() {
 
 #[test]
 fn zero_term_delay_sends_sigterm_immediately() {
-    let mut fixture = Scene::with(|timing| timing.term_delay = Duration::ZERO);
+    let mut fixture = Fixture::with(|timing| timing.term_delay = Duration::ZERO);
     fixture.on(ProcessEvent::Request);
     fixture.on(ProcessEvent::Healthy(1));
     fixture.on(ProcessEvent::Ended(1));
@@ -186,7 +185,7 @@ fn zero_term_delay_sends_sigterm_immediately() {
 
 #[test]
 fn process_that_exits_in_time_is_not_killed() {
-    let mut fixture = Scene::leaving();
+    let mut fixture = Fixture::leaving();
     assert_eq!(fixture.exit(1), []);
     assert_eq!(fixture.processes.deadline(), None);
     assert_eq!(fixture.after(GRACE), []);
@@ -194,7 +193,7 @@ fn process_that_exits_in_time_is_not_killed() {
 
 #[test]
 fn request_during_term_delay_starts_new_process() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.on(ProcessEvent::Ended(1));
     assert_eq!(fixture.after(IDLE), []);
     assert_eq!(
@@ -211,7 +210,7 @@ fn request_during_term_delay_starts_new_process() {
 
 #[test]
 fn request_during_grace_starts_new_process() {
-    let mut fixture = Scene::leaving();
+    let mut fixture = Fixture::leaving();
     assert_eq!(
         fixture.on(ProcessEvent::Request),
         [ProcessAction::Launch(2)]
@@ -229,7 +228,7 @@ fn request_during_grace_starts_new_process() {
 
 #[test]
 fn new_process_can_idle_while_old_one_leaves() {
-    let mut fixture = Scene::with(|timing| timing.grace = IDLE * 10);
+    let mut fixture = Fixture::with(|timing| timing.grace = IDLE * 10);
     for serial in 1..=3 {
         assert_eq!(
             fixture.on(ProcessEvent::Request),
@@ -248,7 +247,7 @@ fn new_process_can_idle_while_old_one_leaves() {
 
 #[test]
 fn crashed_process_is_replaced_on_next_request() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(fixture.exit(1), []);
     assert!(fixture.serials().is_empty());
     fixture.on(ProcessEvent::Ended(1));
@@ -260,7 +259,7 @@ fn crashed_process_is_replaced_on_next_request() {
 
 #[test]
 fn failed_start_refuses_waiters_and_allows_retry() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Request);
     fixture.on(ProcessEvent::Request);
     assert_eq!(
@@ -277,14 +276,14 @@ fn failed_start_refuses_waiters_and_allows_retry() {
 
 #[test]
 fn start_timeout_kills_and_refuses_waiters() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Request);
     assert_eq!(fixture.after(START - MOMENT), []);
     assert_eq!(
         fixture.after(MOMENT),
         [
             ProcessAction::Kill(1),
-            ProcessAction::Refuse(Refusal::Late(START))
+            ProcessAction::Refuse(Refusal::StartTimeout(START))
         ]
     );
     assert_eq!(fixture.on(ProcessEvent::Healthy(1)), [], "too late");
@@ -301,7 +300,7 @@ fn start_timeout_kills_and_refuses_waiters() {
 
 #[test]
 fn stop_terminates_then_kills_all_processes() {
-    let mut fixture = Scene::leaving();
+    let mut fixture = Fixture::leaving();
     fixture.on(ProcessEvent::Request);
     assert_eq!(
         fixture.on(ProcessEvent::Stop),
@@ -310,19 +309,19 @@ fn stop_terminates_then_kills_all_processes() {
             ProcessAction::Terminate(2)
         ]
     );
-    assert!(!fixture.processes.is_over());
+    assert!(!fixture.processes.is_stopped());
     assert_eq!(
         fixture.after(STOP_GRACE),
         [ProcessAction::Kill(1), ProcessAction::Kill(2)]
     );
     fixture.exit(1);
     fixture.exit(2);
-    assert!(fixture.processes.is_over());
+    assert!(fixture.processes.is_stopped());
 }
 
 #[test]
 fn stop_never_extends_grace_period() {
-    let mut fixture = Scene::leaving();
+    let mut fixture = Fixture::leaving();
     fixture.after(GRACE - MOMENT);
     fixture.on(ProcessEvent::Stop);
     assert_eq!(fixture.after(MOMENT), [ProcessAction::Kill(1)]);
@@ -330,9 +329,9 @@ fn stop_never_extends_grace_period() {
 
 #[test]
 fn request_after_stop_is_refused() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     assert_eq!(fixture.on(ProcessEvent::Stop), []);
-    assert!(fixture.processes.is_over());
+    assert!(fixture.processes.is_stopped());
     assert_eq!(
         fixture.on(ProcessEvent::Request),
         [ProcessAction::Refuse(Refusal::Stopping)]
@@ -341,7 +340,7 @@ fn request_after_stop_is_refused() {
 
 #[test]
 fn events_for_exited_process_are_ignored() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.exit(1);
     assert_eq!(fixture.exit(1), []);
     assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
@@ -351,7 +350,7 @@ fn events_for_exited_process_are_ignored() {
 
 #[test]
 fn replace_starts_successor_before_sigterm() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(
         fixture.on(ProcessEvent::Replace),
         [ProcessAction::Launch(2)]
@@ -377,7 +376,7 @@ fn replace_starts_successor_before_sigterm() {
 
 #[test]
 fn unused_successor_becomes_idle() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.on(ProcessEvent::Replace);
     fixture.on(ProcessEvent::Healthy(2));
     assert_eq!(fixture.after(TERM_DELAY), [ProcessAction::Terminate(1)]);
@@ -388,7 +387,7 @@ fn unused_successor_becomes_idle() {
 
 #[test]
 fn external_sigterm_leads_to_replacement() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(fixture.on(ProcessEvent::Terminating(1)), []);
     assert_eq!(
         fixture.on(ProcessEvent::Request),
@@ -405,7 +404,7 @@ fn external_sigterm_leads_to_replacement() {
 
 #[test]
 fn external_sigterm_gets_normal_grace_period() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     fixture.on(ProcessEvent::Terminating(1));
     fixture.after(MOMENT);
     fixture.on(ProcessEvent::Terminating(1));
@@ -415,7 +414,7 @@ fn external_sigterm_gets_normal_grace_period() {
 
 #[test]
 fn replace_ignores_sleeping_or_starting_node() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     assert_eq!(fixture.on(ProcessEvent::Replace), []);
     fixture.on(ProcessEvent::Request);
     assert_eq!(fixture.on(ProcessEvent::Replace), []);
@@ -424,7 +423,7 @@ fn replace_ignores_sleeping_or_starting_node() {
 
 #[test]
 fn slow_start_delays_admission() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Starts(Start::SlowMs(700)));
     fixture.on(ProcessEvent::Request);
     fixture.after(MOMENT);
@@ -435,7 +434,7 @@ fn slow_start_delays_admission() {
 
 #[test]
 fn slow_start_past_timeout_is_killed() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Starts(Start::SlowMs(3_600_000)));
     fixture.on(ProcessEvent::Request);
     fixture.on(ProcessEvent::Healthy(1));
@@ -443,14 +442,14 @@ fn slow_start_past_timeout_is_killed() {
         fixture.after(START),
         [
             ProcessAction::Kill(1),
-            ProcessAction::Refuse(Refusal::Late(START))
+            ProcessAction::Refuse(Refusal::StartTimeout(START))
         ]
     );
 }
 
 #[test]
 fn failing_start_fault_kills_process() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Starts(Start::Fails));
     assert_eq!(
         fixture.on(ProcessEvent::Request),
@@ -470,7 +469,7 @@ fn failing_start_fault_kills_process() {
 
 #[test]
 fn hanging_start_fault_times_out() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.on(ProcessEvent::Starts(Start::Hangs));
     fixture.on(ProcessEvent::Request);
     assert_eq!(fixture.on(ProcessEvent::Healthy(1)), []);
@@ -478,14 +477,14 @@ fn hanging_start_fault_times_out() {
         fixture.after(START),
         [
             ProcessAction::Kill(1),
-            ProcessAction::Refuse(Refusal::Late(START))
+            ProcessAction::Refuse(Refusal::StartTimeout(START))
         ]
     );
 }
 
 #[test]
 fn start_fault_does_not_affect_running_process() {
-    let mut fixture = Scene::serving();
+    let mut fixture = Fixture::serving();
     assert_eq!(fixture.on(ProcessEvent::Starts(Start::Fails)), []);
     assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
 }

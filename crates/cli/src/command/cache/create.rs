@@ -12,7 +12,7 @@ use infinicache_operator::{
 };
 use kube::Client;
 
-use super::{quotas, refusal::explained};
+use super::{quotas, refusal::explain_api_error};
 use crate::exit;
 
 /// The basic settings of a new cache. Use `kubectl edit` for the others.
@@ -73,14 +73,14 @@ impl Create {
             }),
             None => Quota::of(&spec).filter(|_| !self.no_quota),
         };
-        let is_new = organisation::found(client, &cache.namespace, quota).await;
-        if is_new.map_err(explained)? {
-            exit::say(format_args!("created namespace {}", cache.namespace));
+        let is_new = organisation::create_namespace(client, &cache.namespace, quota).await;
+        if is_new.map_err(explain_api_error)? {
+            exit::notice(format_args!("created namespace {}", cache.namespace));
         }
         let shortfalls = quota::shortfalls(client, cache, &spec).await;
         caches::create(client, cache, spec)
             .await
-            .map_err(explained)?;
+            .map_err(explain_api_error)?;
         let raised = quotas::fit(client, &cache.namespace, shortfalls, false).await;
         exit::print(&format!(
             "{raised}created {cache}. To wait until it is ready: kubectl -n {} wait cache/{} --for=condition=Ready\n",

@@ -3,7 +3,7 @@
 use infinicache_operator::caches::quota::{self, Shortfall};
 use kube::{Client, Error};
 
-use super::refusal::explained;
+use super::refusal::explain_api_error;
 use crate::{exit, human};
 
 /// Raises the quotas that may be raised, and returns a line for each. Warns about the others.
@@ -16,12 +16,14 @@ pub(super) async fn fit(
     shortfalls: Result<Vec<Shortfall>, Error>,
     dry_run: bool,
 ) -> String {
-    let shortfalls = shortfalls.map_err(explained).unwrap_or_else(|error| {
-        exit::say(format_args!(
-            "warning: cannot check the quotas of namespace {namespace}: {error:#}"
-        ));
-        Vec::new()
-    });
+    let shortfalls = shortfalls
+        .map_err(explain_api_error)
+        .unwrap_or_else(|error| {
+            exit::notice(format_args!(
+                "warning: cannot check the quotas of namespace {namespace}: {error:#}"
+            ));
+            Vec::new()
+        });
     let mut text = String::new();
     for it in shortfalls {
         let (name, allowed, needed) =
@@ -32,7 +34,9 @@ pub(super) async fn fit(
             None
         } else {
             let raised = quota::raise(client, namespace, &it).await;
-            raised.err().map(|error| format!("{:#}", explained(error)))
+            raised
+                .err()
+                .map(|error| format!("{:#}", explain_api_error(error)))
         };
         match obstacle {
             None => {
@@ -40,7 +44,7 @@ pub(super) async fn fit(
                 text +=
                     &format!("quota {name} {verb} raised from {allowed} to {needed} of memory\n");
             }
-            Some(obstacle) => exit::say(format_args!(
+            Some(obstacle) => exit::notice(format_args!(
                 "warning: quota {name} allows {allowed} of memory, but the caches of {namespace} \
                  need {needed} to reach their maximum. It was not raised: {obstacle}. \
                  To raise it: kubectl -n {namespace} edit resourcequota {name}"

@@ -4,8 +4,7 @@ use anyhow::anyhow;
 use kube::Error;
 
 /// Converts `error` to a message for the user, with a hint if the operator is not installed.
-// RENAME explained explain_api_error
-pub(super) fn explained(error: Error) -> anyhow::Error {
+pub(super) fn explain_api_error(error: Error) -> anyhow::Error {
     match error {
         Error::Api(status)
             if status.code == 404 && status.message.contains("requested resource") =>

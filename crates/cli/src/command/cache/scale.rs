@@ -4,7 +4,7 @@ use anyhow::Result;
 use infinicache_operator::caches::{self, CacheName, Scaling, quota};
 use kube::Client;
 
-use super::{quotas, refusal::explained};
+use super::{quotas, refusal::explain_api_error};
 use crate::{exit, human};
 
 /// Sets `nodes.max`, raises the quota that `cache create` created, and prints the effects.
@@ -14,11 +14,13 @@ pub(super) async fn run(
     nodes: i32,
     dry_run: bool,
 ) -> Result<()> {
-    let found = caches::get(client, cache).await.map_err(explained)?;
+    let found = caches::get(client, cache)
+        .await
+        .map_err(explain_api_error)?;
     // Validate first, so that the quota is not raised for a number that the API rejects.
     caches::check_scale(client, cache, nodes)
         .await
-        .map_err(explained)?;
+        .map_err(explain_api_error)?;
     let scaling = Scaling::of(&found, nodes);
     let mut text = format!(
         "{cache}: maximum of {} nodes (previously {})\n",
@@ -42,7 +44,7 @@ pub(super) async fn run(
     if !dry_run {
         caches::scale(client, cache, nodes)
             .await
-            .map_err(explained)?;
+            .map_err(explain_api_error)?;
     }
     exit::print(&text)
 }

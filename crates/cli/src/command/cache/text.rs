@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use crate::{
     human,
     table::{
-        Side::{Left, Right},
+        Align::{Left, Right},
         table,
     },
 };

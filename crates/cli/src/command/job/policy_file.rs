@@ -16,8 +16,7 @@ use anyhow::{Context, Result};
 use tempfile::NamedTempFile;
 
 /// How long a proxy may take to lock a file that another program has just put in place.
-// RENAME NOTICE LOCK_DELAY
-const NOTICE: Duration = Duration::from_millis(300);
+const LOCK_DELAY: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(10);
 
@@ -45,7 +44,7 @@ pub(super) fn replace<T>(
         metadata.ctime_nsec() as u32,
     );
     let age = SystemTime::now().duration_since(UNIX_EPOCH + changed);
-    poll(NOTICE.saturating_sub(age.unwrap_or_default()), || {
+    poll(LOCK_DELAY.saturating_sub(age.unwrap_or_default()), || {
         is_locked(&file)
     });
 

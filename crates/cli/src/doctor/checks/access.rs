@@ -5,14 +5,14 @@ use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
 use super::unseen::unseen;
-use crate::doctor::{facts::Seen, finding::Finding};
+use crate::doctor::{facts::Fetched, finding::Finding};
 
 const POOL_SECRET: &str = "pool-secret";
 const PREVIOUS: &str = "pool-secret-previous";
 const PASSWORD: &str = "password";
 
 /// Checks that the Secret exists and that its keys are valid. Their values are never printed.
-pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) -> Vec<Finding> {
+pub(super) fn secret(namespace: &str, name: &str, secret: &Fetched<DynamicObject>) -> Vec<Finding> {
     let subject = &format!("secret {name}");
     let create = &format!(
         "kubectl -n {namespace} create secret generic {name} \
@@ -28,7 +28,7 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) 
     };
     let of = |key: &str| {
         let text = secret.data.get("data").and_then(|data| data.get(key))?;
-        Some(decoded(text.as_str().unwrap_or_default()))
+        Some(decode_base64(text.as_str().unwrap_or_default()))
     };
     let weakness = |bytes: Option<Vec<u8>>| match bytes {
         None => Some("is not valid base64".to_owned()),
@@ -80,9 +80,9 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Seen<DynamicObject>) 
 }
 
 /// Checks that the proxy's service account has the permissions that it needs.
-pub(super) fn rights(rights: &[(String, Seen<bool>)]) -> Vec<Finding> {
+pub(super) fn rights(rights: &[(String, Fetched<bool>)]) -> Vec<Finding> {
     let subject = "rights of the proxy";
-    let refused = |(what, seen): &(String, Seen<bool>)| match seen {
+    let refused = |(what, seen): &(String, Fetched<bool>)| match seen {
         Ok(true) => None,
         Ok(false) => {
             let advice = "apply the Role and RoleBinding infinicache-proxy";
@@ -107,7 +107,7 @@ pub(super) fn rights(rights: &[(String, Seen<bool>)]) -> Vec<Finding> {
 }
 
 /// Checks that network policies restrict ingress to the proxy and the nodes.
-pub(super) fn policies(policies: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
+pub(super) fn policies(policies: &Fetched<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "network policies";
     let policies = match policies {
         Ok(policies) => policies,
@@ -117,7 +117,8 @@ pub(super) fn policies(policies: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
         }
     };
     let is_protected = |component: &str| {
-        let protects = |policy: &DynamicObject| selects(policy, component) && keeps_out(policy);
+        let protects =
+            |policy: &DynamicObject| selects(policy, component) && restricts_ingress(policy);
         policies.iter().any(protects)
     };
     let open: Vec<&str> = ["proxy", "node"]
@@ -151,8 +152,7 @@ fn selects(policy: &DynamicObject, component: &str) -> bool {
     })
 }
 
-// RENAME keeps_out restricts_ingress
-fn keeps_out(policy: &DynamicObject) -> bool {
+fn restricts_ingress(policy: &DynamicObject) -> bool {
     let types = policy
         .data
         .pointer("/spec/policyTypes")
@@ -161,8 +161,7 @@ fn keeps_out(policy: &DynamicObject) -> bool {
 }
 
 /// Decodes base64. Returns `None` if `text` is invalid.
-// RENAME decoded decode_base64
-fn decoded(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=').bytes();
     let mut bytes = Vec::new();
     let (mut bits, mut count) = (0u32, 0);
@@ -201,11 +200,11 @@ mod tests {
             ("Zm9v YmFy", None),
         ] {
             assert_eq!(
-                decoded(text),
+                decode_base64(text),
                 bytes.map(|bytes| bytes.as_bytes().to_vec()),
                 "{text}"
             );
         }
-        assert_eq!(decoded("+/+/"), Some(vec![0xfb, 0xff, 0xbf]));
+        assert_eq!(decode_base64("+/+/"), Some(vec![0xfb, 0xff, 0xbf]));
     }
 }

@@ -7,7 +7,7 @@ use kube::{ResourceExt, api::DynamicObject};
 
 use super::{pods, settings, unseen::unseen};
 use crate::doctor::{
-    facts::{Condition, Seen, WakeSeen, condition, text_at},
+    facts::{Condition, Fetched, WakeOutcome, condition, text_at},
     finding::Finding,
 };
 
@@ -21,15 +21,14 @@ const LEAST: usize = 3;
 const DRAIN: u64 = 30;
 
 /// The minimum time for evacuating a node after SIGTERM, in seconds.
-// RENAME EMPTYING MIN_EVACUATION
-const EMPTYING: u64 = 30;
+const MIN_EVACUATION: u64 = 30;
 
 /// How long Knative keeps a pod without requests by default. The proxy assumes the same unless
 /// it is configured otherwise.
 const WINDOW: Duration = Duration::from_secs(60);
 
 /// Checks that there are enough nodes.
-pub(super) fn pool(nodes: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
+pub(super) fn pool(nodes: &Fetched<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "nodes";
     let count = match nodes {
         Ok(nodes) => nodes.len(),
@@ -58,16 +57,16 @@ pub(super) fn pool(nodes: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
 
 /// Checks the Service and the pods of each node.
 pub(super) fn each(
-    nodes: &Seen<Vec<DynamicObject>>,
-    pods: &Seen<Vec<DynamicObject>>,
-    events: &Seen<Vec<DynamicObject>>,
+    nodes: &Fetched<Vec<DynamicObject>>,
+    pods: &Fetched<Vec<DynamicObject>>,
+    events: &Fetched<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
     let of_node = |node: &DynamicObject| {
         let pods = pods::labelled(pods, "serving.knative.dev/service", &node.name_any());
         let mut findings: Vec<Finding> = unready(node, pods::worst(&pods, events))
             .into_iter()
             .collect();
-        findings.extend(unfit(node));
+        findings.extend(misconfigurations(node));
         if findings.is_empty() {
             findings.push(Finding::good(&subject(node), "is ready"));
         }
@@ -81,9 +80,9 @@ fn subject(node: &DynamicObject) -> String {
 }
 
 /// Returns why a node is not ready, if so. A pod's problem takes precedence over the Service's.
-fn unready(node: &DynamicObject, trouble: Option<pods::Trouble>) -> Option<Finding> {
+fn unready(node: &DynamicObject, trouble: Option<pods::PodProblem>) -> Option<Finding> {
     let subject = &subject(node);
-    if let Some(pods::Trouble {
+    if let Some(pods::PodProblem {
         level,
         found,
         advice,
@@ -116,10 +115,9 @@ fn annotation<'a>(node: &'a DynamicObject, name: &str) -> Option<&'a str> {
 }
 
 /// Checks that Knative keeps idle nodes at least as long as the proxy assumes.
-// RENAME kept idle_window
-pub(super) fn kept(
-    nodes: &Seen<Vec<DynamicObject>>,
-    configuration: &Seen<DynamicObject>,
+pub(super) fn idle_window(
+    nodes: &Fetched<Vec<DynamicObject>>,
+    configuration: &Fetched<DynamicObject>,
 ) -> Vec<Finding> {
     let subject = "how long nodes are kept";
     let configuration = match configuration {
@@ -153,8 +151,7 @@ pub(super) fn kept(
 }
 
 /// Returns a finding for each setting of a node's Service that is unsuitable for a node.
-// RENAME unfit misconfigurations
-fn unfit(node: &DynamicObject) -> Vec<Finding> {
+fn misconfigurations(node: &DynamicObject) -> Vec<Finding> {
     let subject = &subject(node);
     let annotation = |name| annotation(node, name);
     let mut findings = Vec::new();
@@ -188,7 +185,7 @@ fn unfit(node: &DynamicObject) -> Vec<Finding> {
         findings.push(Finding::bad(subject, "limits concurrent requests", advice));
     }
     let grace = settings::timeout(node).unwrap_or(300);
-    if grace < DRAIN + EMPTYING {
+    if grace < DRAIN + MIN_EVACUATION {
         let found = format!("has only {grace} s to evacuate, of which Knative uses {DRAIN} s");
         let advice = "raise timeoutSeconds; 600 is recommended";
         findings.push(Finding::bad(subject, found, advice));
@@ -197,29 +194,29 @@ fn unfit(node: &DynamicObject) -> Vec<Finding> {
 }
 
 /// Checks that each node is reachable and rejects an unauthenticated wake.
-pub(super) fn wakes(wakes: &BTreeMap<String, WakeSeen>) -> Vec<Finding> {
+pub(super) fn wakes(wakes: &BTreeMap<String, WakeOutcome>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut not_tried: BTreeMap<&str, usize> = BTreeMap::new();
     for (node, seen) in wakes {
         let subject = &format!("wake of {node}");
         findings.push(match seen {
-            WakeSeen::AsksForProof => Finding::good(subject, "reaches the node, which requires the secret"),
-            WakeSeen::Answered(status @ 200..300, _) => {
+            WakeOutcome::RequiresAuth => Finding::good(subject, "reaches the node, which requires the secret"),
+            WakeOutcome::Answered(status @ 200..300, _) => {
                 let found = format!("returned HTTP {status} without authentication");
                 let advice = "check the image of the Service: it is not a node of this version";
                 Finding::bad(subject, found, advice)
             }
-            WakeSeen::Answered(status, text) => {
+            WakeOutcome::Answered(status, text) => {
                 let found = format!("returned HTTP {status}: {text}");
                 let advice = "check the logs of the node, or of the ingress if the node logged nothing";
                 Finding::bad(subject, found, advice)
             }
-            WakeSeen::Unreachable(why) => {
+            WakeOutcome::Unreachable(why) => {
                 let found = format!("cannot reach the node: {why}");
                 let advice = "check that the ingress is running and that network policies let this pod reach it";
                 Finding::bad(subject, found, advice)
             }
-            WakeSeen::NotTried(why) => {
+            WakeOutcome::NotTried(why) => {
                 *not_tried.entry(why).or_default() += 1;
                 continue;
             }

@@ -4,7 +4,7 @@ use kube::{ResourceExt, api::DynamicObject};
 
 use super::unseen::unseen;
 use crate::doctor::{
-    facts::{Condition, Seen, condition, text_at},
+    facts::{Condition, Fetched, condition, text_at},
     finding::Finding,
 };
 
@@ -16,7 +16,7 @@ const SERVING: (u32, u32) = (1, 20);
 const KOURIER: &str = "kourier.ingress.networking.knative.dev";
 
 /// Checks the version of the API server.
-pub(super) fn kubernetes(version: &Seen<String>) -> Vec<Finding> {
+pub(super) fn kubernetes(version: &Fetched<String>) -> Vec<Finding> {
     let subject = "kubernetes";
     let version = match version {
         Ok(version) => version,
@@ -35,7 +35,7 @@ pub(super) fn kubernetes(version: &Seen<String>) -> Vec<Finding> {
 }
 
 /// Checks the version of Knative Serving, and that its Deployments are available.
-pub(super) fn serving(deployments: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
+pub(super) fn serving(deployments: &Fetched<Vec<DynamicObject>>) -> Vec<Finding> {
     let subject = "knative serving";
     let missing = || {
         let advice =
@@ -61,9 +61,9 @@ pub(super) fn serving(deployments: &Seen<Vec<DynamicObject>>) -> Vec<Finding> {
 
 /// Checks which ingress routes requests to the nodes, and that it is available.
 pub(super) fn ingress(
-    network: &Seen<DynamicObject>,
-    kourier: &Seen<Vec<DynamicObject>>,
-    serving: &Seen<Vec<DynamicObject>>,
+    network: &Fetched<DynamicObject>,
+    kourier: &Fetched<Vec<DynamicObject>>,
+    serving: &Fetched<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
     let subject = "ingress";
     let network = match network {

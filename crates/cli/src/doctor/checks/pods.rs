@@ -5,17 +5,15 @@ use serde_json::Value;
 
 use super::unseen::unseen;
 use crate::doctor::{
-    facts::{Seen, text_at},
+    facts::{Fetched, text_at},
     finding::{Finding, Level},
 };
 
 /// The maximum length of a quoted Kubernetes message, in characters.
-// RENAME MESSAGE MAX_MESSAGE_CHARS
-const MESSAGE: usize = 300;
+const MAX_MESSAGE_CHARS: usize = 300;
 
 /// The reasons of events that explain why a pod's containers are not created.
-// RENAME HINDRANCES CREATION_FAILURES
-const HINDRANCES: [&str; 3] = [
+const CREATION_FAILURES: [&str; 3] = [
     "FailedMount",
     "FailedAttachVolume",
     "FailedCreatePodSandBox",
@@ -23,8 +21,7 @@ const HINDRANCES: [&str; 3] = [
 
 /// A problem with a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME Trouble PodProblem
-pub(super) struct Trouble {
+pub(super) struct PodProblem {
     /// `Bad`, or `Doubtful` if the pod has recovered.
     pub(super) level: Level,
     /// A description of the problem.
@@ -33,7 +30,7 @@ pub(super) struct Trouble {
     pub(super) advice: &'static str,
 }
 
-impl Trouble {
+impl PodProblem {
     fn bad(found: String, advice: &'static str) -> Self {
         Self {
             level: Level::Bad,
@@ -45,10 +42,10 @@ impl Trouble {
 
 /// Checks that pods and their events can be listed.
 pub(super) fn visible(
-    pods: &Seen<Vec<DynamicObject>>,
-    events: &Seen<Vec<DynamicObject>>,
+    pods: &Fetched<Vec<DynamicObject>>,
+    events: &Fetched<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
-    let of = |subject: &str, seen: &Seen<Vec<DynamicObject>>| match seen {
+    let of = |subject: &str, seen: &Fetched<Vec<DynamicObject>>| match seen {
         Ok(_) => Vec::new(),
         Err(error) => unseen(subject, error, || {
             Finding::unknown(
@@ -63,7 +60,7 @@ pub(super) fn visible(
 
 /// Returns the pods whose `label` is `value`, except those that are terminating.
 pub(super) fn labelled<'a>(
-    pods: &'a Seen<Vec<DynamicObject>>,
+    pods: &'a Fetched<Vec<DynamicObject>>,
     label: &str,
     value: &str,
 ) -> Vec<&'a DynamicObject> {
@@ -75,14 +72,17 @@ pub(super) fn labelled<'a>(
 }
 
 /// Returns the most severe problem of any of `pods`.
-pub(super) fn worst(pods: &[&DynamicObject], events: &Seen<Vec<DynamicObject>>) -> Option<Trouble> {
+pub(super) fn worst(
+    pods: &[&DynamicObject],
+    events: &Fetched<Vec<DynamicObject>>,
+) -> Option<PodProblem> {
     let events = events.as_deref().unwrap_or_default();
     let troubles = pods.iter().filter_map(|pod| trouble(pod, events));
     troubles.max_by_key(|trouble| trouble.level)
 }
 
 /// Returns the problem of `pod`, if any. A pod that is merely starting has none.
-fn trouble(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
+fn trouble(pod: &DynamicObject, events: &[DynamicObject]) -> Option<PodProblem> {
     // Ignore a finished pod: its replacement is checked instead.
     if let Some("Failed" | "Succeeded") = text_at(pod, "/status/phase").as_deref() {
         return None;
@@ -97,7 +97,7 @@ fn trouble(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
 }
 
 /// Returns a problem if the pod cannot be scheduled.
-fn unschedulable(pod: &DynamicObject) -> Option<Trouble> {
+fn unschedulable(pod: &DynamicObject) -> Option<PodProblem> {
     let conditions = pod.data.pointer("/status/conditions")?.as_array()?;
     let scheduled = conditions.iter().find(|it| it["type"] == "PodScheduled")?;
     if scheduled["status"] != "False" {
@@ -108,10 +108,14 @@ fn unschedulable(pod: &DynamicObject) -> Option<Trouble> {
         message(&scheduled["message"])
     );
     let advice = "free up capacity or add a host: each node requests its full memory limit";
-    Some(Trouble::bad(found, advice))
+    Some(PodProblem::bad(found, advice))
 }
 
-fn of_container(status: &Value, pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
+fn of_container(
+    status: &Value,
+    pod: &DynamicObject,
+    events: &[DynamicObject],
+) -> Option<PodProblem> {
     let container = status["name"].as_str().unwrap_or_default();
     let waiting = &status["state"]["waiting"];
     let last = &status["lastState"]["terminated"];
@@ -132,17 +136,17 @@ fn of_container(status: &Value, pod: &DynamicObject, events: &[DynamicObject]) -
             let found = format!("{image} cannot be pulled (ErrImagePull): {why}");
             let advice = "push the image or load it on every host, and check the pull \
                           secret and the image name";
-            Some(Trouble::bad(found, advice))
+            Some(PodProblem::bad(found, advice))
         }
-        "CrashLoopBackOff" if is_killed => Some(Trouble::bad(killed(), memory)),
+        "CrashLoopBackOff" if is_killed => Some(PodProblem::bad(killed(), memory)),
         "CrashLoopBackOff" => {
             let code = &last["exitCode"];
             let found = format!("{container} keeps exiting with status {code} (CrashLoopBackOff)");
             let advice = "run kubectl logs --previous on its pod to see why";
-            Some(Trouble::bad(found, advice))
+            Some(PodProblem::bad(found, advice))
         }
-        "ContainerCreating" | "PodInitializing" => hindrance(pod, events),
-        "" if is_killed => Some(Trouble {
+        "ContainerCreating" | "PodInitializing" => creation_failure(pod, events),
+        "" if is_killed => Some(PodProblem {
             level: Level::Doubtful,
             found: killed(),
             advice: memory,
@@ -151,19 +155,18 @@ fn of_container(status: &Value, pod: &DynamicObject, events: &[DynamicObject]) -
         other => {
             let found = format!("{container}: {other}: {}", message(&waiting["message"]));
             let advice = "run kubectl describe pod to see what the container is waiting for";
-            Some(Trouble::bad(found, advice))
+            Some(PodProblem::bad(found, advice))
         }
     }
 }
 
 /// Returns the problem in the latest event that explains why a pod's containers are not created.
-// RENAME hindrance creation_failure
-fn hindrance(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
+fn creation_failure(pod: &DynamicObject, events: &[DynamicObject]) -> Option<PodProblem> {
     let name = pod.name_any();
     let is_it = |event: &&DynamicObject| {
         let reason = text_at(event, "/reason").unwrap_or_default();
         text_at(event, "/involvedObject/name").as_ref() == Some(&name)
-            && HINDRANCES.contains(&&*reason)
+            && CREATION_FAILURES.contains(&&*reason)
     };
     // RFC 3339 timestamps in UTC sort chronologically as strings.
     let time = |event: &&DynamicObject| {
@@ -175,12 +178,12 @@ fn hindrance(pod: &DynamicObject, events: &[DynamicObject]) -> Option<Trouble> {
     let found = format!("{reason}: {}", message(&event.data["message"]));
     let advice =
         "create the volume source that it mounts; run kubectl describe pod to see the events";
-    Some(Trouble::bad(found, advice))
+    Some(PodProblem::bad(found, advice))
 }
 
 /// Returns a Kubernetes message as one line of limited length.
 fn message(text: &Value) -> String {
     let text = text.as_str().unwrap_or_default();
     let words: Vec<&str> = text.split_whitespace().collect();
-    words.join(" ").chars().take(MESSAGE).collect()
+    words.join(" ").chars().take(MAX_MESSAGE_CHARS).collect()
 }

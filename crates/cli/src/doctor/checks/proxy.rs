@@ -4,15 +4,15 @@ use kube::api::DynamicObject;
 
 use super::{pods, unseen::unseen};
 use crate::doctor::{
-    facts::{Condition, Seen, condition, failure, text_at},
+    facts::{Condition, Fetched, condition, failure, text_at},
     finding::Finding,
 };
 
 /// Checks the replicas, update strategy and availability of the proxy.
 pub(super) fn deployment(
-    proxy: &Seen<DynamicObject>,
-    pods: &Seen<Vec<DynamicObject>>,
-    events: &Seen<Vec<DynamicObject>>,
+    proxy: &Fetched<DynamicObject>,
+    pods: &Fetched<Vec<DynamicObject>>,
+    events: &Fetched<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
     let subject = "proxy";
     let proxy = match proxy {
@@ -51,7 +51,7 @@ pub(super) fn deployment(
     }
     let pods = pods::labelled(pods, "app.kubernetes.io/component", "proxy");
     if let Some(trouble) = pods::worst(&pods, events) {
-        let pods::Trouble {
+        let pods::PodProblem {
             level,
             found,
             advice,
@@ -82,7 +82,7 @@ pub(super) fn deployment(
 }
 
 /// Checks that nodes can connect to a proxy that is not ready yet.
-pub(super) fn node_service(node_service: &Seen<DynamicObject>) -> Vec<Finding> {
+pub(super) fn node_service(node_service: &Fetched<DynamicObject>) -> Vec<Finding> {
     let subject = "service that nodes dial";
     let node_service = match node_service {
         Ok(node_service) => node_service,

@@ -4,7 +4,7 @@ use kube::api::DynamicObject;
 
 use super::unseen::unseen;
 use crate::doctor::{
-    facts::{Seen, text_at},
+    facts::{Fetched, text_at},
     finding::Finding,
 };
 
@@ -13,7 +13,7 @@ use crate::doctor::{
 const BURST: f64 = 200.0;
 
 /// Checks that the autoscaler can scale nodes to zero and keeps the activator in the path.
-pub(super) fn autoscaler(map: &Seen<DynamicObject>) -> Vec<Finding> {
+pub(super) fn autoscaler(map: &Fetched<DynamicObject>) -> Vec<Finding> {
     let subject = "config-autoscaler";
     let map = match seen(subject, map) {
         Ok(map) => map,
@@ -49,8 +49,8 @@ pub(super) fn autoscaler(map: &Seen<DynamicObject>) -> Vec<Finding> {
 
 /// Checks that Knative allows the timeout that nodes need for evacuation.
 pub(super) fn defaults(
-    map: &Seen<DynamicObject>,
-    nodes: &Seen<Vec<DynamicObject>>,
+    map: &Fetched<DynamicObject>,
+    nodes: &Fetched<Vec<DynamicObject>>,
 ) -> Vec<Finding> {
     let subject = "config-defaults";
     let map = match seen(subject, map) {
@@ -76,7 +76,7 @@ pub(super) fn defaults(
 }
 
 /// Reports whether Knative allows spreading nodes across hosts.
-pub(super) fn features(map: &Seen<DynamicObject>) -> Vec<Finding> {
+pub(super) fn features(map: &Fetched<DynamicObject>) -> Vec<Finding> {
     let subject = "config-features";
     let map = match seen(subject, map) {
         Ok(map) => map,
@@ -106,7 +106,7 @@ pub(super) fn timeout(node: &DynamicObject) -> Option<u64> {
 
 fn seen<'a>(
     subject: &str,
-    map: &'a Seen<DynamicObject>,
+    map: &'a Fetched<DynamicObject>,
 ) -> Result<&'a DynamicObject, Vec<Finding>> {
     map.as_ref().map_err(|error| {
         let missing = || Finding::bad(subject, "does not exist", "install Knative Serving");

@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::{
-    super::{Level, check, sum_up},
+    super::{Level, check, merge_findings},
     cluster::{Cluster, KOURIER, NODE_SERVICE, POLICIES, REVIEWS, SECRET, SERVING, SETTINGS, list},
 };
 
 #[tokio::test]
 async fn proxy_permissions_are_reviewed_in_and_outside() {
-    let (facts, reviews) = Cluster::well().examined(false).await;
+    let (facts, reviews) = Cluster::healthy().examined(false).await;
     assert_eq!(reviews.len(), 6);
     assert_eq!(facts.rights.len(), 6);
     let user = "system:serviceaccount:cache:infinicache-proxy";
@@ -24,38 +24,40 @@ async fn proxy_permissions_are_reviewed_in_and_outside() {
     });
     assert_eq!(*asked, expected);
 
-    let (_, inside) = Cluster::well().examined(true).await;
+    let (_, inside) = Cluster::healthy().examined(true).await;
     assert_eq!(inside, reviews);
 }
 
 #[tokio::test]
 async fn invalid_secret_is_reported_but_not_printed() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.refuses(SECRET, 404);
     cluster
         .complains("bad secret infinicache: does not exist")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(SECRET, "/data/pool-secret", json!("c2hvcnQK"));
     cluster
-        .complains("bad secret infinicache: pool-secret: secret of 5 bytes, at least 16 needed")
+        .complains(
+            "bad secret infinicache: pool-secret: secret is 5 bytes long, but must be at least 16",
+        )
         .await;
     cluster.change(SECRET, "/data", json!({ "password": "aHVudGVyMg==" }));
     cluster
         .complains("bad secret infinicache: has no key pool-secret")
         .await;
 
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(SECRET, "/data/pool-secret-previous", json!("b2xk"));
     cluster
-        .complains("bad secret infinicache: pool-secret-previous: secret of 3 bytes")
+        .complains("bad secret infinicache: pool-secret-previous: secret is 3 bytes long")
         .await;
     let previous = json!("MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=");
     cluster.change(SECRET, "/data/pool-secret-previous", previous);
     cluster
         .complains("doubtful secret infinicache: the secret is being rotated")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(SECRET, "/data/password", json!("Cg=="));
     cluster
         .complains("bad secret infinicache: the password is empty")
@@ -64,7 +66,7 @@ async fn invalid_secret_is_reported_but_not_printed() {
 
 #[tokio::test]
 async fn missing_proxy_permissions_are_bad() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(REVIEWS, "/status/allowed", json!(false));
     let complaints = cluster.complaints().await;
     assert_eq!(complaints.len(), 6, "{complaints:#?}");
@@ -76,7 +78,7 @@ async fn missing_proxy_permissions_are_bad() {
 
 #[tokio::test]
 async fn unreadable_objects_are_unknown() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     for path in [SECRET, REVIEWS, POLICIES] {
         cluster.refuses(path, 403);
     }
@@ -88,7 +90,7 @@ async fn unreadable_objects_are_unknown() {
     ];
     let expected = expected.map(|subject| format!("unknown {subject}: no permission to check"));
     assert_eq!(complaints, expected);
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.refuses(NODE_SERVICE, 500);
     cluster
         .complains("unknown service that nodes dial: API request failed: 500 no")
@@ -97,7 +99,7 @@ async fn unreadable_objects_are_unknown() {
 
 #[tokio::test]
 async fn forbidden_objects_merge_into_one_finding() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let hidden = ["autoscaler", "defaults", "features", "network"];
     let hidden = hidden.map(|name| format!("{SETTINGS}/config-{name}"));
     for path in hidden
@@ -108,7 +110,7 @@ async fn forbidden_objects_merge_into_one_finding() {
         cluster.refuses(path, 403);
     }
     let (facts, _) = cluster.examined(true).await;
-    let findings = sum_up(check(&facts));
+    let findings = merge_findings(check(&facts));
     let problems = findings.iter().filter(|it| it.level != Level::Good);
     let problems: Vec<_> = problems
         .map(|it| (it.level, &*it.subject, &*it.found))
@@ -128,7 +130,7 @@ async fn forbidden_objects_merge_into_one_finding() {
 
 #[tokio::test]
 async fn unprotected_pods_are_doubtful() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(POLICIES, "/items/1/spec/policyTypes", json!(["Egress"]));
     cluster
         .complains("doubtful network policies: no ingress policy protects: node")

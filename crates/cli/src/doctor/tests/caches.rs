@@ -42,11 +42,10 @@ async fn complaints(programs: &[Value], caches: &[Value]) -> Vec<String> {
     let mut cluster = Cluster(BTreeMap::new());
     cluster.has(PROGRAMS, list(programs.iter().cloned()));
     cluster.has(CACHES, list(caches.iter().cloned()));
-    said(&cluster).await
+    problems_in(&cluster).await
 }
 
-// RENAME said problems_in
-async fn said(cluster: &Cluster) -> Vec<String> {
+async fn problems_in(cluster: &Cluster) -> Vec<String> {
     let (client, _) = cluster.served();
     let findings = check_caches(&examine_caches(&client).await);
     let problems = findings.into_iter().filter(|it| it.level != Level::Good);
@@ -126,7 +125,7 @@ async fn missing_operator_or_doorman_is_bad() {
     cluster.has(PROGRAMS, list([]));
     cluster.refuses(CACHES, StatusCode::NOT_FOUND.as_u16());
     assert_eq!(
-        said(&cluster).await,
+        problems_in(&cluster).await,
         ["bad caches: the Cache resource type is not installed"]
     );
 }

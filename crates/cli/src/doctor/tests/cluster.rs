@@ -33,13 +33,11 @@ pub(super) const REVIEWS: &str =
 pub(super) struct Cluster(pub(super) BTreeMap<String, (StatusCode, Value)>);
 
 /// The paths that were requested, and the bodies that were posted.
-// RENAME Questions Requests
-type Questions = (BTreeSet<String>, Vec<Value>);
+type Requests = (BTreeSet<String>, Vec<Value>);
 
 impl Cluster {
     /// Returns a healthy cluster.
-    // RENAME well healthy
-    pub(super) fn well() -> Self {
+    pub(super) fn healthy() -> Self {
         let deployment = |name: &str, version: &str| {
             json!({
                 "metadata": { "name": name, "labels": { "app.kubernetes.io/version": version } },
@@ -129,7 +127,7 @@ impl Cluster {
     }
 
     /// Returns a client, and a task that returns the requests once the client is dropped.
-    pub(super) fn served(&self) -> (Client, JoinHandle<Questions>) {
+    pub(super) fn served(&self) -> (Client, JoinHandle<Requests>) {
         let (service, mut handle) = mock::pair::<Request<Body>, Response<Full<Bytes>>>();
         let client = Client::new(service, "default");
         let answers = self.0.clone();
@@ -161,7 +159,7 @@ impl Cluster {
     /// Collects the facts, and asserts that the doctor requested exactly the known paths.
     pub(super) async fn examined(&self, inside: bool) -> (Facts, Vec<Value>) {
         let (client, serving) = self.served();
-        let place = Place {
+        let place = ExamineOptions {
             namespace: "cache".into(),
             selector: "infinicache.io/pool=default".into(),
             name: "infinicache".into(),

@@ -6,12 +6,12 @@ use super::cluster::{Cluster, KOURIER, NODES, SERVING, SETTINGS, list, version};
 
 #[tokio::test]
 async fn old_versions_are_doubtful() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.has("/version", version("v1.31.9"));
     cluster
         .complains("doubtful kubernetes: v1.31.9 is older than 1.32")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let label = "/items/2/metadata/labels/app.kubernetes.io~1version";
     let controller = cluster.0.get_mut(SERVING).unwrap().1.pointer_mut(label);
     *controller.expect("it has a version") = json!("1.19.7");
@@ -22,7 +22,7 @@ async fn old_versions_are_doubtful() {
 
 #[tokio::test]
 async fn missing_knative_is_bad() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.has(SERVING, list([])).refuses(NODES, 404);
     for name in ["autoscaler", "defaults", "features", "network"] {
         cluster.refuses(&format!("{SETTINGS}/config-{name}"), 404);
@@ -44,14 +44,14 @@ async fn missing_knative_is_bad() {
 
 #[tokio::test]
 async fn unavailable_knative_components_are_bad() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let condition =
         json!([{ "type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable" }]);
     cluster.change(SERVING, "/items/0/status/conditions", condition.clone());
     cluster
         .complains("bad knative serving: activator is not available: Minimum")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(KOURIER, "/items/0/status/conditions", condition);
     cluster
         .complains("bad ingress: 3scale-kourier-gateway is not available")
@@ -61,14 +61,14 @@ async fn unavailable_knative_components_are_bad() {
 #[tokio::test]
 async fn ingress_must_be_configured_and_installed() {
     let network = &format!("{SETTINGS}/config-network");
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(network, "/data", json!({}));
     cluster
         .complains("bad ingress: no ingress class is set")
         .await;
     cluster.change(network, "/data", json!({ "ingress-class": "istio" }));
     cluster.complains("doubtful ingress: is istio").await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.has(KOURIER, list([]));
     cluster
         .complains("bad ingress: Kourier is configured but not installed")
@@ -78,7 +78,7 @@ async fn ingress_must_be_configured_and_installed() {
 #[tokio::test]
 async fn incompatible_knative_settings_are_reported() {
     let autoscaler = &format!("{SETTINGS}/config-autoscaler");
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(
         autoscaler,
         "/data",
@@ -98,7 +98,7 @@ async fn incompatible_knative_settings_are_reported() {
         .complains("bad config-autoscaler: requests bypass the activator")
         .await;
 
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let short = json!({ "max-revision-timeout-seconds": "300" });
     cluster.change(&format!("{SETTINGS}/config-defaults"), "/data", short);
     cluster
@@ -108,7 +108,7 @@ async fn incompatible_knative_settings_are_reported() {
 
 #[tokio::test]
 async fn kourier_is_found_in_knative_serving() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let gateway = cluster.0[KOURIER].1["items"][0].clone();
     let (_, serving) = cluster.0.get_mut(SERVING).unwrap();
     serving["items"].as_array_mut().unwrap().push(gateway);

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    super::{Level, check, sum_up},
+    super::{Level, check, merge_findings},
     cluster::{Cluster, EVENTS, NODES, PODS, PROXY, container, list, node, pod, waiting},
 };
 
@@ -23,7 +23,7 @@ fn event(time: &str, reason: &str, message: &str) -> Value {
 
 #[tokio::test]
 async fn node_with_unknown_readiness_is_starting() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let unknown = json!([{ "type": "Ready", "status": "Unknown" }]);
     cluster.change(NODES, NODE_3, unknown);
     let (facts, _) = cluster.examined(false).await;
@@ -99,7 +99,7 @@ async fn node_pod_problems_are_reported() {
             "doubtful: node ran out of memory (OOMKilled), 1 restarts",
         ),
     ] {
-        let mut cluster = Cluster::well();
+        let mut cluster = Cluster::healthy();
         // The pod's problem is reported even before the Service reflects it.
         cluster.change(
             NODES,
@@ -129,7 +129,7 @@ async fn node_pod_problems_are_reported() {
 
 #[tokio::test]
 async fn starting_or_terminating_pods_are_ignored() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let mut going = pod(4, waiting("ImagePullBackOff", "no"));
     going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     let evicted = pod(5, json!({ "phase": "Failed", "reason": "Evicted" }));
@@ -144,7 +144,7 @@ async fn starting_or_terminating_pods_are_ignored() {
 
 #[tokio::test]
 async fn same_problem_on_all_nodes_is_merged() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.has(
         PODS,
         list((0..14).map(|it| pod(it, waiting("ErrImagePull", "no such tag")))),
@@ -156,7 +156,7 @@ async fn same_problem_on_all_nodes_is_merged() {
     });
     cluster.has(NODES, list(nodes));
     let (facts, _) = cluster.examined(false).await;
-    let bad: Vec<_> = sum_up(check(&facts))
+    let bad: Vec<_> = merge_findings(check(&facts))
         .into_iter()
         .filter(|it| it.level == Level::Bad)
         .map(|it| format!("{}: {}", it.subject, it.found))
@@ -168,7 +168,7 @@ async fn same_problem_on_all_nodes_is_merged() {
 
 #[tokio::test]
 async fn unavailable_proxy_is_explained() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let unavailable = json!({
         "type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable",
     });
@@ -194,7 +194,7 @@ async fn unavailable_proxy_is_explained() {
 
 #[tokio::test]
 async fn forbidden_pods_and_events_are_unknown() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.refuses(PODS, 403).refuses(EVENTS, 403);
     let expected = ["pods", "events"].map(|it| format!("unknown {it}: no permission to check"));
     assert_eq!(cluster.complaints().await, expected);

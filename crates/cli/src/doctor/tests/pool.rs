@@ -11,22 +11,22 @@ use super::{
 async fn proxy_misconfigurations_are_reported() {
     const ARGUMENTS: &str = "/spec/template/spec/containers";
     let peers = json!([{ "args": ["--peers=infinicache-nodes:6383"] }]);
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(PROXY, "/spec/replicas", json!(2));
     cluster.complains("bad proxy: 2 replicas").await;
     cluster.change(PROXY, ARGUMENTS, peers);
     cluster
         .complains("doubtful proxy: an update stops all replicas")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(PROXY, "/spec/strategy/type", json!("RollingUpdate"));
     cluster
         .complains("doubtful proxy: an update starts a new proxy before")
         .await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(PROXY, "/status/conditions", json!([]));
     cluster.complains("bad proxy: is not available").await;
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.change(NODE_SERVICE, "/spec/publishNotReadyAddresses", json!(false));
     cluster
         .complains("bad service that nodes dial: routes only to a ready proxy")
@@ -35,7 +35,7 @@ async fn proxy_misconfigurations_are_reported() {
 
 #[tokio::test]
 async fn too_few_nodes_are_reported() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     cluster.has(NODES, list((0..2).map(node)));
     cluster
         .complains("bad nodes: 2 found, but at least 3")
@@ -83,7 +83,7 @@ async fn node_misconfigurations_are_reported() {
             "doubtful node infinicache-node-3: is reachable from outside",
         ),
     ] {
-        let mut cluster = Cluster::well();
+        let mut cluster = Cluster::healthy();
         let nodes = &mut cluster.0.get_mut(NODES).unwrap().1;
         *nodes.pointer_mut(&pointer).expect(&pointer) = value;
         cluster.complains(expected).await;
@@ -92,12 +92,15 @@ async fn node_misconfigurations_are_reported() {
 
 #[tokio::test]
 async fn each_wake_outcome_is_reported() {
-    let (mut facts, _) = Cluster::well().examined(false).await;
+    let (mut facts, _) = Cluster::healthy().examined(false).await;
     let seen = [
-        ("a", WakeSeen::AsksForProof),
-        ("b", WakeSeen::Answered(200, "hello".into())),
-        ("c", WakeSeen::Answered(503, "no healthy upstream".into())),
-        ("d", WakeSeen::Unreachable("connection refused".into())),
+        ("a", WakeOutcome::RequiresAuth),
+        ("b", WakeOutcome::Answered(200, "hello".into())),
+        (
+            "c",
+            WakeOutcome::Answered(503, "no healthy upstream".into()),
+        ),
+        ("d", WakeOutcome::Unreachable("connection refused".into())),
     ];
     facts.wakes = seen.map(|(node, seen)| (node.into(), seen)).into();
     let findings = check(&facts).into_iter();
@@ -115,7 +118,7 @@ async fn each_wake_outcome_is_reported() {
 
 #[tokio::test]
 async fn idle_window_longer_than_retention_is_bad() {
-    let mut cluster = Cluster::well();
+    let mut cluster = Cluster::healthy();
     let window = "/data/INFINICACHE_NODE_IDLE_WINDOW";
     cluster.change(CONFIGURATION, window, json!("90s"));
     cluster

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Expiry, Terms};
+use infinicache_engine::{CommitOutcome, Error, Expiry, WriteOptions};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{fail_point, stall_point, sync_point};
 use infinicache_membership::{
@@ -101,7 +101,7 @@ impl Commits {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         sync_point("commit").await;
@@ -113,7 +113,7 @@ impl Commits {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         let write = self.writes.open().get(write).ok_or(Error::NoWrite)?;
@@ -128,7 +128,7 @@ impl Commits {
             ));
         }
         write.touch();
-        if write.state().evicted_own && !terms.are_blind() {
+        if write.state().evicted_own && !terms.is_blind() {
             self.writes.give_up(write.id);
             let text = "the value before made room for this one, whose terms depend on it";
             return Err(Error::OutOfMemory(text.into()));
@@ -144,7 +144,7 @@ impl Commits {
         };
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let takes_its_place = terms.replaces.is_none() || terms.replaces == version;
-        if !terms.hold(current.is_some()) || !takes_its_place {
+        if !terms.condition_holds(current.is_some()) || !takes_its_place {
             self.writes.give_up(write.id);
             // An earlier attempt may have come as far as to be found.
             self.close_aborted(&write).await?;
@@ -219,7 +219,7 @@ impl Commits {
         key: &[u8],
         size: u64,
         code: Code,
-        terms: &Terms,
+        terms: &WriteOptions,
         current: Option<&ObjectRef>,
     ) -> CommitRecord {
         let at_ms = match (terms.expiry, current) {
@@ -418,19 +418,19 @@ struct Finish<'a> {
 impl Quorum for Finish<'_> {
     fn answered(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
         let is_complete = matches!(reply, Some(Reply::Done { .. }));
-        self.quorum.answered(index, is_complete);
+        self.quorum.record_reply(index, is_complete);
         self.gone.extend(reply.is_none().then_some(member));
         true
     }
 
     fn outstanding(&self) -> Vec<(u8, MemberId)> {
-        let silent = self.quorum.silent();
+        let silent = self.quorum.unanswered();
         silent
             .map(|index| (index, self.members[usize::from(index)].id))
             .collect()
     }
 
     fn is_reached(&self, _: &Membership) -> bool {
-        self.quorum.silent().next().is_none()
+        self.quorum.unanswered().next().is_none()
     }
 }

@@ -352,7 +352,7 @@ impl Deletes {
             if self.collect(&key_tombstones) {
                 return Ok(());
             }
-            let end = timeout.ends(key_tombstones.left().len(), self.parity);
+            let end = timeout.deadline(key_tombstones.left().len(), self.parity);
             tokio::select! {
                 biased;
                 () = acknowledged => {}

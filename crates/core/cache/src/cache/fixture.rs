@@ -1,4 +1,5 @@
 //! A cache over one node that is a test, and objects on that node.
+#![cfg_attr(not(test), allow(dead_code))]
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ impl OneNode {
         let settings = Settings {
             code: code(),
             max_object_bytes: 1 << 30,
-            epoch: Epoch::beginning(1, 0),
+            epoch: Epoch::new(1, 0),
             presumed_capacity: 1 << 30,
             min_nodes: None,
             scale_up_wait: Duration::ZERO,

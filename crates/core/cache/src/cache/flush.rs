@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Terms};
+use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{clock, fail_point, task};
 use tracing::debug;
 
@@ -136,7 +136,8 @@ impl Cache {
             return Ok(());
         }
         let key = marker_key(flush);
-        self.put(&key, Bytes::new(), &Terms::default()).await?;
+        self.put(&key, Bytes::new(), &WriteOptions::default())
+            .await?;
         let marker = self.metadata().catalog.peek(&key).ok_or(Error::NoWrite)?;
         flush.marker.get_or_init(|| marker);
         Ok(())

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Terms, Upload, upload};
+use infinicache_engine::{CommitOutcome, Error, Upload, WriteOptions, upload};
 use infinicache_host::{fail_point, stall_point};
 use infinicache_wire::NodeClass;
 use tracing::{Instrument, debug_span};
@@ -80,9 +80,9 @@ pub(crate) async fn commit_in_place(
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
     // Between two attempts a later run could find the first: no delete may come then.
     let held = cache.hold(&[Bytes::copy_from_slice(object.key())]).await;
-    let terms = Terms {
+    let terms = WriteOptions {
         replaces,
-        ..Terms::default()
+        ..WriteOptions::default()
     };
     let outcome = upload.through(held).commit(&terms).await?;
     Ok(matches!(outcome, CommitOutcome::Stored { .. }))

@@ -86,7 +86,7 @@ impl Cache {
         // the next attempt finds it missing.
         if found.0.chunks_left() >= need || found.0.parts().is_some() {
             let text = "the value's chunks keep moving";
-            return Err(ReadError::Unsettled(Error::Unreachable(text.into())));
+            return Err(ReadError::Transient(Error::Unreachable(text.into())));
         }
         if !found.0.residence.is_backed_up() {
             warn!(object = ?found.0, have, need, "read of a lost value");

@@ -555,7 +555,7 @@ impl Writes {
 mod tests {
     use std::pin::pin;
 
-    use infinicache_engine::{Condition, Terms};
+    use infinicache_engine::{Condition, WriteOptions};
 
     use super::*;
     use crate::{
@@ -673,9 +673,9 @@ mod tests {
         ensure_capacity(600 * MIB).await.unwrap();
         assert!(node.cache.metadata().find(b"key").is_none());
 
-        let terms = Terms {
+        let terms = WriteOptions {
             condition: Some(Condition::Present),
-            ..Terms::default()
+            ..WriteOptions::default()
         };
         let refused = node
             .cache

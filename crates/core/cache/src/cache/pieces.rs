@@ -5,7 +5,7 @@
 use std::{slice, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Expiry, Terms};
+use infinicache_engine::{Error, Expiry, WriteOptions};
 
 use super::{
     Cache, duplicate::duplicate_value, migration::commit_in_place, value_reader::ValueReader,
@@ -63,7 +63,8 @@ impl Cache {
         // Added before it is stored, so that it is deleted with the chain even if storing fails.
         let parts = parts.push(piece);
         let key = parts.chain().key_of(piece.id);
-        self.put(&key, bytes.clone(), &Terms::default()).await?;
+        self.put(&key, bytes.clone(), &WriteOptions::default())
+            .await?;
         self.commit_head(parts).await?;
         self.writes().reservations.enforce_quotas(object.key());
         Ok(true)
@@ -108,7 +109,7 @@ impl Cache {
                 self.upload(&key, base.length, false, source).await?
             }
         };
-        upload.commit(&Terms::default()).await?;
+        upload.commit(&WriteOptions::default()).await?;
         Ok(parts)
     }
 
@@ -129,9 +130,9 @@ impl Cache {
             .await?;
         let write = self.writes().open().get(upload.write());
         write.ok_or(Error::NoWrite)?.state().parts = Some(parts);
-        let terms = Terms {
+        let terms = WriteOptions {
             expiry: Expiry::Keep,
-            ..Terms::default()
+            ..WriteOptions::default()
         };
         upload.commit(&terms).await.map(drop)
     }

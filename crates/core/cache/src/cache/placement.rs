@@ -21,7 +21,7 @@ use infinicache_platform::Site;
 use infinicache_pool::{Member, Nodes, Usable};
 use infinicache_wire::{
     MemberId, NodeClass,
-    footprint::{LONGEST_KEY_ON_DISK, footprint},
+    footprint::{MAX_KEY_LEN_ON_DISK, footprint},
 };
 use tracing::debug;
 
@@ -104,7 +104,7 @@ impl Placement {
     /// Those that a value of `key` tries in turn: its first choice, those behind it, then those before.
     pub(crate) fn classes_for(&self, key: &[u8]) -> Vec<NodeClass> {
         let mut classes = self.classes();
-        if key.len() > LONGEST_KEY_ON_DISK {
+        if key.len() > MAX_KEY_LEN_ON_DISK {
             classes.truncate(1);
         }
         let chosen = self.policies.of(key, |it| it.class);

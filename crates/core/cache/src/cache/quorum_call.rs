@@ -84,12 +84,12 @@ impl QuorumCaller {
         let mut changes = self.membership.changes();
         let mut timeout = QuorumTimeout::new(clock::now());
         while !quorum.is_reached(&self.membership) {
-            let end = timeout.ends(quorum.outstanding().len(), spare);
+            let end = timeout.deadline(quorum.outstanding().len(), spare);
             tokio::select! {
                 biased;
                 Some((index, member, reply)) = asking.next() => {
                     if quorum.answered(index, member, reply.as_ref()) {
-                        timeout.heard(clock::now());
+                        timeout.record_reply(clock::now());
                     }
                 }
                 Ok(()) = changes.changed() => {}

@@ -10,7 +10,7 @@ use std::{
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point};
 use infinicache_pool::Member;
-use infinicache_wire::{MemberId, footprint::LONGEST_KEY_ON_DISK};
+use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::{debug, info};
@@ -286,7 +286,7 @@ impl Reservations {
         };
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=LONGEST_KEY_ON_DISK => {
+            ..=MAX_KEY_LEN_ON_DISK => {
                 unless_roomy(self.eviction_class(object, None, false), object, &full)
             }
             _ => EvictionClass::Never,

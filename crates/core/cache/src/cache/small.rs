@@ -10,7 +10,7 @@
 use std::{convert::Infallible, ops::Range};
 
 use bytes::{Buf, Bytes};
-use infinicache_engine::{CommitOutcome, Error, Pool, Terms, read::reserve};
+use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions, read::reserve};
 use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
 
@@ -36,7 +36,7 @@ impl Cache {
         &self,
         key: &[u8],
         value: Bytes,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
         let size = value.len() as u64;
         self.shared.writes.check_length(size)?;
@@ -49,14 +49,14 @@ impl Cache {
         // A condition that does not hold now spares the nodes the value.
         if terms.condition.is_some() {
             let current = self.shared.metadata.find(key);
-            if !terms.hold(current.is_some()) {
+            if !terms.condition_holds(current.is_some()) {
                 self.shared.metadata.until_logged(key).await?;
                 return Ok(CommitOutcome::ConditionFailed { current });
             }
         }
         // Its future would make that of each small value several times as large.
         let uploading = async {
-            let upload = self.upload(key, size, terms.are_blind(), value).await?;
+            let upload = self.upload(key, size, terms.is_blind(), value).await?;
             upload.commit(terms).await
         };
         Box::pin(uploading).await
@@ -73,7 +73,7 @@ impl Cache {
         &self,
         key: &[u8],
         value: &Bytes,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<Option<CommitOutcome<ObjectRef, Infallible>>, Error> {
         let size = value.len() as u64;
         let pool = self.shared.settings.code;
@@ -88,7 +88,7 @@ impl Cache {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
         let current = self.shared.metadata.find(key);
-        if !terms.hold(current.is_some()) {
+        if !terms.condition_holds(current.is_some()) {
             // A later run may know another value.
             self.shared.quorum.confirm_lease().await?;
             return Ok(Some(CommitOutcome::ConditionFailed { current }));
@@ -135,7 +135,7 @@ impl Cache {
         let store = |chunk: ChunkId| Request::Store {
             chunk,
             checksum: checksum(chunk, 0, &unit),
-            whole: whole.clone(),
+            labelled: whole.clone(),
         };
         let span = commit::span(opened.write, size);
         let completing = self.shared.commits.complete(&write, &members, store);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Holders, Pool, Terms};
+use infinicache_engine::{Error, Holders, Pool, WriteOptions};
 use infinicache_host::clock;
 use infinicache_wire::{
     MemberId, WriteId,
@@ -92,7 +92,7 @@ impl Keyspace {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitReply, Error> {
         Ok(self.cache.commit(write, size, terms).await?.into())
     }

@@ -16,11 +16,11 @@ use infinicache_wire::MemberId;
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     /// The nodes that stay are to be filled no further than this; 0 is never.
-    pub(crate) low_percent: u64,
+    pub low_percent: u64,
     /// For how long that has to be so.
-    pub(crate) calm: Duration,
+    pub calm: Duration,
     /// How long a surplus node may take to be empty.
-    pub(crate) drain_timeout: Duration,
+    pub drain_timeout: Duration,
 }
 
 /// A node that is awake and takes part.

@@ -19,7 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use infinicache_engine::{Error, Stream, Terms, Upload, upload};
+use infinicache_engine::{Error, Stream, Upload, WriteOptions, upload};
 use infinicache_host::{clock, task};
 use infinicache_tiers::{ExternalCopy, Fetched, OriginObject, TierError};
 use parking_lot::{Mutex, MutexGuard};
@@ -247,7 +247,7 @@ async fn commit(cache: Cache, key: &[u8], filling: Filling) -> Result<(), Error>
         Filling::OnNodes(upload) => {
             return upload
                 .through(cache)
-                .commit(&Terms::default())
+                .commit(&WriteOptions::default())
                 .await
                 .map(drop);
         }

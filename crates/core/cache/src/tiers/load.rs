@@ -53,7 +53,7 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     catalog.removals().remove(index.withdrawn);
     catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
     for (key, entry) in index.entries {
-        enter(cache, &key, entry, Backup::found(log, entry.blob));
+        enter(cache, &key, entry, Backup::recovered(log, entry.blob));
     }
 }
 

@@ -30,8 +30,7 @@ use tracing::debug;
 use super::slots::{BATCH, Slots};
 
 /// The number of reads after which the driver yields to other tasks.
-// RENAME TURN READS_PER_POLL
-const TURN: usize = 32;
+const READS_PER_POLL: usize = 32;
 
 /// State shared by the driver and the callers.
 #[derive(Debug)]
@@ -40,8 +39,7 @@ pub(super) struct Shared {
     pub(super) closed: CancellationToken,
     started: Instant,
     /// The time of the last read, in microseconds since `started`.
-    // RENAME heard last_read_micros
-    heard: AtomicU64,
+    last_read_micros: AtomicU64,
 }
 
 impl Shared {
@@ -50,7 +48,7 @@ impl Shared {
             slots: Mutex::default(),
             closed: CancellationToken::new(),
             started: clock::now(),
-            heard: AtomicU64::new(0),
+            last_read_micros: AtomicU64::new(0),
         }
     }
 
@@ -58,9 +56,8 @@ impl Shared {
         self.slots.lock()
     }
 
-    // RENAME heard last_read
-    pub(super) fn heard(&self) -> Instant {
-        self.started + Duration::from_micros(self.heard.load(Relaxed))
+    pub(super) fn last_read(&self) -> Instant {
+        self.started + Duration::from_micros(self.last_read_micros.load(Relaxed))
     }
 
     pub(super) fn close(&self) {
@@ -136,11 +133,11 @@ impl Driver {
     /// Reads and dispatches frames. Returns `Ready` when the peer closes the connection.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let broken = |error: FrameError| io::Error::new(io::ErrorKind::InvalidData, error);
-        for _ in 0..TURN {
+        for _ in 0..READS_PER_POLL {
             while let Some(frame) = self.decoder.decode().map_err(broken)? {
                 if frame.header.kind == Kind::Reply {
                     let (id, reply) = (frame.header.id, Reply::from_frame(frame).map_err(broken)?);
-                    self.shared.slots().answered(id, reply);
+                    self.shared.slots().on_reply(id, reply);
                 } else {
                     (self.unsolicited)(frame);
                 }
@@ -158,7 +155,7 @@ impl Driver {
                 return Poll::Ready(Ok(()));
             }
             let micros = (clock::now() - self.shared.started).as_micros() as u64;
-            self.shared.heard.store(micros, Relaxed);
+            self.shared.last_read_micros.store(micros, Relaxed);
         }
         context.waker().wake_by_ref();
         Poll::Pending

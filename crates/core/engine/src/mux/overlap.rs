@@ -16,8 +16,7 @@ pub(super) struct Overlap {
 }
 
 impl Overlap {
-    // RENAME note record
-    pub(super) fn note(&mut self, overlaps: bool) {
+    pub(super) fn record(&mut self, overlaps: bool) {
         self.count = if overlaps {
             BUSY.min(self.count + WEIGHT)
         } else {
@@ -37,7 +36,7 @@ mod tests {
         let mut states = Vec::new();
         for every in [10, 2, 3, 1, 10, 6] {
             for request in 0..200 {
-                overlap.note(request % every == 0);
+                overlap.record(request % every == 0);
                 states.push(overlap.is_busy);
             }
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use infinicache_host::hash::IdMap;
-use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::UNANSWERED};
+use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::NO_REPLY_ID};
 
 use super::overlap::Overlap;
 
@@ -81,14 +81,15 @@ impl Slots {
     /// Queues a request and returns its ID. `made` is its start time on the lease clock.
     pub(super) fn begin(&mut self, mut frame: Frame, made: Instant, deadline: Instant) -> u32 {
         if self.is_closed {
-            return UNANSWERED;
+            return NO_REPLY_ID;
         }
         self.last = self.last.wrapping_add(1);
-        while self.last == UNANSWERED || self.slots.contains_key(&self.last) {
+        while self.last == NO_REPLY_ID || self.slots.contains_key(&self.last) {
             self.last = self.last.wrapping_add(1);
         }
         if matches!(frame.header.kind, Kind::Put | Kind::Get | Kind::Store) {
-            self.overlap.note(self.slots.contains_key(&self.last_unit));
+            self.overlap
+                .record(self.slots.contains_key(&self.last_unit));
             self.last_unit = self.last;
         }
         frame.header.id = self.last;
@@ -107,7 +108,7 @@ impl Slots {
             },
         );
         self.waiting += 1;
-        self.ring_by(deadline);
+        self.set_alarm_by(deadline);
         self.flush();
         self.last
     }
@@ -129,7 +130,7 @@ impl Slots {
         if !self.is_closed {
             self.queue_unanswered(frame);
             self.due_at = Some(self.due_at.map_or(latest, |before| before.min(latest)));
-            self.ring_by(latest);
+            self.set_alarm_by(latest);
         }
     }
 
@@ -155,16 +156,15 @@ impl Slots {
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
         let count = self.queue.len().min(BATCH);
         for frame in self.queue.drain(..count) {
-            self.posted -= usize::from(frame.header.id == UNANSWERED);
+            self.posted -= usize::from(frame.header.id == NO_REPLY_ID);
             outbox.push(frame);
         }
         (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
     }
 
     /// Delivers a reply to its slot, or discards it if the call was canceled.
-    // RENAME answered on_reply
-    pub(super) fn answered(&mut self, id: u32, reply: Reply) {
-        if id != UNANSWERED {
+    pub(super) fn on_reply(&mut self, id: u32, reply: Reply) {
+        if id != NO_REPLY_ID {
             self.last_answered = id;
         }
         let Some(made) = self.slots.get_mut(&id).and_then(|slot| slot.answer(reply)) else {
@@ -184,13 +184,12 @@ impl Slots {
                 .clone_from(waker);
             return Poll::Pending;
         }
-        Poll::Ready(self.leave(id).unwrap_or(Reply::Unreachable))
+        Poll::Ready(self.release(id).unwrap_or(Reply::Unreachable))
     }
 
     /// Frees a slot and returns its reply, if any. An unsent request beyond the first batch is
     /// dequeued, which bounds the queue to one batch plus the callers still waiting.
-    // RENAME leave release
-    pub(super) fn leave(&mut self, id: u32) -> Option<Reply> {
+    pub(super) fn release(&mut self, id: u32) -> Option<Reply> {
         let reply = match self.slots.remove(&id)? {
             Slot::Answered(reply) => Some(reply),
             Slot::Waiting { .. } => None,
@@ -236,7 +235,7 @@ impl Slots {
     }
 
     fn queue_unanswered(&mut self, mut frame: Frame) {
-        frame.header.id = UNANSWERED;
+        frame.header.id = NO_REPLY_ID;
         self.posted += 1;
         self.queue.push_back(frame);
     }
@@ -247,8 +246,7 @@ impl Slots {
         self.wake_driver();
     }
 
-    // RENAME ring_by set_alarm_by
-    fn ring_by(&mut self, at: Instant) {
+    fn set_alarm_by(&mut self, at: Instant) {
         if self.alarm.is_none_or(|alarm| at < alarm) {
             self.alarm = Some(at);
             self.wake_driver();
@@ -273,7 +271,7 @@ mod tests {
     }
 
     fn frame() -> Frame {
-        Request::ReadState.into_frame(UNANSWERED, MemberId(1))
+        Request::ReadState.into_frame(NO_REPLY_ID, MemberId(1))
     }
 
     #[test]
@@ -289,11 +287,11 @@ mod tests {
             let later = begin(&mut slots, now);
             slots.piggyback(frame(), now);
             // Older node versions reply to every frame.
-            for id in [earlier, UNANSWERED, later + 1] {
-                slots.answered(id, Reply::DONE);
+            for id in [earlier, NO_REPLY_ID, later + 1] {
+                slots.on_reply(id, Reply::DONE);
             }
             assert_eq!(slots.unconfirmed.len(), 2);
-            slots.answered(later, Reply::DONE);
+            slots.on_reply(later, Reply::DONE);
             assert_eq!(slots.unconfirmed.len(), 1);
         }
     }
@@ -317,7 +315,7 @@ mod tests {
         let ids = [begin(&mut slots, now), slots.begin(get, now, now)];
         let expected = ids.map(|id| {
             let expected = slots.expected();
-            slots.answered(id, Reply::DONE);
+            slots.on_reply(id, Reply::DONE);
             expected
         });
         assert_eq!((expected, slots.expected()), ([0, 9_000], 0));
@@ -328,7 +326,7 @@ mod tests {
         let (mut slots, now) = (Slots::default(), Instant::now());
         for _ in 0..10 * BATCH {
             let (left, late) = (begin(&mut slots, now), begin(&mut slots, now));
-            slots.leave(left);
+            slots.release(left);
             slots.tick(now);
             assert_eq!(slots.poll(late, Waker::noop()), Poll::Ready(Reply::Late));
         }
@@ -344,7 +342,7 @@ mod tests {
         let (mut slots, now) = (Slots::default(), Instant::now());
         let at = |seconds| now + Duration::from_secs(seconds);
         let [last, first, answered] = [3, 1, 2].map(|it| begin(&mut slots, at(it)));
-        slots.answered(answered, Reply::DONE);
+        slots.on_reply(answered, Reply::DONE);
         assert_eq!(slots.alarm, Some(at(1)));
         slots.tick(at(1));
         assert_eq!(slots.poll(first, Waker::noop()), Poll::Ready(Reply::Late));
@@ -354,7 +352,7 @@ mod tests {
         );
         slots.tick(at(3));
         assert_eq!(
-            (slots.leave(answered), slots.alarm),
+            (slots.release(answered), slots.alarm),
             (Some(Reply::DONE), None)
         );
     }

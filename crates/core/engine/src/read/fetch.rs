@@ -47,8 +47,7 @@ pub async fn fetch<P: Pool, F: Holders>(
 }
 
 /// A pending request for a unit. Resolves to the chunk index, the start time and the reply.
-// RENAME Asked UnitRequest
-type Asked = Pin<Box<dyn Future<Output = (usize, Instant, Reply)> + Send>>;
+type UnitRequest = Pin<Box<dyn Future<Output = (usize, Instant, Reply)> + Send>>;
 
 /// The state of a stripe fetch in progress.
 pub(super) struct Fetch<P: Pool, F: Holders> {
@@ -58,16 +57,13 @@ pub(super) struct Fetch<P: Pool, F: Holders> {
     stripe: u32,
     members: Vec<Option<MemberId>>,
     plan: FetchPlan,
-    // RENAME asked requests
-    asked: InFlight<Asked>,
+    requests: InFlight<UnitRequest>,
     wanted: Vec<usize>,
     /// The number of wanted units already returned.
-    // RENAME given returned
-    given: usize,
+    returned: usize,
     units: Vec<Bytes>,
     /// The number of units that may exist, but whose members are unreachable.
-    // RENAME out_of_reach unreachable
-    out_of_reach: usize,
+    unreachable: usize,
     memory: Reservation,
     deadline: Instant,
 }
@@ -98,11 +94,11 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             stripe,
             plan: FetchPlan::new(&holders, &wanted, code.data()),
             members,
-            asked: InFlight::with_capacity(code.width()),
+            requests: InFlight::with_capacity(code.width()),
             wanted,
-            given: 0,
+            returned: 0,
             units: vec![Bytes::new(); code.width()],
-            out_of_reach: 0,
+            unreachable: 0,
             memory,
             deadline: now + STRIPE_DEADLINE,
         }
@@ -115,7 +111,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     ///
     /// See [`fetch`].
     pub(super) async fn next(&mut self) -> Result<Vec<Bytes>, Error> {
-        self.give(true).await
+        self.next_units(true).await
     }
 
     /// Waits for all remaining wanted units and returns them.
@@ -124,16 +120,15 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     ///
     /// See [`fetch`].
     pub(super) async fn rest(&mut self) -> Result<Vec<Bytes>, Error> {
-        self.give(false).await
+        self.next_units(false).await
     }
 
-    // RENAME give next_units
-    async fn give(&mut self, early: bool) -> Result<Vec<Bytes>, Error> {
+    async fn next_units(&mut self, early: bool) -> Result<Vec<Bytes>, Error> {
         self.advance(early).await?;
-        let here = self.wanted[self.given..].iter();
-        let here = here.take_while(|index| self.plan.is_here(**index));
+        let here = self.wanted[self.returned..].iter();
+        let here = here.take_while(|index| self.plan.is_received(**index));
         let units: Vec<Bytes> = here.map(|&index| self.units[index].clone()).collect();
-        self.given += units.len();
+        self.returned += units.len();
         Ok(units)
     }
 
@@ -141,18 +136,23 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     async fn advance(&mut self, early: bool) -> Result<(), Error> {
         let mut timer = pin!(time::sleep_until(self.deadline.into()));
         loop {
-            for index in self.plan.asks(self.pool.late_at(self.found.level())) {
-                let asking = self.ask(index);
-                self.asked.push(Box::pin(asking));
+            for index in self
+                .plan
+                .next_requests(self.pool.late_at(self.found.level()))
+            {
+                let asking = self.request_unit(index);
+                self.requests.push(Box::pin(asking));
             }
-            match self.plan.standing() {
-                FetchStatus::Whole => return Ok(()),
+            match self.plan.status() {
+                FetchStatus::Complete => return Ok(()),
                 FetchStatus::Reconstructible => {
                     self.reconstruct();
                     return Ok(());
                 }
                 FetchStatus::Lost { have } => return Err(self.too_few(have)),
-                FetchStatus::Waiting if early && self.plan.is_here(self.wanted[self.given]) => {
+                FetchStatus::Waiting
+                    if early && self.plan.is_received(self.wanted[self.returned]) =>
+                {
                     return Ok(());
                 }
                 FetchStatus::Waiting => {}
@@ -166,8 +166,8 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             }
             tokio::select! {
                 biased;
-                Some((index, asked_at, reply)) = self.asked.next() => {
-                    self.take(index, asked_at, reply);
+                Some((index, asked_at, reply)) = self.requests.next() => {
+                    self.on_reply(index, asked_at, reply);
                 }
                 () = &mut timer => {
                     if alarm == self.deadline {
@@ -182,7 +182,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     /// Returns the error for a stripe of which only `have` units are available.
     fn too_few(&self, have: usize) -> Error {
         let need = self.geometry.code().data();
-        let away = self.out_of_reach;
+        let away = self.unreachable;
         if have + away >= need {
             Error::Unreachable(format!(
                 "{away} of the value's nodes, and a read requires {need} chunks"
@@ -193,8 +193,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     }
 
     /// Requests a unit from its member.
-    // RENAME ask request_unit
-    fn ask(
+    fn request_unit(
         &self,
         index: usize,
     ) -> impl Future<Output = (usize, Instant, Reply)> + Send + use<P, F> {
@@ -220,17 +219,16 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     }
 
     /// Verifies a received unit while it is still in the CPU cache, and stores it.
-    // RENAME take on_reply
-    fn take(&mut self, index: usize, asked_at: Instant, reply: Reply) {
+    fn on_reply(&mut self, index: usize, asked_at: Instant, reply: Reply) {
         let chunk = ChunkId {
             write: self.found.write(),
             index: index as u8,
         };
         let (bytes, sealed) = match reply {
             Reply::Done { bytes, checksum } => (bytes, checksum),
-            Reply::NotFound => return self.give_up(chunk, Incident::Missing),
+            Reply::NotFound => return self.discard_chunk(chunk, Incident::Missing),
             _ => {
-                self.out_of_reach += 1;
+                self.unreachable += 1;
                 return self.plan.failed(index);
             }
         };
@@ -238,19 +236,18 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
             let now = clock::now();
             self.pool
                 .latencies()
-                .answered(self.found.level(), member, now - asked_at, now);
+                .record_reply(self.found.level(), member, now - asked_at, now);
         }
         let is_valid = bytes.len() == self.geometry.unit_len(self.stripe, index)
             && checksum(chunk, self.stripe, &bytes) == sealed;
         if !is_valid {
-            return self.give_up(chunk, Incident::Corrupt);
+            return self.discard_chunk(chunk, Incident::Corrupt);
         }
         self.units[index] = self.memory.split(bytes.len()).hold(bytes);
-        self.plan.came(index);
+        self.plan.received(index);
     }
 
-    // RENAME give_up discard_chunk
-    fn give_up(&mut self, chunk: ChunkId, incident: fn(ChunkId, MemberId) -> Incident) {
+    fn discard_chunk(&mut self, chunk: ChunkId, incident: fn(ChunkId, MemberId) -> Incident) {
         let index = usize::from(chunk.index);
         if let Some(member) = self.members[index] {
             self.pool.note(incident(chunk, member));
@@ -262,7 +259,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
     /// Marks late members as slow, so that other units are requested instead.
     fn hedge(&mut self) {
         let now = clock::now();
-        for index in self.plan.late(now) {
+        for index in self.plan.mark_late(now) {
             self.pool.note(Incident::Hedged);
             if let Some(member) = self.members[index] {
                 self.pool.latencies().was_late(member, now);
@@ -283,7 +280,7 @@ impl<P: Pool, F: Holders> Fetch<P, F> {
         let rebuilt = reconstruction.rebuild(&units, &lengths);
         for (index, unit) in missing.into_iter().zip(rebuilt) {
             self.units[index] = self.memory.split(unit.len()).hold(unit.into());
-            self.plan.came(index);
+            self.plan.received(index);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, task::Poll}
 
 use futures_util::stream::StreamExt;
 use infinicache_host::clock;
-use infinicache_wire::Terms;
+use infinicache_wire::WriteOptions;
 use tokio::time;
 use tracing::debug;
 
@@ -31,12 +31,12 @@ impl<P: Pool> Upload<P> {
     /// outcome is unknown.
     pub async fn commit(
         mut self,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<P::Value, Infallible>, Error> {
         let attempts = async {
             for _ in 0..COMMIT_ATTEMPTS {
                 let began = clock::now();
-                let unacked: Vec<bool> = self.chunks.iter().map(Chunk::is_late).collect();
+                let unacked: Vec<bool> = self.chunks.iter().map(Chunk::awaits_ack).collect();
                 let incomplete = match self.request_commit(terms).await?.decided() {
                     Ok(outcome) => {
                         self.settled = true;
@@ -51,19 +51,19 @@ impl<P: Pool> Upload<P> {
                     let Some(&was_unacked) = unacked.get(index) else {
                         continue;
                     };
-                    let is_unacked = self.chunks[index].is_late();
+                    let is_unacked = self.chunks[index].awaits_ack();
                     if !was_unacked || waited && is_unacked {
-                        self.take_down(index)?;
+                        self.replace_member(index)?;
                     }
                 }
-                self.make_whole().await?;
+                self.complete_chunks().await?;
             }
             Err(Error::Unreachable(
                 "nodes kept failing to complete the write".into(),
             ))
         };
         match attempts.await {
-            Err(error) if self.may_be_found => {
+            Err(error) if self.may_be_recovered => {
                 debug!(write = %self.write, %error, "write not completed");
                 Err(Error::Unreachable(
                     "not all members completed the write: the outcome is unknown".into(),
@@ -75,7 +75,10 @@ impl<P: Pool> Upload<P> {
 
     /// Asks the pool to commit. Unit replies that arrive meanwhile are handled only afterwards,
     /// because the members of a committed write must not change.
-    async fn request_commit(&mut self, terms: &Terms) -> Result<CommitOutcome<P::Value>, Error> {
+    async fn request_commit(
+        &mut self,
+        terms: &WriteOptions,
+    ) -> Result<CommitOutcome<P::Value>, Error> {
         let pool = self.pool.clone();
         let mut deciding = pin!(pool.commit(self.write, self.size(), terms));
         let mut deferred = Vec::new();
@@ -87,7 +90,7 @@ impl<P: Pool> Upload<P> {
             }
         };
         if let CommitOutcome::Incomplete(incomplete) = &committed {
-            self.may_be_found |= incomplete.len() <= self.geometry.code().parity();
+            self.may_be_recovered |= incomplete.len() <= self.geometry.code().parity();
             let is_open = |index: usize| incomplete.iter().any(|it| usize::from(*it) == index);
             // A member that completed its chunk has all its units, even if the acknowledgements
             // are lost. Replacing it would leave a complete chunk that nothing tracks.
@@ -96,14 +99,14 @@ impl<P: Pool> Upload<P> {
             let done = chunks.filter(|(index, _)| !is_open(*index));
             done.for_each(|(_, chunk)| chunk.unacknowledged.clear());
             let open = deferred.into_iter().filter(|step| is_open(step.index()));
-            open.into_iter().try_for_each(|step| self.take(step))?;
+            open.into_iter()
+                .try_for_each(|step| self.handle_step(step))?;
         }
         Ok(committed)
     }
 
     /// Waits until every unit is either acknowledged or queued ahead of the commit's requests.
-    // RENAME hand_over prepare_commit
-    pub(super) async fn hand_over(&mut self) -> Result<(), Error> {
+    pub(super) async fn prepare_commit(&mut self) -> Result<(), Error> {
         let (latencies, now) = (self.pool.latencies(), clock::now());
         let is_slow = |chunk: &Chunk| latencies.is_slow(chunk.member, now);
         if self.pool.commits_in_order()
@@ -111,19 +114,19 @@ impl<P: Pool> Upload<P> {
             && let Ok(sent) = time::timeout(STRAGGLER_TIMEOUT, self.send_all()).await
         {
             sent?;
-            let is_degraded = |chunk: &Chunk| chunk.down || chunk.is_lacking();
+            let is_degraded = |chunk: &Chunk| chunk.down || chunk.needs_rebuild();
             if !self.chunks.iter().any(is_degraded) {
                 return Ok(());
             }
         }
-        self.make_whole().await
+        self.complete_chunks().await
     }
 
     /// Waits until every unit has been queued on its link.
     async fn send_all(&mut self) -> Result<(), Error> {
         poll_fn(|context| {
             while let Poll::Ready(Some(step)) = self.steps.poll_next_unpin(context) {
-                self.take(step)?;
+                self.handle_step(step)?;
             }
             match Arc::strong_count(&self.unsent) {
                 1 => Poll::Ready(Ok(())),

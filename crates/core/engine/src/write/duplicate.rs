@@ -4,12 +4,12 @@
 //! from the others.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use infinicache_wire::{ChunkId, Reply, Request, WriteId, message::MOST_DUPLICATED};
+use infinicache_wire::{ChunkId, Reply, Request, WriteId, message::MAX_DUPLICATE_UNITS};
 use tokio::time;
 use tracing::debug;
 
 use super::{STALL_TIMEOUT, STRAGGLER_TIMEOUT, Upload};
-use crate::{error::Error, link::NodeLink, pool::Pool, unit::ask_to_keep};
+use crate::{error::Error, link::NodeLink, pool::Pool, unit::store_with_retry};
 
 /// Fills an empty upload with the units of the write `of`, which must have the same geometry and
 /// the same members.
@@ -30,7 +30,7 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
             let units = geometry.chunk_units(index);
             async move {
                 let reply = match link {
-                    Some(link) => ask(&link, chunk, of, units).await,
+                    Some(link) => duplicate_chunk(&link, chunk, of, units).await,
                     None => Reply::Unreachable,
                 };
                 (index, reply)
@@ -56,18 +56,17 @@ pub async fn duplicate<P: Pool>(of: WriteId, mut upload: Upload<P>) -> Result<Up
     drop(asked);
     lacking
         .into_iter()
-        .try_for_each(|index| upload.take_down(index))?;
-    upload.make_whole().await?;
+        .try_for_each(|index| upload.replace_member(index))?;
+    upload.complete_chunks().await?;
     Ok(upload)
 }
 
 /// Asks a member to duplicate all `units` of its chunk of the write `of` into `chunk`.
-// RENAME ask duplicate_chunk
-async fn ask(link: &impl NodeLink, chunk: ChunkId, of: WriteId, units: u32) -> Reply {
-    for first in (0..units).step_by(MOST_DUPLICATED as usize) {
-        let units = first..units.min(first + MOST_DUPLICATED);
+async fn duplicate_chunk(link: &impl NodeLink, chunk: ChunkId, of: WriteId, units: u32) -> Reply {
+    for first in (0..units).step_by(MAX_DUPLICATE_UNITS as usize) {
+        let units = first..units.min(first + MAX_DUPLICATE_UNITS);
         let request = Request::Duplicate { chunk, of, units };
-        let reply = ask_to_keep(link, request, || ()).await;
+        let reply = store_with_retry(link, request, || ()).await;
         if !matches!(reply, Reply::Done { .. }) {
             return reply;
         }

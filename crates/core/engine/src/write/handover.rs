@@ -36,7 +36,7 @@ pub fn take_over<P: Pool>(
         unsent: Arc::default(),
         reserved: size,
         ahead: None,
-        may_be_found: false,
+        may_be_recovered: false,
         settled: false,
     }
 }

@@ -11,10 +11,10 @@ pub mod node;
 pub mod pool;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Reader, Terms, Upload, pool::CommitOutcome, upload};
+use infinicache_engine::{Error, Reader, Upload, WriteOptions, pool::CommitOutcome, upload};
 
 pub use self::{
-    node::{FakeNode, Mood},
+    node::{Behavior, FakeNode},
     pool::{FakeFound, FakePool},
 };
 
@@ -46,7 +46,7 @@ pub async fn put(pool: &FakePool, key: &str, value: &Bytes) -> Result<FakeFound,
 
 /// Commits an upload without conditions.
 pub async fn commit(upload: Upload<FakePool>) -> Result<(), Error> {
-    match upload.commit(&Terms::default()).await? {
+    match upload.commit(&WriteOptions::default()).await? {
         CommitOutcome::Stored { .. } => Ok(()),
         other => panic!("{other:?}"),
     }

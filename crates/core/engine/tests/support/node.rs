@@ -14,11 +14,9 @@ use tokio::time;
 
 /// The behavior of a fake node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-// RENAME Mood Behavior
-pub enum Mood {
+pub enum Behavior {
     #[default]
-    // RENAME Well Healthy
-    Well,
+    Healthy,
     /// Is unreachable and has lost its data.
     Dead,
     /// Never replies.
@@ -28,11 +26,9 @@ pub enum Mood {
     /// Rejects new units as full.
     Full,
     /// Stores units, but the link breaks after the delay, before they are acknowledged.
-    // RENAME Unheard LosesAck
-    Unheard(Duration),
+    LosesAck(Duration),
     /// Discards units, and the link breaks after the delay.
-    // RENAME Breaking LosesUnit
-    Breaking(Duration),
+    LosesUnit(Duration),
 }
 
 /// A fake node. Clones share its state.
@@ -41,11 +37,9 @@ pub struct FakeNode(Arc<Mutex<State>>);
 
 #[derive(Default)]
 pub struct State {
-    // RENAME mood behavior
-    pub mood: Mood,
+    pub behavior: Behavior,
     /// The behavior to switch to after the given number of further units.
-    // RENAME turns switch_after
-    pub turns: Option<(usize, Mood)>,
+    pub switch_after: Option<(usize, Behavior)>,
     units: HashMap<(ChunkId, u32), (Bytes, u64)>,
     complete: HashSet<ChunkId>,
     /// Chunks with these indexes are returned with a flipped bit.
@@ -60,13 +54,13 @@ impl FakeNode {
         self.0.lock().unwrap()
     }
 
-    pub fn set(&self, mood: Mood) {
-        self.state().mood = mood;
+    pub fn set(&self, mood: Behavior) {
+        self.state().behavior = mood;
     }
 
     /// Switches behavior after receiving `units` more units.
-    pub fn set_after(&self, units: usize, mood: Mood) {
-        self.state().turns = Some((units, mood));
+    pub fn set_after(&self, units: usize, mood: Behavior) {
+        self.state().switch_after = Some((units, mood));
     }
 
     /// Drops all units of a chunk.
@@ -186,35 +180,35 @@ impl FakeNode {
         let mood = {
             let mut state = self.state();
             if is_put {
-                match state.turns {
-                    Some((0, mood)) => (state.mood, state.turns) = (mood, None),
-                    Some((left, mood)) => state.turns = Some((left - 1, mood)),
+                match state.switch_after {
+                    Some((0, mood)) => (state.behavior, state.switch_after) = (mood, None),
+                    Some((left, mood)) => state.switch_after = Some((left - 1, mood)),
                     None => {}
                 }
             }
-            if state.mood == Mood::Dead {
+            if state.behavior == Behavior::Dead {
                 state.units.clear();
                 state.complete.clear();
             }
-            state.mood
+            state.behavior
         };
         match mood {
-            Mood::Well => {}
-            Mood::Dead => return Reply::Unreachable,
-            Mood::Frozen => pending().await,
-            Mood::Slow(delay) => time::sleep(delay).await,
-            Mood::Full if is_put => return Reply::Full,
-            Mood::Full => {}
-            Mood::Unheard(delay) if is_put => {
+            Behavior::Healthy => {}
+            Behavior::Dead => return Reply::Unreachable,
+            Behavior::Frozen => pending().await,
+            Behavior::Slow(delay) => time::sleep(delay).await,
+            Behavior::Full if is_put => return Reply::Full,
+            Behavior::Full => {}
+            Behavior::LosesAck(delay) if is_put => {
                 self.serve(request);
                 time::sleep(delay).await;
                 return Reply::Unreachable;
             }
-            Mood::Breaking(delay) if is_put => {
+            Behavior::LosesUnit(delay) if is_put => {
                 time::sleep(delay).await;
                 return Reply::Unreachable;
             }
-            Mood::Unheard(_) | Mood::Breaking(_) => {}
+            Behavior::LosesAck(_) | Behavior::LosesUnit(_) => {}
         }
         self.serve(request)
     }

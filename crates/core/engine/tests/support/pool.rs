@@ -7,7 +7,8 @@ use std::{
 };
 
 use infinicache_engine::{
-    Budget, Code, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, Terms, Version,
+    Budget, Code, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, Version,
+    WriteOptions,
 };
 use infinicache_erasure::{Geometry, UNIT_MIN};
 use infinicache_wire::{
@@ -15,7 +16,7 @@ use infinicache_wire::{
     control::{Opened, Placed},
 };
 
-use super::{FakeNode, Mood, encoding, stripe};
+use super::{Behavior, FakeNode, encoding, stripe};
 
 /// A fake pool. Clones share its state.
 #[derive(Clone)]
@@ -54,8 +55,7 @@ struct Write {
     key: Vec<u8>,
     code: Code,
     members: Vec<MemberId>,
-    // RENAME given_up replaced
-    given_up: Vec<MemberId>,
+    replaced: Vec<MemberId>,
 }
 
 /// The location of a value.
@@ -96,8 +96,7 @@ impl FakePool {
     }
 
     /// How long a commit waits for an unresponsive member.
-    // RENAME PATIENCE COMMIT_TIMEOUT
-    pub const PATIENCE: Duration = Duration::from_secs(1);
+    pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// Creates a pool with `spare` more nodes than the code's width, and plenty of memory.
     pub fn new(code: &str, spare: usize) -> Self {
@@ -139,8 +138,7 @@ impl FakePool {
         self.state().values.get(key.as_bytes()).cloned()
     }
 
-    // RENAME noted incident_count
-    pub fn noted(&self, incident: Incident) -> usize {
+    pub fn incident_count(&self, incident: Incident) -> usize {
         self.state()
             .incidents
             .iter()
@@ -239,7 +237,7 @@ impl Pool for FakePool {
 
     async fn open(&self, key: &[u8], size: Option<u64>, _blind: bool) -> Result<Opened, Error> {
         tokio::task::yield_now().await;
-        let awake = |node: &&FakeNode| node.state().mood != Mood::Dead;
+        let awake = |node: &&FakeNode| node.state().behavior != Behavior::Dead;
         let usable = self.0.nodes.iter().filter(awake).count();
         let code = self.0.code.for_size(size, UNIT_MIN).for_nodes(usable);
         let code = code.ok_or_else(|| Error::Unreachable("no nodes".into()))?;
@@ -261,7 +259,7 @@ impl Pool for FakePool {
                 key,
                 code,
                 members: members.clone(),
-                given_up,
+                replaced: given_up,
             },
         );
         let (data, parity) = (code.data() as u8, code.parity() as u8);
@@ -295,13 +293,13 @@ impl Pool for FakePool {
         }
         let mut state = self.state();
         let write = state.writes.get_mut(&write).ok_or(Error::NoWrite)?;
-        let is_new = |id: &MemberId| !write.members.contains(id) && !write.given_up.contains(id);
-        let awake = |id: &MemberId| self.node(*id).state().mood != Mood::Dead;
+        let is_new = |id: &MemberId| !write.members.contains(id) && !write.replaced.contains(id);
+        let awake = |id: &MemberId| self.node(*id).state().behavior != Behavior::Dead;
         let mut ids = (0..self.0.nodes.len() as u32).map(MemberId);
         let none = || Error::Unreachable("no other node".into());
         let member = ids.find(|id| is_new(id) && awake(id)).ok_or_else(none)?;
         let old = std::mem::replace(&mut write.members[usize::from(index)], member);
-        write.given_up.push(old);
+        write.replaced.push(old);
         state.replaced.push((index, old));
         Ok(Placed {
             member,
@@ -313,7 +311,7 @@ impl Pool for FakePool {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<FakeFound>, Error> {
         tokio::task::yield_now().await;
         self.state().commits += 1;
@@ -324,7 +322,7 @@ impl Pool for FakePool {
             .cloned()
             .ok_or(Error::NoWrite)?;
         let current = self.state().values.get(&open.key).cloned();
-        if !terms.hold(current.is_some()) {
+        if !terms.condition_holds(current.is_some()) {
             Pool::abort(self, write);
             return Ok(CommitOutcome::ConditionFailed { current });
         }
@@ -338,20 +336,20 @@ impl Pool for FakePool {
                 label: bytes::Bytes::new(),
             };
             let node = self.node(*member);
-            let is_dead = node.state().mood == Mood::Dead;
+            let is_dead = node.state().behavior == Behavior::Dead;
             (is_dead || node.serve(request) != Reply::DONE).then_some(index)
         };
         let incomplete: Vec<u8> = (0u8..).zip(&open.members).filter_map(finish).collect();
         // A real pool also waits before it treats a member as failed.
-        let is_frozen = |member: &MemberId| self.node(*member).state().mood == Mood::Frozen;
+        let is_frozen = |member: &MemberId| self.node(*member).state().behavior == Behavior::Frozen;
         if open.members.iter().any(is_frozen) {
-            tokio::time::sleep(Self::PATIENCE).await;
+            tokio::time::sleep(Self::COMMIT_TIMEOUT).await;
         }
         if !incomplete.is_empty() {
             return Ok(CommitOutcome::Incomplete(incomplete));
         }
         let chunks = 0..open.code.width();
-        let everywhere = chunks.flat_map(|index| open.given_up.iter().map(move |m| (index, *m)));
+        let everywhere = chunks.flat_map(|index| open.replaced.iter().map(move |m| (index, *m)));
         for (index, member) in everywhere {
             self.free(
                 ChunkId {

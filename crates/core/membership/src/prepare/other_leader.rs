@@ -8,34 +8,35 @@ pub(super) struct OtherLeader {
     /// How long nodes may keep reporting a leader after it has exited.
     lease: Duration,
     /// The times of the first and the last report.
-    // RENAME heard reports
-    heard: Option<(Instant, Instant)>,
+    reports: Option<(Instant, Instant)>,
 }
 
 impl OtherLeader {
     /// Creates a tracker without reports. `lease` is the duration of the other leader's leases.
     pub(super) fn new(lease: Duration) -> Self {
-        Self { lease, heard: None }
+        Self {
+            lease,
+            reports: None,
+        }
     }
 
-    // RENAME heard_of record_report
-    pub(super) fn heard_of(&mut self, now: Instant) {
-        let (first, last) = self.heard.unwrap_or((now, now));
+    pub(super) fn record_report(&mut self, now: Instant) {
+        let (first, last) = self.reports.unwrap_or((now, now));
         // Start over after a long gap: the old reports were about a leader that has since exited.
         let first = if self.is_seen(now) { first } else { now };
-        self.heard = Some((first, now.max(last)));
+        self.reports = Some((first, now.max(last)));
     }
 
     /// Returns whether another leader was reported recently.
     pub(super) fn is_seen(&self, now: Instant) -> bool {
         let lately = 3 * self.lease;
-        self.heard.is_some_and(|(_, last)| now < last + lately)
+        self.reports.is_some_and(|(_, last)| now < last + lately)
     }
 
     /// Returns whether the reports have lasted longer than a dead leader's lease could.
     pub(super) fn is_alive(&self) -> bool {
         let lease = self.lease;
-        self.heard
+        self.reports
             .is_some_and(|(first, last)| last >= first + lease)
     }
 }

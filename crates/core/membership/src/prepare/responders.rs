@@ -21,8 +21,7 @@ pub(super) struct Responder {
     pub(super) view: Option<MembershipView>,
     /// The expiry of the last lease that it granted.
     pub(super) lease_ends: Option<Instant>,
-    // RENAME heard replied_at
-    pub(super) heard: Instant,
+    pub(super) replied_at: Instant,
 }
 
 /// The instances that follow this leader.
@@ -80,7 +79,7 @@ impl Responders {
     pub(super) fn view(&self) -> Option<MembershipView> {
         let views = self.0.values().filter_map(|it| it.view.as_ref());
         let latest = views.reduce(|latest, it| if it.supersedes(latest) { it } else { latest })?;
-        if latest.old_members.is_empty() || self.may_be_in_force(latest) {
+        if latest.old_members.is_empty() || self.may_be_committed(latest) {
             return Some(latest.clone());
         }
         Some(MembershipView {
@@ -92,8 +91,7 @@ impl Responders {
 
     /// Returns whether quorums of both the old and the new members may have stored `proposal`. A
     /// member that replied with another view will never store it.
-    // RENAME may_be_in_force may_be_committed
-    fn may_be_in_force(&self, proposal: &MembershipView) -> bool {
+    fn may_be_committed(&self, proposal: &MembershipView) -> bool {
         let may_have_stored = |it: &&ViewMember| {
             let responder = self.0.get(&it.instance);
             let reported = responder.map(|it| it.view.as_ref().map(|it| it.id));

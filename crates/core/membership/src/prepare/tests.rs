@@ -2,8 +2,7 @@ use infinicache_wire::{ViewId, view::GrantedLease};
 
 use super::*;
 
-// RENAME PATIENCE TIMEOUTS
-const PATIENCE: PrepareTimeouts = PrepareTimeouts {
+const TIMEOUTS: PrepareTimeouts = PrepareTimeouts {
     lease: Some(LEASE),
     straggler_grace: STRAGGLING,
     deadline: Duration::from_secs(20),
@@ -35,8 +34,7 @@ fn view(number: u64, members: impl IntoIterator<Item = u64>) -> MembershipView {
 }
 
 /// Records an instance's promise: its view, and the remainder of a lease that it granted.
-// RENAME tell reply
-fn tell(
+fn reply(
     prepare: &mut Prepare,
     instance: u64,
     view: Option<&MembershipView>,
@@ -50,7 +48,7 @@ fn tell(
         leases: lease.into_iter().collect(),
     };
     let ViewMember { node, instance, .. } = entry(instance);
-    prepare.heard(&node, &pod(instance.0), instance, promise, now);
+    prepare.record_promise(&node, &pod(instance.0), instance, promise, now);
 }
 
 fn pod(instance: u64) -> String {
@@ -58,8 +56,7 @@ fn pod(instance: u64) -> String {
 }
 
 /// Returns a complete pod list for `names` nodes, with one pod per `running` instance.
-// RENAME told pod_list
-fn told(names: u64, running: impl IntoIterator<Item = u64>) -> Pods {
+fn pod_list(names: u64, running: impl IntoIterator<Item = u64>) -> Pods {
     let mut pods: Pods = (0..names)
         .map(|name| (entry(name).node, BTreeSet::new()))
         .collect();
@@ -74,9 +71,9 @@ fn told(names: u64, running: impl IntoIterator<Item = u64>) -> Pods {
 /// Returns a prepare phase for 14 nodes in which the `heard` instances have reported `view`.
 fn prepare(view: &MembershipView, heard: impl IntoIterator<Item = u64>) -> (Prepare, Instant) {
     let start = Instant::now();
-    let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
+    let mut prepare = Prepare::new(14, PARITY, TIMEOUTS, start);
     for instance in heard {
-        tell(&mut prepare, instance, Some(view), None, start);
+        reply(&mut prepare, instance, Some(view), None, start);
     }
     (prepare, start)
 }
@@ -92,7 +89,7 @@ fn ready_immediately_when_all_members_reply() {
 fn latest_view_from_any_instance_wins() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
     let latest = view(2, 1..14);
-    tell(&mut prepare, 13, Some(&latest), None, now);
+    reply(&mut prepare, 13, Some(&latest), None, now);
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
     assert_eq!(prepare.view(), Some(latest));
 }
@@ -105,17 +102,17 @@ fn provably_uncommitted_proposal_is_ignored() {
         ..view(2, 1..4)
     };
     let (mut prepare, now) = prepare(&old_members, 0..1);
-    tell(&mut prepare, 1, Some(&proposal), None, now);
+    reply(&mut prepare, 1, Some(&proposal), None, now);
     let members = |prepare: &Prepare| prepare.view().unwrap().members;
     assert_eq!(
         members(&prepare),
         proposal.members,
         "three of four may know of it"
     );
-    tell(&mut prepare, 2, Some(&old_members), None, now);
+    reply(&mut prepare, 2, Some(&old_members), None, now);
     assert_eq!(members(&prepare), old_members.members);
     let settled = view(2, 1..4);
-    tell(&mut prepare, 3, Some(&settled), None, now);
+    reply(&mut prepare, 3, Some(&settled), None, now);
     assert_eq!(members(&prepare), settled.members, "it was committed");
 }
 
@@ -124,7 +121,7 @@ fn missing_members_are_awaited_until_deadline() {
     let (prepare, now) = prepare(&view(1, 0..14), 0..12);
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
     assert_eq!(
-        prepare.status(now + PATIENCE.deadline),
+        prepare.status(now + TIMEOUTS.deadline),
         PrepareStatus::Ready
     );
 }
@@ -132,7 +129,7 @@ fn missing_members_are_awaited_until_deadline() {
 #[test]
 fn replaced_member_is_awaited_briefly() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
-    tell(&mut prepare, 113, None, None, now);
+    reply(&mut prepare, 113, None, None, now);
     assert_eq!(prepare.status(now), PrepareStatus::Wait(now + STRAGGLING));
     assert_eq!(prepare.status(now + STRAGGLING), PrepareStatus::Ready);
 }
@@ -140,7 +137,7 @@ fn replaced_member_is_awaited_briefly() {
 #[test]
 fn too_few_replies_end_in_no_quorum() {
     let (prepare, now) = prepare(&view(1, 0..14), 0..6);
-    for at in [now, now + PATIENCE.deadline, now + DEAD_AFTER / 2] {
+    for at in [now, now + TIMEOUTS.deadline, now + DEAD_AFTER / 2] {
         let status = prepare.status(at);
         assert!(
             matches!(status, PrepareStatus::Wait(until) if until > at),
@@ -153,10 +150,10 @@ fn too_few_replies_end_in_no_quorum() {
 #[test]
 fn members_beyond_parity_are_awaited_until_dead() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..11);
-    let late = now + PATIENCE.deadline;
+    let late = now + TIMEOUTS.deadline;
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
     assert_eq!(prepare.status(now + DEAD_AFTER), PrepareStatus::Ready);
-    tell(&mut prepare, 111, None, None, now);
+    reply(&mut prepare, 111, None, None, now);
     assert_eq!(
         prepare.status(late),
         PrepareStatus::Ready,
@@ -188,9 +185,9 @@ fn old_report_of_other_leader_expires() {
 #[test]
 fn pool_with_other_leader_is_not_empty() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
-    let late = start + PATIENCE.deadline;
-    tell(&mut prepare, 0, None, None, start);
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
+    let late = start + TIMEOUTS.deadline;
+    reply(&mut prepare, 0, None, None, start);
     prepare.other_leader(late);
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
 }
@@ -198,10 +195,10 @@ fn pool_with_other_leader_is_not_empty() {
 #[test]
 fn pool_with_incompatible_nodes_is_not_empty() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
-    tell(&mut prepare, 0, None, None, start);
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
+    reply(&mut prepare, 0, None, None, start);
     prepare.incompatible("node-1");
-    let end = start + PATIENCE.deadline;
+    let end = start + TIMEOUTS.deadline;
     assert_eq!(prepare.status(start), PrepareStatus::Wait(end));
     assert_eq!(prepare.status(end), PrepareStatus::Incompatible);
 }
@@ -221,19 +218,19 @@ fn incompatible_members_are_tolerated_up_to_parity() {
 fn one_of_three_suffices_if_others_were_replaced() {
     let (mut prepare, now) = prepare(&view(1, 0..3), 0..1);
     assert_eq!(prepare.status(now + DEAD_AFTER), PrepareStatus::NoQuorum);
-    tell(&mut prepare, 101, None, None, now);
-    tell(&mut prepare, 102, None, None, now);
+    reply(&mut prepare, 101, None, None, now);
+    reply(&mut prepare, 102, None, None, now);
     assert_eq!(prepare.status(now + STRAGGLING), PrepareStatus::Ready);
 }
 
 #[test]
 fn waits_for_granted_leases_to_expire() {
     let (_, start) = prepare(&view(1, 0..3), []);
-    let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
+    let mut prepare = Prepare::new(14, PARITY, TIMEOUTS, start);
     let view = view(1, 0..3);
     // The previous leader was configured with longer leases.
     for (instance, left_ms) in [(0, Some(1000)), (1, Some(9000)), (2, None)] {
-        tell(&mut prepare, instance, Some(&view), left_ms, start);
+        reply(&mut prepare, instance, Some(&view), left_ms, start);
     }
     let end = start + Duration::from_secs(9);
     assert_eq!(prepare.status(start), PrepareStatus::Leased(end));
@@ -244,22 +241,22 @@ fn waits_for_granted_leases_to_expire() {
 fn leases_of_exited_leader_are_ignored() {
     let timeouts = PrepareTimeouts {
         lease: None,
-        ..PATIENCE
+        ..TIMEOUTS
     };
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, timeouts, start);
-    tell(&mut prepare, 0, Some(&view(1, 0..1)), Some(4000), start);
+    reply(&mut prepare, 0, Some(&view(1, 0..1)), Some(4000), start);
     assert_eq!(prepare.status(start), PrepareStatus::Ready);
 }
 
 #[test]
 fn reconnect_does_not_extend_lease() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
+    let mut prepare = Prepare::new(14, PARITY, TIMEOUTS, start);
     let view = view(1, 0..1);
-    tell(&mut prepare, 0, Some(&view), Some(5000), start);
+    reply(&mut prepare, 0, Some(&view), Some(5000), start);
     let later = start + Duration::from_secs(3);
-    tell(&mut prepare, 0, Some(&view), Some(5000), later);
+    reply(&mut prepare, 0, Some(&view), Some(5000), later);
     assert_eq!(prepare.status(start + LEASE), PrepareStatus::Ready);
 }
 
@@ -272,22 +269,22 @@ fn proposal_requires_fencing_old_members() {
     let (mut prepare, now) = prepare(&proposal, 3..14);
     let late = now + DEAD_AFTER;
     assert_eq!(prepare.status(late), PrepareStatus::NoQuorum);
-    tell(&mut prepare, 0, Some(&proposal), None, now);
+    reply(&mut prepare, 0, Some(&proposal), None, now);
     assert_eq!(prepare.status(late), PrepareStatus::NoQuorum);
-    tell(&mut prepare, 1, Some(&proposal), None, now);
+    reply(&mut prepare, 1, Some(&proposal), None, now);
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
 }
 
 #[test]
 fn pool_that_never_had_members_is_empty() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
-    tell(&mut prepare, 0, None, None, start);
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
+    reply(&mut prepare, 0, None, None, start);
     assert_eq!(
         prepare.status(start),
-        PrepareStatus::Wait(start + PATIENCE.deadline)
+        PrepareStatus::Wait(start + TIMEOUTS.deadline)
     );
-    tell(&mut prepare, 1, None, None, start);
+    reply(&mut prepare, 1, None, None, start);
     let lease_ends = start + LEASE;
     assert_eq!(prepare.status(start), PrepareStatus::Wait(lease_ends));
     assert_eq!(prepare.status(lease_ends), PrepareStatus::Empty);
@@ -296,15 +293,15 @@ fn pool_that_never_had_members_is_empty() {
 #[test]
 fn instances_without_view_may_have_predecessors() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
     let late = start + LEASE;
-    tell(&mut prepare, 0, None, None, start);
-    tell(&mut prepare, 1, None, None, late);
+    reply(&mut prepare, 0, None, None, start);
+    reply(&mut prepare, 1, None, None, late);
     assert_eq!(prepare.status(late), PrepareStatus::Wait(late + STRAGGLING));
     let view = view(1, 100..102);
-    let mut straggled = Prepare::new(2, PARITY, PATIENCE, start);
+    let mut straggled = Prepare::new(2, PARITY, TIMEOUTS, start);
     for (instance, stored) in [(0, None), (1, None), (100, Some(&view)), (101, Some(&view))] {
-        tell(&mut straggled, instance, stored, None, start);
+        reply(&mut straggled, instance, stored, None, start);
     }
     assert_eq!(straggled.status(late), PrepareStatus::Ready);
     assert_eq!(prepare.status(late + STRAGGLING), PrepareStatus::Empty);
@@ -313,27 +310,27 @@ fn instances_without_view_may_have_predecessors() {
 #[test]
 fn nodes_of_new_pool_may_start_late() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(5, PARITY, PATIENCE, start);
-    let late = start + 3 * PATIENCE.deadline;
-    tell(&mut prepare, 0, None, None, late);
-    let end = late + PATIENCE.deadline;
+    let mut prepare = Prepare::new(5, PARITY, TIMEOUTS, start);
+    let late = start + 3 * TIMEOUTS.deadline;
+    reply(&mut prepare, 0, None, None, late);
+    let end = late + TIMEOUTS.deadline;
     assert_eq!(prepare.status(late), PrepareStatus::Wait(end));
-    (1..5).for_each(|instance| tell(&mut prepare, instance, None, None, late));
+    (1..5).for_each(|instance| reply(&mut prepare, instance, None, None, late));
     assert_eq!(prepare.status(late + STRAGGLING), PrepareStatus::Empty);
 }
 
 #[test]
 fn empty_pool_tolerates_missing_nodes_up_to_parity() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(5, PARITY, PATIENCE, start);
-    let late = start + PATIENCE.deadline;
+    let mut prepare = Prepare::new(5, PARITY, TIMEOUTS, start);
+    let late = start + TIMEOUTS.deadline;
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
     for (instance, status) in [
         (0, PrepareStatus::NoQuorum),
         (1, PrepareStatus::NoQuorum),
         (2, PrepareStatus::Empty),
     ] {
-        tell(&mut prepare, instance, None, None, start);
+        reply(&mut prepare, instance, None, None, start);
         assert_eq!(prepare.status(late), status, "{instance}");
     }
 }
@@ -342,24 +339,24 @@ fn empty_pool_tolerates_missing_nodes_up_to_parity() {
 fn members_known_to_witness_are_awaited() {
     let timeouts = PrepareTimeouts {
         has_members: true,
-        ..PATIENCE
+        ..TIMEOUTS
     };
     let start = Instant::now();
     let mut prepare = Prepare::new(5, PARITY, timeouts, start);
-    tell(&mut prepare, 0, None, None, start);
-    let late = start + PATIENCE.longest_deadline;
+    reply(&mut prepare, 0, None, None, start);
+    let late = start + TIMEOUTS.longest_deadline;
     let end = start + DEAD_AFTER;
     assert_eq!(prepare.status(late), PrepareStatus::Wait(end));
     let members = view(1, 101..105);
-    (101..105).for_each(|instance| tell(&mut prepare, instance, Some(&members), None, late));
+    (101..105).for_each(|instance| reply(&mut prepare, instance, Some(&members), None, late));
     assert_eq!(prepare.status(late), PrepareStatus::Ready);
 }
 
 #[test]
 fn pool_without_pods_is_empty_after_lease() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(14, PARITY, PATIENCE, start);
-    prepare.set_expected(14, told(14, []));
+    let mut prepare = Prepare::new(14, PARITY, TIMEOUTS, start);
+    prepare.set_expected(14, pod_list(14, []));
     let lease_ends = start + LEASE;
     assert_eq!(prepare.status(start), PrepareStatus::Wait(lease_ends));
     assert_eq!(prepare.status(lease_ends), PrepareStatus::Empty);
@@ -370,13 +367,13 @@ fn pool_without_pods_is_empty_after_lease() {
 fn no_grace_period_once_all_pods_replied() {
     let start = Instant::now();
     let late = start + LEASE;
-    let mut prepare = Prepare::new(3, PARITY, PATIENCE, start);
+    let mut prepare = Prepare::new(3, PARITY, TIMEOUTS, start);
     // One is asleep, and one is about to be replaced.
-    prepare.set_expected(3, told(3, [0, 1, 101]));
-    tell(&mut prepare, 0, None, None, late);
-    tell(&mut prepare, 101, None, None, late);
+    prepare.set_expected(3, pod_list(3, [0, 1, 101]));
+    reply(&mut prepare, 0, None, None, late);
+    reply(&mut prepare, 101, None, None, late);
     assert_eq!(prepare.status(late), PrepareStatus::Wait(late + STRAGGLING));
-    tell(&mut prepare, 1, None, None, late);
+    reply(&mut prepare, 1, None, None, late);
     assert_eq!(prepare.progress(), (2, 2));
     assert_eq!(prepare.status(late), PrepareStatus::Empty);
 }
@@ -384,19 +381,19 @@ fn no_grace_period_once_all_pods_replied() {
 #[test]
 fn member_without_pod_is_not_awaited() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..12);
-    prepare.set_expected(14, told(14, 0..13));
+    prepare.set_expected(14, pod_list(14, 0..13));
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
-    prepare.set_expected(14, told(14, 0..12));
+    prepare.set_expected(14, pod_list(14, 0..12));
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
 }
 
 #[test]
 fn member_whose_pod_was_replaced_is_not_awaited() {
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..13);
-    prepare.set_expected(14, told(14, (0..14).chain([113])));
-    tell(&mut prepare, 113, None, None, now);
+    prepare.set_expected(14, pod_list(14, (0..14).chain([113])));
+    reply(&mut prepare, 113, None, None, now);
     assert_eq!(prepare.status(now), PrepareStatus::Wait(now + STRAGGLING));
-    prepare.set_expected(14, told(14, (0..13).chain([113])));
+    prepare.set_expected(14, pod_list(14, (0..13).chain([113])));
     assert_eq!(prepare.status(now), PrepareStatus::Ready);
 }
 
@@ -404,21 +401,21 @@ fn member_whose_pod_was_replaced_is_not_awaited() {
 fn missing_pods_do_not_waive_read_quorum() {
     // The exited members may have committed a view that excludes these.
     let (mut prepare, now) = prepare(&view(1, 0..14), 0..6);
-    prepare.set_expected(14, told(14, 0..6));
+    prepare.set_expected(14, pod_list(14, 0..6));
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
-    let end = now + PATIENCE.deadline;
+    let end = now + TIMEOUTS.deadline;
     assert_eq!(prepare.status(end), PrepareStatus::NoQuorum);
 }
 
 #[test]
 fn nodes_with_unknown_pods_are_awaited() {
     let start = Instant::now();
-    let mut prepare = Prepare::new(2, PARITY, PATIENCE, start);
-    prepare.set_expected(2, told(1, []));
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
+    prepare.set_expected(2, pod_list(1, []));
     let late = start + LEASE;
     assert_eq!(prepare.progress(), (0, 1));
     assert!(matches!(prepare.status(late), PrepareStatus::Wait(at) if at > late));
-    tell(&mut prepare, 1, None, None, late);
+    reply(&mut prepare, 1, None, None, late);
     assert_eq!(prepare.status(late), PrepareStatus::Wait(late + STRAGGLING));
     assert_eq!(prepare.status(late + STRAGGLING), PrepareStatus::Empty);
 }
@@ -435,8 +432,8 @@ fn restart_discards_promises() {
 fn awaited_lists_nodes_with_unanswered_pods() {
     for heard in [None, Some(view(1, 0..3))] {
         let (mut prepare, now) = prepare(&view(1, 0..3), []);
-        tell(&mut prepare, 0, heard.as_ref(), None, now);
-        prepare.set_expected(3, told(3, 0..2));
+        reply(&mut prepare, 0, heard.as_ref(), None, now);
+        prepare.set_expected(3, pod_list(3, 0..2));
         assert_eq!(prepare.awaited(now), ["node-1"]);
     }
 }

@@ -11,21 +11,20 @@ use tracing::{debug, warn};
 
 use super::{
     pod::{Deadlines, Pod},
-    service::{Unusable, is_leaving, read_service},
+    service::{ServiceError, is_terminating, read_service},
 };
-use crate::observation::{Observation, ServiceSeen};
+use crate::observation::{Observation, ObservedService};
 
 /// A kind of watched resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME Sort ResourceKind
-pub(super) enum Sort {
+pub(super) enum ResourceKind {
     /// Knative Services, one for each node of the pool.
     Service,
     /// Pods, which run the nodes' instances.
     Pod,
 }
 
-impl fmt::Display for Sort {
+impl fmt::Display for ResourceKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Service => "services.serving.knative.dev",
@@ -37,20 +36,20 @@ impl fmt::Display for Sort {
 /// The last known Services and pods.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
-    services: Listing<ServiceSeen>,
+    services: Listing<ObservedService>,
     pods: Listing<Pod>,
 }
 
 impl Cluster {
     /// Applies a watch event for one kind of resource.
-    pub(super) fn apply(&mut self, sort: Sort, event: Event<DynamicObject>) {
+    pub(super) fn apply(&mut self, sort: ResourceKind, event: Event<DynamicObject>) {
         match sort {
-            Sort::Service => self.services.apply(event, |object, known| {
-                (!is_leaving(object))
+            ResourceKind::Service => self.services.apply(event, |object, known| {
+                (!is_terminating(object))
                     .then(|| service(object, known))
                     .flatten()
             }),
-            Sort::Pod => self.pods.apply(event, |object, _| Pod::read(object)),
+            ResourceKind::Pod => self.pods.apply(event, |object, _| Pod::read(object)),
         }
     }
 
@@ -89,19 +88,19 @@ impl Cluster {
 }
 
 /// Parses a Service. If it is invalid, returns its `known` state marked as not ready.
-fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<ServiceSeen> {
+fn service(object: &DynamicObject, known: Option<&ObservedService>) -> Option<ObservedService> {
     let error = match read_service(object) {
         Ok(seen) => return Some(seen),
         Err(error) => error,
     };
     let node = object.name_any();
     match error {
-        Unusable::NoUrl => debug!(node, %error, "Service is not usable as a node"),
-        Unusable::Url(_) | Unusable::Class(_) => {
+        ServiceError::NoUrl => debug!(node, %error, "Service is not usable as a node"),
+        ServiceError::Url(_) | ServiceError::Class(_) => {
             warn!(node, %error, "Service is not usable as a node")
         }
     }
-    known.map(|known| ServiceSeen {
+    known.map(|known| ObservedService {
         ready: false,
         ..known.clone()
     })
@@ -112,8 +111,7 @@ fn service(object: &DynamicObject, known: Option<&ServiceSeen>) -> Option<Servic
 struct Listing<T> {
     seen: BTreeMap<String, T>,
     /// The list being received.
-    // RENAME coming incoming
-    coming: BTreeMap<String, T>,
+    incoming: BTreeMap<String, T>,
     /// True once a complete list has been received.
     is_complete: bool,
 }
@@ -122,7 +120,7 @@ impl<T> Default for Listing<T> {
     fn default() -> Self {
         Self {
             seen: BTreeMap::new(),
-            coming: BTreeMap::new(),
+            incoming: BTreeMap::new(),
             is_complete: false,
         }
     }
@@ -136,15 +134,15 @@ impl<T> Listing<T> {
         read: impl Fn(&DynamicObject, Option<&T>) -> Option<T>,
     ) {
         match event {
-            Event::Init => self.coming.clear(),
+            Event::Init => self.incoming.clear(),
             Event::InitApply(object) => {
                 let name = object.name_any();
                 if let Some(seen) = read(&object, self.seen.get(&name)) {
-                    self.coming.insert(name, seen);
+                    self.incoming.insert(name, seen);
                 }
             }
             Event::InitDone => {
-                self.seen = std::mem::take(&mut self.coming);
+                self.seen = std::mem::take(&mut self.incoming);
                 self.is_complete = true;
             }
             Event::Apply(object) => {
@@ -210,7 +208,11 @@ mod tests {
         })
     }
 
-    fn listed(cluster: &mut Cluster, sort: Sort, objects: impl IntoIterator<Item = DynamicObject>) {
+    fn listed(
+        cluster: &mut Cluster,
+        sort: ResourceKind,
+        objects: impl IntoIterator<Item = DynamicObject>,
+    ) {
         cluster.apply(sort, Event::Init);
         for object in objects {
             cluster.apply(sort, Event::InitApply(object));
@@ -223,18 +225,18 @@ mod tests {
         seen.services.into_keys().collect()
     }
 
-    fn seen(cluster: &Cluster, name: &str) -> ServiceSeen {
+    fn seen(cluster: &Cluster, name: &str) -> ObservedService {
         cluster.observation(NOW).unwrap().services[name].clone()
     }
 
     #[test]
     fn no_observation_before_services_are_listed() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Pod, [object(pod("a-1", "a"))]);
-        cluster.apply(Sort::Service, Event::Init);
-        cluster.apply(Sort::Service, Event::InitApply(ready("a")));
+        listed(&mut cluster, ResourceKind::Pod, [object(pod("a-1", "a"))]);
+        cluster.apply(ResourceKind::Service, Event::Init);
+        cluster.apply(ResourceKind::Service, Event::InitApply(ready("a")));
         assert_eq!(cluster.observation(NOW), None);
-        cluster.apply(Sort::Service, Event::InitDone);
+        cluster.apply(ResourceKind::Service, Event::InitDone);
         let seen = cluster.observation(NOW).unwrap();
         assert_eq!(seen.services["a"].url.to_string(), format!("{}/", url("a")));
         assert!(seen.services["a"].ready);
@@ -245,42 +247,42 @@ mod tests {
     #[test]
     fn interrupted_list_removes_no_nodes() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, ["a", "b"].map(ready));
-        cluster.apply(Sort::Service, Event::Init);
-        cluster.apply(Sort::Service, Event::InitApply(ready("c")));
+        listed(&mut cluster, ResourceKind::Service, ["a", "b"].map(ready));
+        cluster.apply(ResourceKind::Service, Event::Init);
+        cluster.apply(ResourceKind::Service, Event::InitApply(ready("c")));
         assert_eq!(names(&cluster), ["a", "b"]);
-        listed(&mut cluster, Sort::Service, ["b", "d"].map(ready));
+        listed(&mut cluster, ResourceKind::Service, ["b", "d"].map(ready));
         assert_eq!(names(&cluster), ["b", "d"]);
     }
 
     #[test]
     fn services_are_added_modified_and_deleted() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
-        cluster.apply(Sort::Service, Event::Apply(ready("b")));
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
+        cluster.apply(ResourceKind::Service, Event::Apply(ready("b")));
         assert_eq!(names(&cluster), ["a", "b"]);
         let moved = json!({ "url": "http://moved.example.com" });
-        cluster.apply(Sort::Service, Event::Apply(ksvc("a", moved)));
+        cluster.apply(ResourceKind::Service, Event::Apply(ksvc("a", moved)));
         let moved = seen(&cluster, "a");
         assert_eq!(moved.url.host(), Some("moved.example.com"));
         assert!(!moved.ready);
-        cluster.apply(Sort::Service, Event::Delete(ready("a")));
+        cluster.apply(ResourceKind::Service, Event::Delete(ready("a")));
         assert_eq!(names(&cluster), ["b"]);
     }
 
     #[test]
     fn terminating_service_is_removed() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, ["a", "b"].map(ready));
+        listed(&mut cluster, ResourceKind::Service, ["a", "b"].map(ready));
         let mut deleted = ready("a");
         deleted.metadata = serde_json::from_value(json!({
             "name": "a",
             "deletionTimestamp": "2026-01-01T00:00:00Z",
         }))
         .unwrap();
-        cluster.apply(Sort::Service, Event::Apply(deleted.clone()));
+        cluster.apply(ResourceKind::Service, Event::Apply(deleted.clone()));
         assert_eq!(names(&cluster), ["b"]);
-        listed(&mut cluster, Sort::Service, [deleted, ready("b")]);
+        listed(&mut cluster, ResourceKind::Service, [deleted, ready("b")]);
         assert_eq!(names(&cluster), ["b"]);
     }
 
@@ -298,14 +300,17 @@ mod tests {
         for status in unreadable {
             let mut cluster = Cluster::default();
             let objects = [ksvc("a", status.clone()), ready("b")];
-            listed(&mut cluster, Sort::Service, objects);
+            listed(&mut cluster, ResourceKind::Service, objects);
             assert_eq!(names(&cluster), ["b"], "{status}");
-            cluster.apply(Sort::Service, Event::Apply(ksvc("b", status.clone())));
+            cluster.apply(
+                ResourceKind::Service,
+                Event::Apply(ksvc("b", status.clone())),
+            );
             let b = seen(&cluster, "b");
             assert_eq!(b.url.to_string(), format!("{}/", url("b")), "{status}");
             assert!(!b.ready, "{status}");
             let objects = [ksvc("b", status.clone())];
-            listed(&mut cluster, Sort::Service, objects);
+            listed(&mut cluster, ResourceKind::Service, objects);
             assert_eq!(names(&cluster), ["b"], "{status}");
         }
     }
@@ -313,33 +318,33 @@ mod tests {
     #[test]
     fn pods_report_site_and_termination() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
         let mut going = pod("a-1", "a");
         going["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!("z2");
-        cluster.apply(Sort::Pod, Event::Apply(object(going.clone())));
+        cluster.apply(ResourceKind::Pod, Event::Apply(object(going.clone())));
         let at = |cluster: &Cluster| cluster.observation(NOW).unwrap().pods.remove("a-1");
         let staying = at(&cluster).unwrap();
         assert_eq!((&*staying.node, &*staying.site.zone), ("a", "z2"));
         assert!(!staying.leaving);
         going["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        cluster.apply(Sort::Pod, Event::Apply(object(going.clone())));
+        cluster.apply(ResourceKind::Pod, Event::Apply(object(going.clone())));
         assert!(at(&cluster).unwrap().leaving);
-        cluster.apply(Sort::Pod, Event::Delete(object(going)));
+        cluster.apply(ResourceKind::Pod, Event::Delete(object(going)));
         assert_eq!(at(&cluster), None);
     }
 
     #[test]
     fn all_pods_is_set_after_complete_list() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
         let all_pods = |cluster: &Cluster| cluster.observation(NOW).unwrap().all_pods;
-        cluster.apply(Sort::Pod, Event::Init);
-        cluster.apply(Sort::Pod, Event::InitApply(object(pod("a-1", "a"))));
+        cluster.apply(ResourceKind::Pod, Event::Init);
+        cluster.apply(ResourceKind::Pod, Event::InitApply(object(pod("a-1", "a"))));
         assert!(!all_pods(&cluster));
-        cluster.apply(Sort::Pod, Event::InitDone);
+        cluster.apply(ResourceKind::Pod, Event::InitDone);
         assert!(all_pods(&cluster));
         // A later interrupted list changes nothing.
-        cluster.apply(Sort::Pod, Event::Init);
+        cluster.apply(ResourceKind::Pod, Event::Init);
         assert!(all_pods(&cluster));
         assert_eq!(cluster.observation(NOW).unwrap().pods.len(), 1);
     }
@@ -347,11 +352,11 @@ mod tests {
     #[test]
     fn finished_pod_is_removed() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
         for phase in ["Failed", "Succeeded", "Running"] {
             let mut evicted = pod("a-1", "a");
             evicted["status"]["phase"] = json!(phase);
-            listed(&mut cluster, Sort::Pod, [object(evicted)]);
+            listed(&mut cluster, ResourceKind::Pod, [object(evicted)]);
             let pods = cluster.observation(NOW).unwrap().pods;
             assert_eq!(pods.len(), usize::from(phase == "Running"), "{phase}");
         }
@@ -360,22 +365,22 @@ mod tests {
     #[test]
     fn service_with_only_unschedulable_pod_is_not_ready() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
         let mut pending = pod("a-1", "a");
         pending["spec"] = json!({});
         let refused = json!([{ "type": "PodScheduled", "status": "False" }]);
         pending["status"] = json!({ "phase": "Pending", "conditions": refused });
-        listed(&mut cluster, Sort::Pod, [object(pending)]);
+        listed(&mut cluster, ResourceKind::Pod, [object(pending)]);
         assert!(cluster.observation(NOW).unwrap().pods.is_empty());
         assert!(!seen(&cluster, "a").ready);
-        cluster.apply(Sort::Pod, Event::Apply(object(pod("a-2", "a"))));
+        cluster.apply(ResourceKind::Pod, Event::Apply(object(pod("a-2", "a"))));
         assert!(seen(&cluster, "a").ready);
     }
 
     #[test]
     fn unrelated_pods_are_ignored() {
         let mut cluster = Cluster::default();
-        listed(&mut cluster, Sort::Service, [ready("a")]);
+        listed(&mut cluster, ResourceKind::Service, [ready("a")]);
         let unlabelled = json!({ "metadata": { "name": "web-1" }, "spec": 3 });
         let unplaced = json!({
             "metadata": { "name": "a-2", "labels": { "serving.knative.dev/service": "a" } },
@@ -386,7 +391,7 @@ mod tests {
             unlabelled,
             unplaced,
         ];
-        listed(&mut cluster, Sort::Pod, pods.map(object));
+        listed(&mut cluster, ResourceKind::Pod, pods.map(object));
         let pods: Vec<_> = cluster.observation(NOW).unwrap().pods.into_keys().collect();
         assert_eq!(pods, ["a-1", "a-2"]);
     }

@@ -10,7 +10,7 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 
 use super::service::read_pod;
-use crate::observation::PodSeen;
+use crate::observation::ObservedPod;
 
 /// How long a scheduled pod is assumed to be starting. Its status may lag behind its process.
 const STARTING: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const SIDECAR: &str = "queue-proxy";
 /// A pod, and the state of its node process.
 #[derive(Clone, Debug)]
 pub(super) struct Pod {
-    pub(super) seen: PodSeen,
+    pub(super) seen: ObservedPod,
     state: PodState,
 }
 
@@ -159,8 +159,7 @@ mod tests {
     }
 
     /// Returns after how many seconds the pod is no longer waited for.
-    // RENAME given_up_after lost_after
-    fn given_up_after(pod: &Pod) -> Option<i64> {
+    fn lost_after(pod: &Pod) -> Option<i64> {
         (0..1000).find(|seconds| !pod.may_run(at(*seconds)))
     }
 
@@ -175,14 +174,14 @@ mod tests {
     #[test]
     fn unscheduled_pod_is_not_awaited() {
         let new = pod(json!({}), json!({ "phase": "Pending" }));
-        assert_eq!(given_up_after(&new), Some(0));
+        assert_eq!(lost_after(&new), Some(0));
         assert!(!new.blocks_its_service(at(0)), "normal during a cold start");
         let refused = conditions(&[("PodScheduled", "False")]);
         let refused = pod(
             json!({}),
             json!({ "phase": "Pending", "conditions": refused }),
         );
-        assert_eq!(given_up_after(&refused), Some(0));
+        assert_eq!(lost_after(&refused), Some(0));
         assert!(refused.blocks_its_service(at(0)));
     }
 
@@ -193,7 +192,7 @@ mod tests {
                 { "name": "node", "state": { node: {} } },
                 { "name": SIDECAR, "state": { sidecar: {} } },
             ]);
-            given_up_after(&scheduled(
+            lost_after(&scheduled(
                 json!({ "phase": phase, "containerStatuses": containers }),
             ))
         };
@@ -202,7 +201,7 @@ mod tests {
         assert_eq!(of("Running", "terminated", "running"), Some(10));
         assert_eq!(of("Pending", "running", "waiting"), None);
         let silent = scheduled(json!({ "phase": "Pending" }));
-        assert_eq!(given_up_after(&silent), Some(10));
+        assert_eq!(lost_after(&silent), Some(10));
     }
 
     #[test]
@@ -210,18 +209,18 @@ mod tests {
         let status = |all: &[_]| json!({ "phase": "Running", "conditions": conditions(all) });
         let silent = [("Ready", "False"), ("ContainersReady", "True")];
         let mut stranded = scheduled(status(&silent));
-        assert_eq!(given_up_after(&stranded), Some(30));
+        assert_eq!(lost_after(&stranded), Some(30));
         assert!(stranded.may_run(at(-100)), "our clock is behind");
         assert!(!stranded.blocks_its_service(at(29)) && stranded.blocks_its_service(at(30)));
         stranded.seen.leaving = true;
         assert!(!stranded.blocks_its_service(at(30)), "it will be replaced");
 
         let evicted = [silent[0], silent[1], ("DisruptionTarget", "True")];
-        assert_eq!(given_up_after(&scheduled(status(&evicted))), Some(0));
+        assert_eq!(lost_after(&scheduled(status(&evicted))), Some(0));
         let probe_fails = [("Ready", "False"), ("ContainersReady", "False")];
-        assert_eq!(given_up_after(&scheduled(status(&probe_fails))), None);
+        assert_eq!(lost_after(&scheduled(status(&probe_fails))), None);
         let gated = json!({ "nodeName": "host", "readinessGates": [{ "conditionType": "a" }] });
-        assert_eq!(given_up_after(&pod(gated, status(&silent))), None);
+        assert_eq!(lost_after(&pod(gated, status(&silent))), None);
     }
 
     #[test]
@@ -233,7 +232,7 @@ mod tests {
             json!({ "conditions": 3, "containerStatuses": [7, {}] }),
             json!({ "conditions": undated }),
         ] {
-            assert_eq!(given_up_after(&scheduled(status.clone())), None, "{status}");
+            assert_eq!(lost_after(&scheduled(status.clone())), None, "{status}");
         }
     }
 }

@@ -8,19 +8,17 @@ use infinicache_wire::{
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
 
-use crate::observation::{PodSeen, ServiceSeen, Site};
+use crate::observation::{ObservedPod, ObservedService, Site};
 
 /// The pod label that names its Knative Service.
-// RENAME OF_POD SERVICE_LABEL
-pub(super) const OF_POD: &str = "serving.knative.dev/service";
+pub(super) const SERVICE_LABEL: &str = "serving.knative.dev/service";
 
 /// The pod label for the zone, on clusters that copy it from the host.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The reason that a Service cannot be used as a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME Unusable ServiceError
-pub(super) enum Unusable {
+pub(super) enum ServiceError {
     #[error("the Service has no URL yet")]
     NoUrl,
     #[error("invalid URL {0:?}: expected an http:// URL")]
@@ -30,19 +28,19 @@ pub(super) enum Unusable {
 }
 
 /// Parses a Knative Service.
-pub(super) fn read_service(object: &DynamicObject) -> Result<ServiceSeen, Unusable> {
+pub(super) fn read_service(object: &DynamicObject) -> Result<ObservedService, ServiceError> {
     let at = |path| object.data.pointer(path).and_then(Value::as_str);
     // Prefer the cluster-local address. `status.url` may route through the ingress.
     let text = at("/status/address/url").or_else(|| at("/status/url"));
-    let text = text.ok_or(Unusable::NoUrl)?;
+    let text = text.ok_or(ServiceError::NoUrl)?;
     let url = text.parse().ok().filter(|url: &Uri| {
         let is_plain = url.scheme_str() == Some("http");
         is_plain && url.host().is_some()
     });
-    let url = url.ok_or_else(|| Unusable::Url(text.chars().take(200).collect()))?;
+    let url = url.ok_or_else(|| ServiceError::Url(text.chars().take(200).collect()))?;
     let class = object.labels().get(CLASS_LABEL).map(|it| it.parse());
     let max_nodes = object.annotations().get(MAX_NODES_ANNOTATION);
-    Ok(ServiceSeen {
+    Ok(ObservedService {
         url,
         class: class.transpose()?.unwrap_or_default(),
         ready: is_ready(object),
@@ -61,25 +59,24 @@ fn is_ready(object: &DynamicObject) -> bool {
 }
 
 /// Returns whether an object is being deleted.
-// RENAME is_leaving is_terminating
-pub(super) fn is_leaving(object: &DynamicObject) -> bool {
+pub(super) fn is_terminating(object: &DynamicObject) -> bool {
     object.metadata.deletion_timestamp.is_some()
 }
 
 /// Parses a pod. Returns `None` if it belongs to no Service or has finished.
-pub(super) fn read_pod(object: &DynamicObject) -> Option<PodSeen> {
+pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
     let phase = object.data.pointer("/status/phase");
     if let Some("Failed" | "Succeeded") = phase.and_then(Value::as_str) {
         return None;
     }
     let label = |name| object.labels().get(name).cloned();
     let host = object.data.pointer("/spec/nodeName");
-    Some(PodSeen {
-        node: label(OF_POD)?,
+    Some(ObservedPod {
+        node: label(SERVICE_LABEL)?,
         site: Site {
             host: host.and_then(Value::as_str).unwrap_or_default().to_owned(),
             zone: label(ZONE).unwrap_or_default(),
         },
-        leaving: is_leaving(object),
+        leaving: is_terminating(object),
     })
 }

@@ -23,8 +23,7 @@ use super::*;
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// The timeout for expected events. With the clock paused, it takes no real time.
-// RENAME PATIENCE TIMEOUT
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 const SERVICES: &str = "/apis/serving.knative.dev/v1/namespaces/infinicache/services";
 const PODS: &str = "/api/v1/namespaces/infinicache/pods";
@@ -34,8 +33,7 @@ struct Server {
     handle: mock::Handle<Request<Body>, Answer>,
     /// Requests for paths that the test has not handled yet.
     waiting: VecDeque<Call>,
-    // RENAME told observations
-    told: mpsc::UnboundedReceiver<Observation>,
+    observations: mpsc::UnboundedReceiver<Observation>,
     failures: Arc<Mutex<Vec<&'static str>>>,
     watching: JoinHandle<()>,
 }
@@ -59,7 +57,7 @@ struct Watch(mpsc::UnboundedSender<io::Result<Frame<Bytes>>>);
 impl Server {
     fn start() -> Self {
         let (service, handle) = mock::pair::<Request<Body>, Answer>();
-        let watched = Watched {
+        let watched = ClusterWatcher {
             client: Client::new(service, "default"),
             namespace: "infinicache".into(),
             selector: "infinicache.io/pool=default".into(),
@@ -75,7 +73,7 @@ impl Server {
         Self {
             handle,
             waiting: VecDeque::new(),
-            told,
+            observations: told,
             failures,
             watching: tokio::spawn(watching),
         }
@@ -104,7 +102,7 @@ impl Server {
                 self.waiting.push_back(call);
             }
         };
-        let call = time::timeout(PATIENCE, next).await;
+        let call = time::timeout(TIMEOUT, next).await;
         call.unwrap_or_else(|_| panic!("no request for {path}"))
     }
 
@@ -129,9 +127,8 @@ impl Server {
     }
 
     /// Waits for the next observation.
-    // RENAME told next_observation
-    async fn told(&mut self) -> Observation {
-        let next = time::timeout(PATIENCE, self.told.recv()).await;
+    async fn next_observation(&mut self) -> Observation {
+        let next = time::timeout(TIMEOUT, self.observations.recv()).await;
         next.expect("an observation")
             .expect("the watcher is running")
     }
@@ -253,7 +250,7 @@ async fn two_nodes() -> (Server, Watch, Watch) {
     let pods = server.listed(PODS, "1", vec![]).await;
     let services = vec![ksvc("a", "2"), ksvc("b", "3")];
     let services = server.listed(SERVICES, "5", services).await;
-    assert_eq!(Server::names(&server.told().await), ["a", "b"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a", "b"]);
     (server, services, pods)
 }
 
@@ -282,51 +279,57 @@ async fn paginated_list_is_reported_once_complete() {
     let list = server.call(SERVICES).await;
     assert!(list.has("continue=more"), "{}", list.query);
     list.answer(&page("5", "", vec![ksvc("b", "3")]));
-    assert_eq!(Server::names(&server.told().await), ["a", "b"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn service_changes_are_reported() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ADDED", &ksvc("c", "6"));
-    assert_eq!(Server::names(&server.told().await), ["a", "b", "c"]);
+    assert_eq!(
+        Server::names(&server.next_observation().await),
+        ["a", "b", "c"]
+    );
 
     let mut moved = ksvc("c", "7");
     moved["status"]["address"]["url"] = json!("http://moved.example.com");
     services.event("MODIFIED", &moved);
-    let seen = server.told().await;
+    let seen = server.next_observation().await;
     assert_eq!(seen.services["c"].url.host(), Some("moved.example.com"));
 
     services.event("DELETED", &ksvc("a", "8"));
-    assert_eq!(Server::names(&server.told().await), ["b", "c"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["b", "c"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn terminating_pod_is_reported() {
     let (mut server, _services, pods) = two_nodes().await;
     pods.event("ADDED", &pod("a-1", "a", "6"));
-    let seen = server.told().await;
+    let seen = server.next_observation().await;
     assert_eq!(seen.pods["a-1"].site.host, "host-1");
     assert!(!seen.pods["a-1"].leaving);
 
     let mut deleted = pod("a-1", "a", "7");
     deleted["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     pods.event("MODIFIED", &deleted);
-    assert!(server.told().await.pods["a-1"].leaving);
+    assert!(server.next_observation().await.pods["a-1"].leaving);
 
     pods.event("DELETED", &deleted);
-    assert!(server.told().await.pods.is_empty());
+    assert!(server.next_observation().await.pods.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn ended_watch_resumes_at_last_version() {
     let (mut server, services, _pods) = two_nodes().await;
     services.event("ADDED", &ksvc("c", "6"));
-    server.told().await;
+    server.next_observation().await;
     drop(services);
     let services = server.watched(SERVICES, "6").await;
     services.event("ADDED", &ksvc("d", "7"));
-    assert_eq!(Server::names(&server.told().await), ["a", "b", "c", "d"]);
+    assert_eq!(
+        Server::names(&server.next_observation().await),
+        ["a", "b", "c", "d"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -334,10 +337,13 @@ async fn broken_watch_resumes_and_removes_no_nodes() {
     let (mut server, services, _pods) = two_nodes().await;
     services.breaks();
     let services = server.watched(SERVICES, "5").await;
-    assert!(server.told.is_empty());
+    assert!(server.observations.is_empty());
     assert_eq!(server.counted("unreachable"), 1);
     services.event("ADDED", &ksvc("c", "6"));
-    assert_eq!(Server::names(&server.told().await), ["a", "b", "c"]);
+    assert_eq!(
+        Server::names(&server.next_observation().await),
+        ["a", "b", "c"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -352,7 +358,7 @@ async fn expired_watch_relists() {
     services.event("ERROR", &failure(410, "Expired"));
     let services = vec![ksvc("b", "3"), ksvc("c", "8")];
     let _services = server.listed(SERVICES, "9", services).await;
-    assert_eq!(Server::names(&server.told().await), ["b", "c"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["b", "c"]);
     assert_eq!(server.counted("gone"), 1);
 }
 
@@ -369,12 +375,12 @@ async fn api_server_restart_removes_no_nodes() {
         .call(SERVICES)
         .await
         .refuse(503, "ServiceUnavailable");
-    assert!(server.told.is_empty());
+    assert!(server.observations.is_empty());
     let services = vec![ksvc("a", "2"), ksvc("b", "3")];
     let services = server.listed(SERVICES, "20", services).await;
     services.event("ADDED", &ksvc("c", "21"));
     assert_eq!(
-        Server::names(&server.told().await),
+        Server::names(&server.next_observation().await),
         ["a", "b", "c"],
         "an unchanged observation should not be reported again"
     );
@@ -400,7 +406,7 @@ async fn forbidden_list_is_retried_with_backoff() {
         );
     }
     let _services = server.listed(SERVICES, "5", vec![ksvc("a", "2")]).await;
-    assert_eq!(Server::names(&server.told().await), ["a"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a"]);
     assert_eq!(server.counted("forbidden"), 8);
 }
 
@@ -409,10 +415,10 @@ async fn services_are_reported_without_pod_permissions() {
     let mut server = Server::start();
     server.call(PODS).await.refuse(403, "Forbidden");
     let services = server.listed(SERVICES, "5", vec![ksvc("a", "2")]).await;
-    assert_eq!(Server::names(&server.told().await), ["a"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a"]);
     server.call(PODS).await.refuse(403, "Forbidden");
     services.event("ADDED", &ksvc("b", "6"));
-    assert_eq!(Server::names(&server.told().await), ["a", "b"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -422,10 +428,10 @@ async fn invalid_object_does_not_hide_others() {
     wrong["status"] = json!(["what is this"]);
     let services = vec![ksvc("a", "2"), wrong.clone(), ksvc("c", "4")];
     let services = server.listed(SERVICES, "5", services).await;
-    assert_eq!(Server::names(&server.told().await), ["a", "c"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a", "c"]);
     wrong["metadata"] = json!({ "name": "c", "resourceVersion": "6" });
     services.event("MODIFIED", &wrong);
-    let seen = server.told().await;
+    let seen = server.next_observation().await;
     assert_eq!(Server::names(&seen), ["a", "c"]);
     assert!(!seen.services["c"].ready);
 }
@@ -438,13 +444,13 @@ async fn malformed_response_is_retried() {
     let list = server.call(SERVICES).await;
     list.answer(&json!({ "kind": "List", "metadata": {}, "items": [] }));
     let services = server.listed(SERVICES, "5", vec![ksvc("a", "2")]).await;
-    assert_eq!(Server::names(&server.told().await), ["a"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a"]);
     assert_eq!(server.counted("malformed"), 2);
     services.raw("<html>\n".into());
     drop(services);
     let services = server.watched(SERVICES, "5").await;
     services.event("ADDED", &ksvc("b", "6"));
-    assert_eq!(Server::names(&server.told().await), ["a", "b"]);
+    assert_eq!(Server::names(&server.next_observation().await), ["a", "b"]);
     assert_eq!(server.counted("malformed"), 3);
 }
 
@@ -459,9 +465,9 @@ async fn pod_on_unreachable_host_expires_without_event() {
     stranded["status"] = json!({ "phase": "Running", "conditions": unready });
     let _pods = server.listed(PODS, "1", vec![stranded]).await;
     let _services = server.listed(SERVICES, "2", vec![ksvc("a", "2")]).await;
-    let mut seen = server.told().await;
+    let mut seen = server.next_observation().await;
     while !seen.all_pods || !seen.pods.is_empty() {
-        seen = server.told().await;
+        seen = server.next_observation().await;
     }
     assert!(!seen.services["a"].ready);
 }

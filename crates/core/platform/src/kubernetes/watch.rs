@@ -17,7 +17,7 @@ use kube::{
 use tokio::time::{self, Instant};
 use tracing::{debug, warn};
 
-use super::cluster::Sort;
+use super::cluster::ResourceKind;
 
 /// The duration of one watch request in seconds. It bounds how long an API server that disappeared
 /// goes unnoticed.
@@ -27,14 +27,13 @@ const WATCH_SECONDS: u32 = 60;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// The backoff resets after this long without a failure.
-// RENAME CALM BACKOFF_RESET
-const CALM: Duration = Duration::from_mins(2);
+const BACKOFF_RESET: Duration = Duration::from_mins(2);
 
 /// Watches the objects of `api` that match `selector`, forever.
 pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
     api: Api<DynamicObject>,
     selector: &str,
-    sort: Sort,
+    sort: ResourceKind,
     failed: F,
 ) -> impl Stream<Item = Event<DynamicObject>> + Send + use<F> {
     let config = Config::default().labels(selector).timeout(WATCH_SECONDS);
@@ -73,7 +72,7 @@ struct Failures {
 impl Failures {
     /// Records a failure and returns how long to wait.
     fn wait(&mut self, now: Instant) -> Duration {
-        if self.last.is_some_and(|last| now > last + CALM) {
+        if self.last.is_some_and(|last| now > last + BACKOFF_RESET) {
             self.count = 0;
         }
         self.last = Some(now);
@@ -84,7 +83,7 @@ impl Failures {
     }
 }
 
-fn log(sort: Sort, reason: &str, error: &Error) {
+fn log(sort: ResourceKind, reason: &str, error: &Error) {
     let error = chain(error);
     match reason {
         "gone" => debug!(%sort, %error, "watch expired; listing again"),

@@ -36,15 +36,14 @@ impl FileWitness {
         Self { path }
     }
 
-    // RENAME beside path_with_suffix
-    fn beside(&self, extension: &str) -> PathBuf {
+    fn path_with_suffix(&self, extension: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(extension);
         name.into()
     }
 
     fn swap(&self, expected: Option<&Revision>, record: Record) -> io::Result<Option<Revision>> {
-        let lock = File::create(self.beside(".lock"))?;
+        let lock = File::create(self.path_with_suffix(".lock"))?;
         // Blocking is fine: the lock is held only for the rest of this function.
         lock.lock()?;
         let current = load(&self.path)?;
@@ -58,7 +57,7 @@ impl FileWitness {
             record,
         };
         // Readers do not lock, so replace the file atomically.
-        let draft = self.beside(".new");
+        let draft = self.path_with_suffix(".new");
         fs::write(&draft, serde_json::to_vec(&content)?)?;
         fs::rename(draft, &self.path)?;
         Ok(Some(revision(next)))

@@ -26,13 +26,13 @@ use crate::{
 
 /// How long a preflight waits for its answer, by how long pings took lately.
 const PREFLIGHT_TIMEOUT: Bounds = Bounds {
-    first: Duration::from_secs(1),
+    initial: Duration::from_secs(1),
     // Schedulers alone may hold a process up for as long.
-    least: Duration::from_millis(300),
+    min: Duration::from_millis(300),
     // The caller that waits for the answer has better things to do.
-    most: Duration::from_secs(2),
+    max: Duration::from_secs(2),
     window: 128,
-    recent: Duration::from_secs(60),
+    max_age: Duration::from_secs(60),
 };
 
 /// What asks members for signs of life.
@@ -140,7 +140,7 @@ impl Pings {
             return false;
         };
         let now = clock::now();
-        self.timeout().answered(now, now - sent);
+        self.timeout().record(now, now - sent);
         self.membership.answered(member, asked);
         let node = self.nodes.at(member.node);
         if let Some(it) = node.state().lifecycle.current_if(member.id) {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use infinicache_host::{clock, random};
 use infinicache_membership::fence;
 use infinicache_wire::{
-    LaterFields, Protocols, RunId, Secret,
+    Protocols, RunId, Secret, UnknownFields,
     wake::{Lifetimes, Wake},
 };
 use tracing::{debug, info};
@@ -60,7 +60,7 @@ pub async fn pre_vote(members: &[NodeAddress], secret: &Secret, deadline: Durati
             run: RunId(0),
             lifetimes: Lifetimes::default(),
             dry_run: true,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         };
         client.wake(&member.url, wake, until).await

@@ -120,7 +120,7 @@ impl PreparePhase {
             && self.epoch.get() == epoch
         {
             let (pod, now) = (&member.pod, clock::now());
-            prepare.heard(node, pod, member.instance, promise, now);
+            prepare.record_promise(node, pod, member.instance, promise, now);
         }
         current.is_none()
     }

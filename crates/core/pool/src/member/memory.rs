@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use infinicache_wire::footprint::most_chunks;
+use infinicache_wire::footprint::max_disk_chunks;
 use tokio::sync::{Notify, futures::Notified};
 
 /// The part of a node's memory that is planned with: what frees memory may reach
@@ -85,7 +85,7 @@ impl MemberMemory {
     /// Bytes that can still be placed on it.
     pub fn free(&self) -> u64 {
         match self.beside_disk {
-            Some(memory) if self.chunks() >= most_chunks(memory, self.capacity) => 0,
+            Some(memory) if self.chunks() >= max_disk_chunks(memory, self.capacity) => 0,
             _ => self.planned().saturating_sub(self.used()),
         }
     }

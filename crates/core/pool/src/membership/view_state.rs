@@ -157,7 +157,7 @@ impl ViewState {
     pub(super) fn enter(&mut self, member: &Member, name: &str) {
         self.names.insert(member.instance, name.to_owned());
         self.instances.insert(member.id, member.instance);
-        self.lease.heard(member.instance, member.since);
+        self.lease.record_ping(member.instance, member.since);
         self.view.join(member.instance);
         self.view.classify(member.instance, member.class);
     }
@@ -177,7 +177,7 @@ impl ViewState {
         name: &str,
         fits: bool,
     ) -> ReadmissionOutcome {
-        let outcome = self.readmission.concluded(member.id, fits);
+        let outcome = self.readmission.reconciled(member.id, fits);
         if outcome == ReadmissionOutcome::Joins {
             self.enter_alone(member, name);
         }
@@ -216,7 +216,7 @@ impl ViewState {
 
     /// A member is gone for good; whether it was ever entered.
     pub(super) fn remove_lost(&mut self, member: &Member) -> bool {
-        self.readmission.gone(member.id);
+        self.readmission.forget(member.id);
         let Some(instance) = self.instances.get(&member.id).copied() else {
             return false;
         };
@@ -226,7 +226,8 @@ impl ViewState {
             self.view.lost(instance);
         }
         // It may have said goodbye long ago, to a run that was paused.
-        let said_goodbye = member.is_draining() && self.lease.hears(instance, clock::boottime());
+        let said_goodbye =
+            member.is_draining() && self.lease.is_follower(instance, clock::boottime());
         if said_goodbye || fail_point("no_lease_after_losing_all") {
             self.lease.forget(instance);
         } else {
@@ -237,13 +238,13 @@ impl ViewState {
 
     /// A member answered a ping that was sent at `sent`; whether it is to be reconciled.
     pub(super) fn answered(&mut self, member: &Member, sent: Instant) -> bool {
-        self.lease.heard(member.instance, sent);
+        self.lease.record_ping(member.instance, sent);
         let is_known = self.instances.contains_key(&member.id);
         // Not before it is out: what relies on that may still be acknowledged.
         let is_out = !self.view.may_be_member(member.instance);
         let is_out = is_known && (is_out || fail_point("readmitted_after_removal"));
         let may_join = is_out && !member.is_draining();
-        self.readmission.answered(member.id, may_join)
+        self.readmission.record_reply(member.id, may_join)
     }
 
     /// A member answered a request that was sent at `sent`.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use infinicache_membership::prepare::Pods;
-use infinicache_platform::{Observation, ServiceSeen};
+use infinicache_platform::{Observation, ObservedService};
 use tracing::{info, warn};
 
 use super::observed_state::ObservedPlatform;
@@ -89,7 +89,7 @@ impl PlatformObserver {
         }
     }
 
-    fn see_service(&self, name: &str, seen: &ServiceSeen) {
+    fn see_service(&self, name: &str, seen: &ObservedService) {
         if self.platform.fixed().contains(name) {
             return;
         }
@@ -121,7 +121,7 @@ impl PlatformObserver {
         node.tell();
     }
 
-    fn enlist(&self, name: &str, seen: &ServiceSeen) {
+    fn enlist(&self, name: &str, seen: &ObservedService) {
         let address = NodeAddress {
             name: name.to_owned(),
             class: seen.class,
@@ -140,7 +140,7 @@ impl PlatformObserver {
     }
 
     /// Who is in the pool and is not among `services` leaves.
-    fn unlist_others(&self, services: &BTreeMap<String, ServiceSeen>) {
+    fn unlist_others(&self, services: &BTreeMap<String, ObservedService>) {
         for (index, node) in self.nodes.all().iter().enumerate() {
             let is_kept =
                 services.contains_key(&*node.name) || self.platform.fixed().contains(&*node.name);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use infinicache_host::{clock, watch};
-use infinicache_platform::{Observation, PodSeen};
+use infinicache_platform::{Observation, ObservedPod};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::member::Member;
@@ -21,7 +21,7 @@ pub struct ObservedPlatform {
 
 #[derive(Debug, Default)]
 struct ObservedState {
-    pods: BTreeMap<String, PodSeen>,
+    pods: BTreeMap<String, ObservedPod>,
     observed: watch::Sender<Observed>,
     /// Whether the names are those of the previous leader, as the platform has not listed any yet.
     is_inherited: bool,
@@ -103,7 +103,7 @@ impl ObservedPlatform {
     }
 
     /// The pod that a member runs in, if it is known.
-    pub(crate) fn pod(&self, member: &Member) -> Option<PodSeen> {
+    pub(crate) fn pod(&self, member: &Member) -> Option<ObservedPod> {
         self.state().pods.get(&member.pod).cloned()
     }
 

@@ -1,7 +1,7 @@
 //! Nodes that the platform tells of.
 
 use infinicache_membership::prepare::{Prepare, PrepareTimeouts};
-use infinicache_platform::{Observation, PodSeen, ServiceSeen, Site};
+use infinicache_platform::{Observation, ObservedPod, ObservedService, Site};
 use infinicache_wire::NodeClass;
 use tracing::{
     Dispatch, Event as Record, Level, Metadata, Subscriber,
@@ -40,8 +40,8 @@ impl Subscriber for Alarms {
 
 impl Pool {
     /// The node, as its platform tells of it.
-    fn service(&self) -> ServiceSeen {
-        ServiceSeen {
+    fn service(&self) -> ObservedService {
+        ObservedService {
             max_nodes: None,
             class: NodeClass::Memory,
             url: self.url.clone(),
@@ -49,11 +49,16 @@ impl Pool {
         }
     }
 
-    fn sees(&self, services: &[(&str, ServiceSeen)], pods: &[(&str, PodSeen)]) {
+    fn sees(&self, services: &[(&str, ObservedService)], pods: &[(&str, ObservedPod)]) {
         self.observes(services, pods, false);
     }
 
-    fn observes(&self, services: &[(&str, ServiceSeen)], pods: &[(&str, PodSeen)], all_pods: bool) {
+    fn observes(
+        &self,
+        services: &[(&str, ObservedService)],
+        pods: &[(&str, ObservedPod)],
+        all_pods: bool,
+    ) {
         fn owned<T: Clone>(seen: &[(&str, T)]) -> BTreeMap<String, T> {
             let entry = |(name, seen): &(&str, T)| (String::from(*name), seen.clone());
             seen.iter().map(entry).collect()
@@ -81,8 +86,8 @@ impl Pool {
     }
 }
 
-fn pod(node: &str, leaving: bool) -> PodSeen {
-    PodSeen {
+fn pod(node: &str, leaving: bool) -> ObservedPod {
+    ObservedPod {
         node: node.into(),
         site: Site {
             host: "host-1".into(),
@@ -156,7 +161,7 @@ async fn the_proxy_does_not_wake_a_name_that_is_gone() {
 #[tokio::test]
 async fn a_name_that_is_not_ready_is_listed_and_not_used_until_it_is() {
     let pool = Pool::found(TIMING, false).await;
-    let unready = ServiceSeen {
+    let unready = ObservedService {
         ready: false,
         ..pool.service()
     };
@@ -181,7 +186,7 @@ async fn a_wake_that_fails_before_the_platform_is_ready_raises_no_alarm() {
     let alarms = Alarms::default();
     let _guard = tracing::subscriber::set_default(alarms.clone());
     let pool = Pool::found(TIMING, false).await;
-    let nowhere = |ready| ServiceSeen {
+    let nowhere = |ready| ObservedService {
         max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
@@ -255,7 +260,7 @@ async fn it_is_known_for_how_long_a_pool_has_had_no_names() {
 #[tokio::test]
 async fn a_name_that_is_not_ready_can_be_used_once_a_wake_has_succeeded() {
     let pool = Pool::found(TIMING, false).await;
-    let unready = ServiceSeen {
+    let unready = ObservedService {
         ready: false,
         ..pool.service()
     };
@@ -271,7 +276,7 @@ async fn a_name_that_is_not_ready_can_be_used_once_a_wake_has_succeeded() {
 #[tokio::test]
 async fn wakes_go_to_the_url_that_was_seen_last() {
     let pool = Pool::found(TIMING, false).await;
-    let elsewhere = ServiceSeen {
+    let elsewhere = ObservedService {
         max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
@@ -291,7 +296,7 @@ async fn wakes_go_to_the_url_that_was_seen_last() {
 #[tokio::test]
 async fn what_is_configured_stays_whatever_is_observed() {
     let pool = Pool::new(TIMING).await;
-    let elsewhere = ServiceSeen {
+    let elsewhere = ObservedService {
         max_nodes: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
@@ -317,7 +322,7 @@ async fn a_member_is_where_its_pod_is() {
         "it joined after its pod was seen"
     );
     assert_eq!(pool.view().host, "host-1");
-    let elsewhere = PodSeen {
+    let elsewhere = ObservedPod {
         site: Site {
             host: "host-2".into(),
             zone: String::new(),

@@ -13,7 +13,7 @@ use infinicache_daemon::chain;
 use infinicache_host::{clock, random, task};
 use infinicache_membership::Epoch;
 use infinicache_wire::{
-    InstanceId, LaterFields, Protocols, RunId,
+    InstanceId, Protocols, RunId, UnknownFields,
     control::{NodeState, WakeFailure},
     wake::{Lifetimes, Wake},
     wake_answer::WakeAnswer,
@@ -248,7 +248,7 @@ impl WakeAttempt {
             run: wakes.run,
             lifetimes: wakes.lifetimes,
             dry_run: false,
-            later: LaterFields::new(),
+            later: UnknownFields::new(),
             proof: String::new(),
         };
         wakes.client.wake(&url, wake, until).await

@@ -1,5 +1,5 @@
 use infinicache_wire::{
-    ByeReason, LaterFields, PROTOCOL_VERSION, Protocols, RunId, wake::Lifetimes,
+    ByeReason, PROTOCOL_VERSION, Protocols, RunId, UnknownFields, wake::Lifetimes,
     wake_answer::WakeRefusalKind,
 };
 use tokio::{
@@ -29,7 +29,7 @@ fn wake(held: bool) -> Wake {
             ..Lifetimes::default()
         },
         dry_run: false,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     }
 }
@@ -42,7 +42,7 @@ fn answer() -> WakeAnswer {
         session: "s".into(),
         linked: false,
         held: false,
-        later: LaterFields::new(),
+        later: UnknownFields::new(),
         proof: String::new(),
     }
 }

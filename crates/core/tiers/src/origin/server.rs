@@ -28,8 +28,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 const REDIRECTS: usize = 5;
 
 /// An origin's response, with its body still to be read.
-// RENAME OriginAnswer OriginResponse
-pub(super) struct OriginAnswer {
+pub(super) struct OriginResponse {
     pub(super) body: BoxStream<'static, Result<Bytes, TierError>>,
     pub(super) size: Option<u64>,
     /// The ETag of this version, if the origin supports range requests for it.
@@ -53,14 +52,14 @@ impl OriginServer {
         })
     }
 
-    pub(super) async fn open(&self, name: &str) -> Result<OriginAnswer, TierError> {
+    pub(super) async fn open(&self, name: &str) -> Result<OriginResponse, TierError> {
         let response = self.get(name, &[]).await?;
         if response.status() != StatusCode::OK {
             return Err(unexpected(&response));
         }
         let has_ranges = header(&response, ACCEPT_RANGES) == Some("bytes");
         let strong = header(&response, ETAG).filter(|it| has_ranges && !it.starts_with("W/"));
-        Ok(OriginAnswer {
+        Ok(OriginResponse {
             entity_tag: strong.map(str::to_owned),
             size: response.body().size_hint().exact(),
             body: response

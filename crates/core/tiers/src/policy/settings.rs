@@ -105,9 +105,9 @@ impl fmt::Display for KeyPolicy {
         write!(f, "{}*", self.prefix)?;
         let settings = [
             ("db", self.database.map(|it| it.to_string())),
-            ("ttl", self.ttl.map(show_delay)),
-            ("backup-after", self.backup_after.map(show_delay)),
-            ("park-after", self.park_after.map(show_delay)),
+            ("ttl", self.ttl.map(format_delay)),
+            ("backup-after", self.backup_after.map(format_delay)),
+            ("park-after", self.park_after.map(format_delay)),
             ("origin", self.origin.clone()),
             ("class", self.class.map(|it| it.to_string())),
             ("code", self.code.map(|it| it.to_string())),
@@ -127,8 +127,7 @@ impl fmt::Display for KeyPolicy {
 }
 
 /// Formats a duration, or `never` for [`Duration::MAX`].
-// RENAME show_delay format_delay
-pub fn show_delay(delay: Duration) -> String {
+pub fn format_delay(delay: Duration) -> String {
     match delay {
         Duration::MAX => "never".to_owned(),
         _ => format_duration(delay),

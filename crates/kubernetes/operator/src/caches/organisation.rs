@@ -17,8 +17,11 @@ use crate::kinds::Kind;
 /// # Errors
 ///
 /// Fails if the API server rejects the namespace, its NetworkPolicy or its quota.
-// RENAME found create_namespace
-pub async fn found(client: &Client, name: &str, quota: Option<Quota>) -> Result<bool, Error> {
+pub async fn create_namespace(
+    client: &Client,
+    name: &str,
+    quota: Option<Quota>,
+) -> Result<bool, Error> {
     let namespaces = ApiResource {
         group: String::new(),
         version: "v1".into(),

@@ -85,8 +85,7 @@ impl Desired<'_> {
     }
 
     /// Returns the names of the user-provided Secrets that pods need.
-    // RENAME secrets_of_user user_secrets
-    pub fn secrets_of_user(&self) -> Vec<String> {
+    pub fn user_secrets(&self) -> Vec<String> {
         let access = &self.cache.spec.access;
         let mut names = self.pull_secrets();
         if access.authentication == Authentication::Password {

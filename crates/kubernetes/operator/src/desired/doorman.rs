@@ -27,8 +27,7 @@ pub const REPLICAS: &str = "infinicache.io/replicas";
 pub const DOORMAN: &str = "doorman";
 
 /// The minimum length of a password that counts as random. A digest could reveal a shorter one.
-// RENAME DRAWN MIN_RANDOM_LEN
-const DRAWN: usize = 64;
+const MIN_RANDOM_LEN: usize = 64;
 
 /// Returns the doorman endpoints for an EndpointSlice of the address `family`. `hosts` maps each
 /// address to its host.
@@ -110,7 +109,7 @@ impl Desired<'_> {
 fn login(it: &Desired<'_>, password: Option<&str>) -> Login {
     match password {
         _ if it.cache.spec.access.tls.is_some() => Login::Tls,
-        Some(password) if it.has_generated_password() && password.len() >= DRAWN => {
+        Some(password) if it.has_generated_password() && password.len() >= MIN_RANDOM_LEN => {
             Login::password(password)
         }
         _ => Login::Elsewhere,

@@ -16,7 +16,7 @@ const DIRECT_PORT: u16 = 6382;
 
 impl Desired<'_> {
     pub(super) fn policies(&self) -> [CachePart; 2] {
-        let specs = [("proxy", around_proxy(self)), ("node", around_nodes(self))];
+        let specs = [("proxy", proxy_policy(self)), ("node", node_policy(self))];
         specs.map(|(component, spec)| {
             let document = json!({
                 "metadata": {
@@ -31,8 +31,7 @@ impl Desired<'_> {
     }
 }
 
-// RENAME around_proxy proxy_policy
-fn around_proxy(it: &Desired<'_>) -> Value {
+fn proxy_policy(it: &Desired<'_>) -> Value {
     let prometheus = pods("monitoring", "app.kubernetes.io/name", "prometheus");
     let operator = pods(
         &it.settings.namespace,
@@ -64,8 +63,7 @@ fn around_proxy(it: &Desired<'_>) -> Value {
     spec
 }
 
-// RENAME around_nodes node_policy
-fn around_nodes(it: &Desired<'_>) -> Value {
+fn node_policy(it: &Desired<'_>) -> Value {
     let mut peers = vec![own(it, "proxy"), own(it, "node")];
     // Clients outside the cluster come through the Service, and never reach a node.
     peers.extend(clients(it).into_iter().filter(|it| it["ipBlock"].is_null()));

@@ -48,16 +48,14 @@ impl Desired<'_> {
     }
 
     /// Returns how many nodes of a class exist even while the cache is empty.
-    // RENAME fewest_nodes min_nodes
-    pub fn fewest_nodes(&self, class: NodeClass) -> usize {
+    pub fn min_nodes(&self, class: NodeClass) -> usize {
         let pool = self.pool(class);
         let copies = self.cache.spec.code.parity.max(0) as usize + 1;
         pool.warm.max(copies).min(pool.nodes)
     }
 
     /// Returns the capacity of a class at its maximum number of nodes, in bytes.
-    // RENAME most_bytes max_bytes
-    pub fn most_bytes(&self, class: NodeClass) -> u64 {
+    pub fn max_bytes(&self, class: NodeClass) -> u64 {
         let pool = self.pool(class);
         pool.capacity().0.saturating_mul(pool.nodes as u64)
     }

@@ -54,14 +54,13 @@ impl CachePart {
     }
 
     /// Returns whether the desired content changed since `live` was applied, ignoring other edits.
-    // RENAME has_other_content_than_applied changed_since_applied
-    pub fn has_other_content_than_applied(&self, live: &DynamicObject) -> bool {
-        marks(&self.object).map(|it| it.1) != marks(live).map(|it| it.1)
+    pub fn changed_since_applied(&self, live: &DynamicObject) -> bool {
+        fingerprints(&self.object).map(|it| it.1) != fingerprints(live).map(|it| it.1)
     }
 
     /// Compares `live` with the desired object.
     pub fn difference(&self, live: &DynamicObject) -> Difference {
-        let (ours, theirs) = (marks(&self.object), marks(live));
+        let (ours, theirs) = (fingerprints(&self.object), fingerprints(live));
         let is_same = |part: fn(&(String, String)) -> &String| {
             ours.as_ref().map(part) == theirs.as_ref().map(part)
         };
@@ -83,8 +82,7 @@ impl CachePart {
 }
 
 /// Returns the two fingerprints of [`APPLIED`].
-// RENAME marks fingerprints
-fn marks(object: &DynamicObject) -> Option<(String, String)> {
+fn fingerprints(object: &DynamicObject) -> Option<(String, String)> {
     let (metadata, content) = object.annotations().get(APPLIED)?.split_once('.')?;
     Some((metadata.to_owned(), content.to_owned()))
 }
@@ -115,7 +113,7 @@ fn covers(live: &Value, ours: &Value) -> bool {
         (Value::Null, Value::Object(ours)) => ours.values().all(|it| covers(&Value::Null, it)),
         (Value::Null, Value::Array(ours)) => ours.is_empty(),
         (Value::Null, Value::String(ours)) => ours.is_empty(),
-        (live, ours) => quantity::means_the_same(live, ours),
+        (live, ours) => quantity::is_equivalent(live, ours),
     }
 }
 

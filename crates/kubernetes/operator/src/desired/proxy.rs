@@ -65,7 +65,7 @@ impl Desired<'_> {
         fields.remove("replicas");
         spec["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] =
             json!(self.client_port());
-        tiers::equip(
+        tiers::add_to_template(
             &self.cache.spec,
             &self.tiers,
             store_keys,

@@ -20,22 +20,20 @@ pub const PREVIOUS: &str = "pool-secret-previous";
 
 /// Random values for new Secrets: 256 bits each, in hexadecimal.
 #[derive(Clone)]
-// RENAME Fresh NewSecrets
-pub struct Fresh {
+pub struct NewSecrets {
     /// The secret that proxies and nodes share.
     pub pool_secret: String,
     /// The client password.
     pub password: String,
 }
 
-impl Fresh {
+impl NewSecrets {
     /// Generates both values.
     ///
     /// # Errors
     ///
     /// Fails if the system's random number generator fails.
-    // RENAME draw generate
-    pub fn draw() -> Result<Self, getrandom::Error> {
+    pub fn generate() -> Result<Self, getrandom::Error> {
         let text = || {
             let mut bytes = [0; 32];
             getrandom::fill(&mut bytes)?;
@@ -67,7 +65,7 @@ fn entry_bytes(secret: &DynamicObject, key: &str) -> Option<Vec<u8>> {
 
 impl Desired<'_> {
     /// Returns the Secret that proxies and nodes share.
-    pub fn pool_secret(&self, fresh: &Fresh) -> CachePart {
+    pub fn pool_secret(&self, fresh: &NewSecrets) -> CachePart {
         let name = self.names.pool_secret();
         self.secret(&name, "Opaque", [(POOL_SECRET, fresh.pool_secret.clone())])
     }

@@ -48,8 +48,7 @@ impl TierSettings {
 }
 
 /// Adds the store's credentials and the policies to the proxy pod template.
-// RENAME equip add_to_template
-pub(super) fn equip(
+pub(super) fn add_to_template(
     spec: &CacheSpec,
     settings: &TierSettings,
     store_keys: Option<&str>,

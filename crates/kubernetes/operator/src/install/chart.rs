@@ -15,8 +15,7 @@ fn text(name: &str) -> Value {
 }
 
 /// Returns the expression that inserts a chart value of any type as JSON.
-// RENAME whole json_value
-fn whole(name: &str) -> Value {
+fn json_value(name: &str) -> Value {
     json!(format!("{TO_JSON}{name} }}}}"))
 }
 
@@ -51,12 +50,12 @@ pub fn operator() -> anyhow::Result<String> {
         namespace: "{{ .Release.Namespace }}".into(),
         image: text("image"),
         cache_images: ["proxyImage", "nodeImage"].map(text),
-        resources: whole("resources"),
+        resources: json_value("resources"),
         pod: json!({
-            "imagePullSecrets": whole("imagePullSecrets"),
-            "nodeSelector": whole("nodeSelector"),
+            "imagePullSecrets": json_value("imagePullSecrets"),
+            "nodeSelector": json_value("nodeSelector"),
             "tolerations": TOLERATIONS,
-            "affinity": whole("affinity"),
+            "affinity": json_value("affinity"),
         }),
     };
     let (mut documents, needed) = (documents(&installation), needed_by_caches(&installation));

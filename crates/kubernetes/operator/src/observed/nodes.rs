@@ -3,7 +3,7 @@
 use infinicache_wire::NodeClass;
 use kube::{ResourceExt, api::DynamicObject};
 
-use super::{Observed, PodSeen, condition, is_observed};
+use super::{Observed, ObservedPod, condition, is_observed};
 use crate::{
     kinds::Kind,
     names::{Names, is_in_pool},
@@ -17,8 +17,7 @@ const UNREADY_SECONDS: i64 = 30;
 
 /// A node whose Service exists and is not being deleted.
 #[derive(Clone)]
-// RENAME NodeSeen ObservedNode
-pub struct NodeSeen<'a> {
+pub struct ObservedNode<'a> {
     /// The node class.
     pub class: NodeClass,
     /// The node's number within its class.
@@ -28,7 +27,7 @@ pub struct NodeSeen<'a> {
     /// The node's Knative Service.
     pub live: &'a DynamicObject,
     /// The node's pods, including terminating ones.
-    pub pods: Vec<&'a PodSeen>,
+    pub pods: Vec<&'a ObservedPod>,
     observed: &'a Observed,
 }
 
@@ -43,15 +42,15 @@ pub enum Outage {
 
 impl Observed {
     /// Returns the nodes of all classes, in the order of their numbers.
-    pub fn nodes(&self, names: &Names) -> Vec<NodeSeen<'_>> {
+    pub fn nodes(&self, names: &Names) -> Vec<ObservedNode<'_>> {
         let services = self.of_kind(Kind::NODE);
         let mut nodes: Vec<_> = services
             .filter(|live| live.metadata.deletion_timestamp.is_none())
             .filter_map(|live| {
                 let name = live.name_any();
                 let (class, number) = names.node_number(&name)?;
-                let is_own = |pod: &&PodSeen| pod.node.as_ref() == Some(&name);
-                Some(NodeSeen {
+                let is_own = |pod: &&ObservedPod| pod.node.as_ref() == Some(&name);
+                Some(ObservedNode {
                     class,
                     number,
                     pods: self.pods.iter().filter(is_own).collect(),
@@ -66,7 +65,7 @@ impl Observed {
     }
 }
 
-impl<'a> NodeSeen<'a> {
+impl<'a> ObservedNode<'a> {
     /// Returns the age of the node's Service in seconds.
     pub fn age(&self) -> i64 {
         self.observed.age(self.live)
@@ -123,7 +122,7 @@ impl<'a> NodeSeen<'a> {
     }
 
     /// Returns the pods of its current template.
-    pub fn latest_pods(&self) -> impl Iterator<Item = &'a PodSeen> {
+    pub fn latest_pods(&self) -> impl Iterator<Item = &'a ObservedPod> {
         let pods = self.pods.iter().copied();
         pods.filter(|pod| Some(&*pod.revision) == self.latest_name())
     }
@@ -144,7 +143,7 @@ impl<'a> NodeSeen<'a> {
             let mut pods = self.staying_pods();
             pods.all(|pod| self.observed.seconds_since(pod.since) >= seconds)
         };
-        let has_run = |pod: &PodSeen| pod.running && pod.trouble.is_none();
+        let has_run = |pod: &ObservedPod| pod.running && pod.trouble.is_none();
         if self.staying_pods().all(has_run) {
             unready_for(UNREADY_SECONDS).then_some(Outage::Unreachable)
         } else {
@@ -158,8 +157,8 @@ impl<'a> NodeSeen<'a> {
         pods.any(|pod| Some(&*pod.revision) != self.latest_name() && !pod.is_unschedulable())
     }
 
-    fn staying_pods(&self) -> impl Iterator<Item = &'a PodSeen> {
-        self.pods.iter().copied().filter(|pod| !pod.leaving)
+    fn staying_pods(&self) -> impl Iterator<Item = &'a ObservedPod> {
+        self.pods.iter().copied().filter(|pod| !pod.terminating)
     }
 
     fn has_condition(&self, name: &str, status: &str) -> bool {

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::{
     content::holds_nothing,
     nodes::Work,
-    step::{PlanStep, SeenObject, toward},
+    step::{ObservedRef, PlanStep, step_toward},
 };
 use crate::{
     desired::{
@@ -87,7 +87,7 @@ fn is_door_open(desired: &Desired<'_>, observed: &Observed) -> bool {
 
 /// Returns the steps for the doorman EndpointSlices, one per address family of the Service.
 pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> Vec<PlanStep> {
-    let has_proxy = observed.proxies().any(|pod| pod.ready && !pod.leaving);
+    let has_proxy = observed.proxies().any(|pod| pod.ready && !pod.terminating);
     let doors = match desired.hibernate_after {
         // Keep routing to the doormen until a proxy is ready.
         None => has_proxy.then(Vec::new),
@@ -104,11 +104,11 @@ pub(super) fn door(desired: &Desired<'_>, observed: &Observed, sleep: Sleep) -> 
         if wanted.is_none_or(|it| it.object.data["addressType"] != live.data["addressType"]) {
             doors.retain(|it| !is_named(it));
             if live.metadata.deletion_timestamp.is_none() {
-                steps.push(PlanStep::Delete(SeenObject::of(Kind::SLICE, live)));
+                steps.push(PlanStep::Delete(ObservedRef::of(Kind::SLICE, live)));
             }
         }
     }
-    steps.extend(doors.into_iter().filter_map(|it| toward(it, observed)));
+    steps.extend(doors.into_iter().filter_map(|it| step_toward(it, observed)));
     steps
 }
 

@@ -12,7 +12,7 @@ use infinicache_wire::{NodeClass, control::NodeState};
 use super::{
     content::is_unused,
     replacement::replace,
-    step::{PlanStep, SeenObject},
+    step::{ObservedRef, PlanStep},
     supply,
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     kinds::Kind,
     observed::{
         Observed,
-        nodes::{NodeSeen, START_SECONDS},
+        nodes::{ObservedNode, START_SECONDS},
     },
 };
 
@@ -68,7 +68,7 @@ pub(super) fn plan(
         .collect();
     let mut all = NodePlan::default();
     for class in classes {
-        let plan = of_class(desired, observed, class, &nodes, are_proxies_changing);
+        let plan = plan_class(desired, observed, class, &nodes, are_proxies_changing);
         all.steps.extend(plan.steps);
         all.work = all.work.or(plan.work);
     }
@@ -99,16 +99,15 @@ pub(super) fn grow_only(desired: &Desired<'_>, observed: &Observed) -> NodePlan 
     plan
 }
 
-// RENAME of_class plan_class
-fn of_class(
+fn plan_class(
     desired: &Desired<'_>,
     observed: &Observed,
     class: NodeClass,
-    nodes: &[NodeSeen<'_>],
+    nodes: &[ObservedNode<'_>],
     are_proxies_changing: bool,
 ) -> NodePlan {
     let max = desired.pool(class).nodes;
-    let (wanted, superfluous): (Vec<&NodeSeen<'_>>, Vec<_>) = nodes
+    let (wanted, superfluous): (Vec<&ObservedNode<'_>>, Vec<_>) = nodes
         .iter()
         .filter(|node| node.class == class)
         .partition(|node| node.number < max);
@@ -139,10 +138,10 @@ fn of_class(
 fn growth(
     desired: &Desired<'_>,
     class: NodeClass,
-    nodes: &[&NodeSeen<'_>],
+    nodes: &[&ObservedNode<'_>],
     missing: usize,
 ) -> Option<Work> {
-    let is_starting = |node: &&NodeSeen<'_>| {
+    let is_starting = |node: &&ObservedNode<'_>| {
         !node.is_settled() && (!node.was_ready() || node.age() < START_SECONDS)
     };
     (missing > 0 || nodes.iter().any(is_starting)).then(|| Work::Growing {
@@ -152,17 +151,21 @@ fn growth(
 }
 
 /// Returns the steps that drain surplus nodes and delete the empty ones.
-fn remove(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> Vec<PlanStep> {
-    let seen = |node: &NodeSeen<'_>| SeenObject::of(Kind::NODE, node.live);
+fn remove(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    nodes: &[&ObservedNode<'_>],
+) -> Vec<PlanStep> {
+    let seen = |node: &ObservedNode<'_>| ObservedRef::of(Kind::NODE, node.live);
     let is_unused = is_unused(desired, observed);
-    let (unused, used): (Vec<&NodeSeen<'_>>, Vec<_>) =
+    let (unused, used): (Vec<&ObservedNode<'_>>, Vec<_>) =
         nodes.iter().partition(|it| is_unused || !it.was_ready());
     let mut steps: Vec<_> = unused.iter().map(|it| PlanStep::Delete(seen(it))).collect();
     // Only a leader can drain the others, or confirm that they are empty.
     if observed.leader().is_none() {
         return steps;
     }
-    let (staying, out): (Vec<&NodeSeen<'_>>, Vec<_>) =
+    let (staying, out): (Vec<&ObservedNode<'_>>, Vec<_>) =
         used.iter().partition(|node| node.is_in_pool());
     let slots = desired.batch().saturating_sub(out.len());
     let next = staying.iter().rev().take(slots);

@@ -10,14 +10,14 @@ use serde_json::Value;
 
 use super::{
     content::{holds_nothing, is_unused},
-    step::{PlanStep, SeenObject, own},
+    step::{ObservedRef, PlanStep, adopt_fields},
 };
 use crate::{
     desired::{Desired, part::Difference},
     kinds::Kind,
     observed::{
-        Observed, PodSeen, condition,
-        nodes::{NodeSeen, START_SECONDS},
+        Observed, ObservedPod, condition,
+        nodes::{ObservedNode, START_SECONDS},
     },
     quantity,
 };
@@ -43,16 +43,16 @@ const PLACEMENT: [&str; 7] = [
 pub(super) fn replace(
     desired: &Desired<'_>,
     observed: &Observed,
-    nodes: &[&NodeSeen<'_>],
+    nodes: &[&ObservedNode<'_>],
     are_proxies_changing: bool,
 ) -> (Vec<PlanStep>, usize) {
-    let apply = |node: &NodeSeen<'_>| {
+    let apply = |node: &ObservedNode<'_>| {
         let uid = node.live.uid().unwrap_or_default();
         PlanStep::Apply(desired.node(node.class, node.number), uid)
     };
-    let delete = |node: &NodeSeen<'_>| PlanStep::Delete(SeenObject::of(Kind::NODE, node.live));
+    let delete = |node: &ObservedNode<'_>| PlanStep::Delete(ObservedRef::of(Kind::NODE, node.live));
     // The old pods occupy resources that the new ones need, and hold no data.
-    let starts_over = is_unused(desired, observed) && observed.lacks_room();
+    let starts_over = is_unused(desired, observed) && observed.has_blocked_pods();
     let (mut steps, mut waiting) = (Vec::new(), Vec::new());
     let (mut in_flight, mut unfinished) = (0, 0);
     for node in nodes {
@@ -63,13 +63,13 @@ pub(super) fn replace(
         // A node that never started holds no data, so the others need not wait for it forever.
         let is_abandoned = !node.was_ready() && node.outage().is_some();
         let mut occupies_slot = !node.is_settled() && !is_abandoned;
-        if let Some(owned) = own(Kind::NODE, node.live) {
+        if let Some(owned) = adopt_fields(Kind::NODE, node.live) {
             steps.push(owned);
         } else if !is_outdated && blocks_own_successor(observed, node) {
             steps.push(delete(node));
         } else if !is_outdated {
             steps.extend((difference == Difference::Metadata).then(|| apply(node)));
-        } else if starts_over && part.has_other_content_than_applied(node.live) {
+        } else if starts_over && part.changed_since_applied(node.live) {
             steps.push(delete(node));
         } else if node.has_pending_revision() {
             // Its last template has not started, so correcting it disturbs no further node.
@@ -102,12 +102,12 @@ pub(super) fn replace(
 fn must_wait(
     desired: &Desired<'_>,
     observed: &Observed,
-    nodes: &[&NodeSeen<'_>],
+    nodes: &[&ObservedNode<'_>],
     are_proxies_changing: bool,
 ) -> bool {
     if observed.leader().is_some() {
         // The new node template may be what frees resources for the proxies.
-        return are_proxies_changing && !do_proxies_lack_room(desired, observed);
+        return are_proxies_changing && !are_proxies_blocked(desired, observed);
     }
     // Proxies cannot start serving if no node works.
     if is_unused(desired, observed) || !nodes.iter().any(|node| node.is_settled()) {
@@ -123,21 +123,20 @@ fn must_wait(
     observed.seconds_since(observed.unready_since) < longest
 }
 
-// RENAME do_proxies_lack_room are_proxies_blocked
-fn do_proxies_lack_room(desired: &Desired<'_>, observed: &Observed) -> bool {
+fn are_proxies_blocked(desired: &Desired<'_>, observed: &Observed) -> bool {
     let deployment = observed.part(Kind::DEPLOYMENT, &desired.names.proxy());
     let refusal = deployment.and_then(|it| condition(it, "ReplicaFailure"));
-    refusal.is_some_and(|it| it.is_true()) || observed.proxies().any(PodSeen::is_unschedulable)
+    refusal.is_some_and(|it| it.is_true()) || observed.proxies().any(ObservedPod::is_unschedulable)
 }
 
 /// Returns whether the leader reports that a node holds no chunks.
-fn is_empty(observed: &Observed, node: &NodeSeen<'_>) -> bool {
+fn is_empty(observed: &Observed, node: &ObservedNode<'_>) -> bool {
     let mut reported = observed.leader().into_iter().flat_map(|it| &it.nodes);
     reported.any(|it| it.name == node.name && it.used == 0 && it.chunks == 0)
 }
 
 /// Returns whether the new pod of an empty node is blocked, but would fit in place of the old one.
-fn blocks_own_successor(observed: &Observed, node: &NodeSeen<'_>) -> bool {
+fn blocks_own_successor(observed: &Observed, node: &ObservedNode<'_>) -> bool {
     if !node.is_being_replaced() || !node.is_awake() {
         return false;
     }

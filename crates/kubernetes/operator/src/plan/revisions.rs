@@ -6,11 +6,11 @@
 
 use kube::{ResourceExt, api::DynamicObject};
 
-use super::step::{PlanStep, SeenObject};
+use super::step::{ObservedRef, PlanStep};
 use crate::{
     kinds::Kind,
     names::Names,
-    observed::{Observed, is_observed, nodes::NodeSeen},
+    observed::{Observed, is_observed, nodes::ObservedNode},
 };
 
 /// The label with the name of a revision's Service.
@@ -34,13 +34,13 @@ pub(super) fn delete(names: &Names, observed: &Observed) -> Vec<PlanStep> {
     revisions
         .filter(|it| it.metadata.deletion_timestamp.is_none())
         .filter(is_due)
-        .map(|it| PlanStep::Delete(SeenObject::of(Kind::REVISION, it)))
+        .map(|it| PlanStep::Delete(ObservedRef::of(Kind::REVISION, it)))
         .collect()
 }
 
 /// Returns whether a revision is obsolete. A pod that cannot start does not keep it alive: the pod
 /// would take the next free resources, and keep the cache `Stalled` after the spec was corrected.
-fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
+fn is_superseded(node: &ObservedNode<'_>, revision: &DynamicObject) -> bool {
     let name = revision.name_any();
     let is_idle = revision
         .labels()
@@ -55,7 +55,7 @@ fn is_superseded(node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
 }
 
 /// Returns whether a failed revision is due for a retry. Kubernetes retries while it has a pod.
-fn is_retried(observed: &Observed, node: &NodeSeen<'_>, revision: &DynamicObject) -> bool {
+fn is_retried(observed: &Observed, node: &ObservedNode<'_>, revision: &DynamicObject) -> bool {
     let is_latest = node.latest_name() == revision.metadata.name.as_deref();
     let age = observed.age(revision);
     // Each attempt gets as long as the Service had existed before it, so the delay doubles.

@@ -6,11 +6,11 @@
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::step::{PlanStep, PoolKeys, SeenObject};
+use super::step::{ObservedRef, PlanStep, PoolKeys};
 use crate::{
     desired::{
         Desired,
-        secrets::{Fresh, POOL_SECRET, PREVIOUS, entry},
+        secrets::{NewSecrets, POOL_SECRET, PREVIOUS, entry},
     },
     kinds::Kind,
     observed::Observed,
@@ -24,8 +24,7 @@ pub const ROTATED: &str = "infinicache.io/rotated";
 const OVERLAP: i64 = 600;
 
 /// Returns the start time of the rotation in progress, if any.
-// RENAME began started_at
-pub fn began(desired: &Desired<'_>, observed: &Observed) -> Option<Timestamp> {
+pub fn started_at(desired: &Desired<'_>, observed: &Observed) -> Option<Timestamp> {
     let secret = observed.part(Kind::SECRET, &desired.names.pool_secret())?;
     entry(secret, PREVIOUS)?;
     // A rotation that was started manually has no annotation, and must be finished manually.
@@ -37,12 +36,12 @@ pub fn began(desired: &Desired<'_>, observed: &Observed) -> Option<Timestamp> {
 pub(super) fn rotate(
     desired: &Desired<'_>,
     observed: &Observed,
-    fresh: &Fresh,
+    fresh: &NewSecrets,
 ) -> Option<PlanStep> {
     let secret = observed.part(Kind::SECRET, &desired.names.pool_secret())?;
     let current = entry(secret, POOL_SECRET)?;
-    let rekey = |keys| Some(PlanStep::Rekey(SeenObject::of(Kind::SECRET, secret), keys));
-    if let Some(began) = began(desired, observed) {
+    let rekey = |keys| Some(PlanStep::Rekey(ObservedRef::of(Kind::SECRET, secret), keys));
+    if let Some(began) = started_at(desired, observed) {
         let is_over = observed.at.as_second() - began.as_second() >= OVERLAP;
         let is_adopted = observed.leader().is_none_or(|it| it.uses(&current));
         return if is_over && is_adopted {

@@ -22,7 +22,7 @@ pub enum PlanStep {
     /// Converts the fields that an object was created with to applied fields. The API server treats
     /// create and apply as different managers even if they have the same name, so a field that a
     /// later apply omits would otherwise stay.
-    Own(SeenObject, Vec<ManagedFieldsEntry>),
+    Own(ObservedRef, Vec<ManagedFieldsEntry>),
     /// Sets the number of replicas of a Deployment.
     Scale {
         /// The name of the Deployment.
@@ -34,11 +34,11 @@ pub enum PlanStep {
     },
     /// Removes the pool label from a node, so that the leader drains it and stops waking it. This
     /// restarts nothing.
-    Unlist(SeenObject),
+    Unlist(ObservedRef),
     /// Changes the secret that proxies and nodes share.
-    Rekey(SeenObject, PoolKeys),
+    Rekey(ObservedRef, PoolKeys),
     /// Deletes an object.
-    Delete(SeenObject),
+    Delete(ObservedRef),
 }
 
 /// A phase of the rotation of the pool secret.
@@ -69,8 +69,7 @@ impl fmt::Debug for PoolKeys {
 
 /// A reference to an observed object. A step on it fails if the object has changed since.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME SeenObject ObservedRef
-pub struct SeenObject {
+pub struct ObservedRef {
     /// The kind of the object.
     pub kind: Kind,
     /// The name of the object.
@@ -81,7 +80,7 @@ pub struct SeenObject {
     pub resource_version: String,
 }
 
-impl SeenObject {
+impl ObservedRef {
     /// Creates a reference to the observed version of `object`.
     pub(super) fn of(kind: Kind, object: &DynamicObject) -> Self {
         Self {
@@ -94,8 +93,7 @@ impl SeenObject {
 }
 
 /// Returns the next step that brings one object to its desired state, if any.
-// RENAME toward step_toward
-pub(super) fn toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
+pub(super) fn step_toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
     let Some(live) = observed.part(part.kind, &part.name()) else {
         return Some(PlanStep::Create(part));
     };
@@ -103,7 +101,7 @@ pub(super) fn toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
         // It is recreated once the deletion completes.
         return None;
     }
-    if let Some(owned) = own(part.kind, live) {
+    if let Some(owned) = adopt_fields(part.kind, live) {
         return Some(owned);
     }
     let is_done = part.difference(live) == Difference::None;
@@ -111,13 +109,12 @@ pub(super) fn toward(part: CachePart, observed: &Observed) -> Option<PlanStep> {
 }
 
 /// Returns the [`PlanStep::Own`] step for `live`, if it still needs one.
-// RENAME own adopt_fields
-pub(super) fn own(kind: Kind, live: &DynamicObject) -> Option<PlanStep> {
+pub(super) fn adopt_fields(kind: Kind, live: &DynamicObject) -> Option<PlanStep> {
     let mut fields = live.managed_fields().to_vec();
     let mut made = fields.iter_mut().filter(|entry| {
         let is_ours = entry.manager.as_deref() == Some(MANAGER);
         is_ours && entry.operation.as_deref() == Some("Update") && entry.subresource.is_none()
     });
     made.next()?.operation = Some("Apply".into());
-    Some(PlanStep::Own(SeenObject::of(kind, live), fields))
+    Some(PlanStep::Own(ObservedRef::of(kind, live), fields))
 }

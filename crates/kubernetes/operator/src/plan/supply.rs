@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 
 use infinicache_wire::{NodeClass, cache_report::CacheReport};
 
-use super::step::{PlanStep, SeenObject};
+use super::step::{ObservedRef, PlanStep};
 use crate::{
     desired::Desired,
     kinds::Kind,
     observed::{
         Observed,
-        nodes::{NodeSeen, Outage, START_SECONDS},
+        nodes::{ObservedNode, Outage, START_SECONDS},
     },
 };
 
@@ -28,8 +28,7 @@ const SPARE: usize = 2;
 const FIRST_PODS: usize = 4;
 
 /// The time beyond window and retention that a node's first pod may take to exit, in seconds.
-// RENAME ENDING TERMINATION_SECONDS
-const ENDING: i64 = 90;
+const TERMINATION_SECONDS: i64 = 90;
 
 /// Returns how many usable memory nodes the cache needs now, within the limits of its spec.
 pub fn wanted_nodes(desired: &Desired<'_>, report: Option<&CacheReport>) -> usize {
@@ -37,7 +36,7 @@ pub fn wanted_nodes(desired: &Desired<'_>, report: Option<&CacheReport>) -> usiz
     let wanted = wanted
         .unwrap_or(0)
         .min(desired.pool(NodeClass::Memory).nodes);
-    wanted.max(desired.fewest_nodes(NodeClass::Memory))
+    wanted.max(desired.min_nodes(NodeClass::Memory))
 }
 
 /// Returns the numbers of the nodes to create now. `nodes` excludes the class's surplus nodes.
@@ -45,7 +44,7 @@ pub(super) fn missing(
     desired: &Desired<'_>,
     observed: &Observed,
     class: NodeClass,
-    nodes: &[&NodeSeen<'_>],
+    nodes: &[&ObservedNode<'_>],
 ) -> Vec<usize> {
     let pool = desired.pool(class);
     let existing: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
@@ -60,7 +59,7 @@ pub(super) fn missing(
         report if class.is_memory() => {
             wanted_nodes(desired, report) + substitutes(desired, observed, nodes)
         }
-        _ => desired.fewest_nodes(class),
+        _ => desired.min_nodes(class),
     };
     let count = needed.saturating_sub(nodes.len());
     let free = (0..pool.nodes).filter(is_free).enumerate();
@@ -74,12 +73,12 @@ pub(super) fn missing(
 pub(super) fn abandon(
     desired: &Desired<'_>,
     observed: &Observed,
-    nodes: &[&NodeSeen<'_>],
+    nodes: &[&ObservedNode<'_>],
 ) -> Vec<PlanStep> {
     let Some(report) = observed.leader().filter(|it| it.wanted_nodes.is_some()) else {
         return Vec::new();
     };
-    let is_usable = |node: &&&NodeSeen<'_>| node.was_ready() && node.outage().is_none();
+    let is_usable = |node: &&&ObservedNode<'_>| node.was_ready() && node.outage().is_none();
     if nodes.iter().filter(is_usable).count() < wanted_nodes(desired, Some(report)) {
         return Vec::new();
     }
@@ -89,12 +88,12 @@ pub(super) fn abandon(
         .filter(|it| it.class.is_memory() && it.number >= warm);
     optional
         .filter(|node| !node.was_ready() && node.outage().is_some())
-        .map(|node| PlanStep::Delete(SeenObject::of(Kind::NODE, node.live)))
+        .map(|node| PlanStep::Delete(ObservedRef::of(Kind::NODE, node.live)))
         .collect()
 }
 
 /// Returns how many more nodes are needed because existing ones cannot be used.
-fn substitutes(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> usize {
+fn substitutes(desired: &Desired<'_>, observed: &Observed, nodes: &[&ObservedNode<'_>]) -> usize {
     let count = |outage| {
         nodes
             .iter()
@@ -119,14 +118,14 @@ fn is_filled_ahead(desired: &Desired<'_>, report: &CacheReport, class: NodeClass
             nodes.map(|it| it.used).sum()
         }
     };
-    let is_half_full = |class| used(class) >= desired.most_bytes(class) / 2;
+    let is_half_full = |class| used(class) >= desired.max_bytes(class) / 2;
     let mut nearer = desired.classes().filter(|it| *it < class);
     !class.is_memory()
         && (used(class) > 0 || desired.has_policy_for(class) || nearer.any(is_half_full))
 }
 
 /// Returns how many more nodes may be created before they are needed.
-fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) -> usize {
+fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&ObservedNode<'_>]) -> usize {
     let starting = nodes.iter().filter(|node| !node.is_settled());
     if starting.clone().any(|node| node.age() > START_SECONDS) {
         return 0;
@@ -143,9 +142,9 @@ fn ahead(desired: &Desired<'_>, observed: &Observed, nodes: &[&NodeSeen<'_>]) ->
         return FIRST_PODS.saturating_sub(starting.count());
     }
     let life = desired.life.window + desired.life.retention;
-    let life = life.as_secs() as i64 + ENDING;
+    let life = life.as_secs() as i64 + TERMINATION_SECONDS;
     // One that has just been created has no pod yet, but will.
-    let has_pod = |node: &NodeSeen<'_>| !node.pods.is_empty() || !node.is_settled();
-    let is_first = |node: &&&NodeSeen<'_>| has_pod(node) && node.age() < life;
+    let has_pod = |node: &ObservedNode<'_>| !node.pods.is_empty() || !node.is_settled();
+    let is_first = |node: &&&ObservedNode<'_>| has_pod(node) && node.age() < life;
     FIRST_PODS.saturating_sub(nodes.iter().filter(is_first).count())
 }

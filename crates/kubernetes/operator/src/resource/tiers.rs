@@ -156,8 +156,7 @@ impl PrefixPolicy {
     }
 
     /// Parses a line of a policy file.
-    // RENAME of_line from_line
-    pub fn of_line(line: &str) -> Self {
+    pub fn from_line(line: &str) -> Self {
         let mut words = line.split_whitespace();
         let prefix = words
             .next()

@@ -20,8 +20,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Creates a verdict with status `True`.
-    // RENAME so yes
-    pub fn so(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    pub fn yes(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             type_,
             status: "True",
@@ -31,11 +30,10 @@ impl Verdict {
     }
 
     /// Creates a verdict with status `False`.
-    // RENAME not no
-    pub fn not(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    pub fn no(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             status: "False",
-            ..Self::so(type_, reason, message)
+            ..Self::yes(type_, reason, message)
         }
     }
 
@@ -43,14 +41,13 @@ impl Verdict {
     pub fn unknown(type_: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             status: "Unknown",
-            ..Self::so(type_, reason, message)
+            ..Self::yes(type_, reason, message)
         }
     }
 }
 
 /// The maximum message length in characters, within the limit of the schema.
-// RENAME LONGEST MAX_MESSAGE_LEN
-const LONGEST: usize = 32_000;
+const MAX_MESSAGE_LEN: usize = 32_000;
 
 /// Converts verdicts to conditions. An unchanged status keeps its transition time.
 pub fn conditions(
@@ -67,7 +64,7 @@ pub fn conditions(
             type_: verdict.type_.into(),
             status: verdict.status.into(),
             reason: verdict.reason.into(),
-            message: verdict.message.chars().take(LONGEST).collect(),
+            message: verdict.message.chars().take(MAX_MESSAGE_LEN).collect(),
             last_transition_time: since,
             observed_generation: generation,
         }

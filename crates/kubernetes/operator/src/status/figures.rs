@@ -14,8 +14,7 @@ use crate::{
 };
 
 /// The minimum interval between writes that only change statistics, in seconds.
-// RENAME STAND MIN_UPDATE_SECONDS
-const STAND: i64 = 30;
+const MIN_UPDATE_SECONDS: i64 = 30;
 
 pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let now = Some(seconds(view.observed.at).to_string());
@@ -117,16 +116,15 @@ pub(super) fn current(mut status: CacheStatus, before: &CacheStatus) -> CacheSta
 }
 
 /// Returns the status to write, which is `before` if only statistics changed and it is too early.
-// RENAME settled throttled
-pub(super) fn settled(
+pub(super) fn throttled(
     mut status: CacheStatus,
     before: &CacheStatus,
     now: Timestamp,
 ) -> CacheStatus {
     let reported_at = before.figures.figures_at.as_deref();
     let reported_at = reported_at.and_then(|text| text.parse::<Timestamp>().ok());
-    let is_recent =
-        reported_at.is_some_and(|reported_at| now.as_second() - reported_at.as_second() < STAND);
+    let is_recent = reported_at
+        .is_some_and(|reported_at| now.as_second() - reported_at.as_second() < MIN_UPDATE_SECONDS);
     let is_same = unstamped(&status.figures) == unstamped(&before.figures);
     let figures = std::mem::replace(&mut status.figures, before.figures.clone());
     // Statistics of a leader that is gone are stale, so they are cleared immediately.
@@ -196,7 +194,7 @@ mod tests {
         };
         let before = status("1Gi", 1000);
         let at = |used, at| {
-            settled(
+            throttled(
                 status(used, at),
                 &before,
                 Timestamp::from_second(at).unwrap(),
@@ -208,6 +206,6 @@ mod tests {
         let mut other = status("2Gi", 1010);
         other.version = Some("1".into());
         let now = Timestamp::from_second(1010).unwrap();
-        assert_eq!(settled(other.clone(), &before, now), other);
+        assert_eq!(throttled(other.clone(), &before, now), other);
     }
 }

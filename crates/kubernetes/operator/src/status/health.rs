@@ -8,7 +8,7 @@ use infinicache_wire::{
 
 use super::{conditions::Verdict, figures::damaged_objects, view::View};
 use crate::{
-    observed::nodes::{NodeSeen, START_SECONDS},
+    observed::nodes::{ObservedNode, START_SECONDS},
     plan::{hibernation::Sleep, supply::wanted_nodes},
 };
 
@@ -28,7 +28,7 @@ const FULL_AT: (u64, u64) = (85, 75);
 pub(super) fn health(view: &View<'_>) -> [Option<Verdict>; 2] {
     if view.sleep == Sleep::Asleep {
         return [(DEGRADED, "AllWhole"), (FULL, "Fits")]
-            .map(|(type_, reason)| Some(Verdict::not(type_, reason, "the nodes store no values")));
+            .map(|(type_, reason)| Some(Verdict::no(type_, reason, "the nodes store no values")));
     }
     let Some(report) = view.observed.leader() else {
         let unknown = |type_| Verdict::unknown(type_, "Unobserved", "no report from a leader");
@@ -53,7 +53,7 @@ pub(super) fn store(view: &View<'_>) -> Option<Verdict> {
         ));
     };
     let Some(failure) = &store.failure else {
-        return Some(Verdict::so(
+        return Some(Verdict::yes(
             STORE_REACHABLE,
             "StoreAnswers",
             format!("no requests to {url} are failing"),
@@ -71,7 +71,7 @@ pub(super) fn store(view: &View<'_>) -> Option<Verdict> {
             && it.observed_generation == view.cache.metadata.generation
     });
     let message = first.map_or_else(|| format!("{url}: {failure}"), |it| it.message.clone());
-    Some(Verdict::not(STORE_REACHABLE, "StoreFails", message))
+    Some(Verdict::no(STORE_REACHABLE, "StoreFails", message))
 }
 
 fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
@@ -85,29 +85,29 @@ fn degraded(view: &View<'_>, report: &CacheReport) -> Verdict {
     let has_no_margin = spec.code.parity > 0 && report.losses_survivable == 0;
     if report.objects > 0 && has_no_margin && !is_only_evacuating {
         let message = "another node failure would lose data; repair is in progress";
-        return Verdict::so(DEGRADED, "Endangered", message);
+        return Verdict::yes(DEGRADED, "Endangered", message);
     }
     // A proxy without members does not retry failed wakes, so their state may be long outdated.
     if !lost.is_empty() && report.nodes.iter().any(|node| node.member.is_some()) {
         let message = format!("lost nodes: {}", lost.join(", "));
-        return Verdict::so(DEGRADED, "NodesLost", message);
+        return Verdict::yes(DEGRADED, "NodesLost", message);
     }
     if usable < needed {
         let message = format!("only {usable} nodes are usable, but a large value needs {needed}");
-        return Verdict::so(DEGRADED, "BelowWidth", message);
+        return Verdict::yes(DEGRADED, "BelowWidth", message);
     }
     if damaged_objects(report) > 0 {
         let message = "some values are missing chunks; repair is in progress";
-        return Verdict::so(DEGRADED, "ObjectsDegraded", message);
+        return Verdict::yes(DEGRADED, "ObjectsDegraded", message);
     }
-    Verdict::not(DEGRADED, "AllWhole", "all values are fully redundant")
+    Verdict::no(DEGRADED, "AllWhole", "all values are fully redundant")
 }
 
 /// Returns how many memory nodes can store chunks, including those that are still starting.
 fn usable_nodes(view: &View<'_>, report: &CacheReport) -> usize {
     let mut nodes = view.observed.nodes(&view.desired.names);
     nodes.retain(|it| it.class.is_memory() && it.is_in_pool());
-    let is_failing = |node: &&NodeSeen<'_>| {
+    let is_failing = |node: &&ObservedNode<'_>| {
         let cannot_wake = |it: &NodeStatus| {
             it.name == node.name && it.wake_failure.is_some() && it.member.is_none()
         };
@@ -130,12 +130,12 @@ fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
         None => report.wanted_nodes.is_none() && is_nearly_filled(view, report, class),
     };
     if !is_evicting {
-        return Verdict::not(FULL, "Fits", "no values are being evicted to free space");
+        return Verdict::no(FULL, "Fits", "no values are being evicted to free space");
     }
     let max = view.desired.pool(NodeClass::Memory).nodes;
     let has_spare_nodes = report.wanted_nodes.is_some_and(|wanted| wanted < max);
     let advice = match class {
-        _ if view.observed.lacks_room() => {
+        _ if view.observed.has_blocked_pods() => {
             "more nodes cannot start; see the Stalled condition".into()
         }
         NodeClass::Memory if has_spare_nodes => {
@@ -145,7 +145,7 @@ fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
         class => format!("raise max of class {class} to add capacity"),
     };
     let message = format!("values were evicted to free space in the last 10 minutes: {advice}");
-    Verdict::so(FULL, "Evicting", message)
+    Verdict::yes(FULL, "Evicting", message)
 }
 
 /// Estimates from usage whether a 0.1.0 proxy is evicting.
@@ -158,5 +158,5 @@ fn is_nearly_filled(view: &View<'_>, report: &CacheReport, class: NodeClass) -> 
     let mut conditions = view.cache.status.iter().flat_map(|it| &it.conditions);
     let was_full = conditions.any(|it| it.type_ == FULL && it.status == "True");
     let bound = if was_full { FULL_AT.1 } else { FULL_AT.0 };
-    used.saturating_mul(100) >= view.desired.most_bytes(class).saturating_mul(bound)
+    used.saturating_mul(100) >= view.desired.max_bytes(class).saturating_mul(bound)
 }

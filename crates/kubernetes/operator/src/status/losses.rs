@@ -85,9 +85,9 @@ pub(super) fn verdict(losses: &Losses, now: Timestamp) -> Option<Verdict> {
             "the cache restarted empty at {time}: the leader reached too few nodes to recover their \
              values; counted as lost so far: {total}"
         );
-        return Some(Verdict::so(DATA_LOST, RESTARTED_EMPTY, message));
+        return Some(Verdict::yes(DATA_LOST, RESTARTED_EMPTY, message));
     }
     let time = losses.last_loss_at.as_ref().filter(is_recent)?;
     let message = format!("values were lost, most recently at {time}; total so far: {total}");
-    Some(Verdict::so(DATA_LOST, OBJECTS_LOST, message))
+    Some(Verdict::yes(DATA_LOST, OBJECTS_LOST, message))
 }

@@ -19,17 +19,17 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
     let before = conditions.and_then(|conditions| conditions.iter().find(|it| it.type_ == READY));
     let is_waking = before.is_some_and(|it| ["Hibernated", WAKING].contains(&&*it.reason));
     let closed = observed.report.as_ref().map(|report| report.closed);
-    let serves = observed.proxies().any(|pod| pod.ready && !pod.leaving);
+    let serves = observed.proxies().any(|pod| pod.ready && !pod.terminating);
     match closed {
         _ if view.sleep == Sleep::Asleep => {
             let message =
                 "the cache is idle and its nodes are empty; the next command starts the proxies";
-            Verdict::so(READY, "Hibernated", message)
+            Verdict::yes(READY, "Hibernated", message)
         }
         // The Service routes to a proxy only once its pod is ready.
         Some(None) if serves => {
             let message = format!("serving clients at {}", view.desired.names.endpoint());
-            Verdict::so(READY, "Serving", message)
+            Verdict::yes(READY, "Serving", message)
         }
         None if serves => {
             let message = "no proxy responds to the operator, although a pod is marked ready: its host \
@@ -39,29 +39,29 @@ pub(super) fn ready(view: &View<'_>) -> Verdict {
         _ if is_waking => {
             let message =
                 "starting the proxies after a command; clients are held until one is ready";
-            Verdict::not(READY, WAKING, message)
+            Verdict::no(READY, WAKING, message)
         }
-        _ if observed.has_remains() => Verdict::not(READY, "Creating", REMAINS),
-        _ if !observed.has_served => Verdict::not(READY, "Creating", "starting proxies and nodes"),
-        Some(Some(ClosedReason::Loading)) => Verdict::not(
+        _ if observed.has_leftovers() => Verdict::no(READY, "Creating", REMAINS),
+        _ if !observed.has_served => Verdict::no(READY, "Creating", "starting proxies and nodes"),
+        Some(Some(ClosedReason::Loading)) => Verdict::no(
             READY,
             "Loading",
             "the leader is loading the catalog from the nodes and the backing store, if any",
         ),
-        Some(Some(ClosedReason::OutOfTouch)) => Verdict::not(
+        Some(Some(ClosedReason::OutOfTouch)) => Verdict::no(
             READY,
             "NoLeader",
             "the proxy cannot reach a quorum of nodes",
         ),
         Some(Some(ClosedReason::NoNode)) => {
-            Verdict::not(READY, "NoNode", "the proxy has no usable node")
+            Verdict::no(READY, "NoNode", "the proxy has no usable node")
         }
-        Some(Some(ClosedReason::Following)) => Verdict::not(
+        Some(Some(ClosedReason::Following)) => Verdict::no(
             READY,
             "NoLeader",
             "no proxy is the leader; failover is in progress",
         ),
-        Some(None) => Verdict::not(READY, "ProxiesDown", "no proxy pod is ready"),
-        None => Verdict::not(READY, "ProxiesDown", "no proxy is running"),
+        Some(None) => Verdict::no(READY, "ProxiesDown", "no proxy pod is ready"),
+        None => Verdict::no(READY, "ProxiesDown", "no proxy is running"),
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn stalled(view: &View<'_>) -> Option<Verdict> {
         0 => String::new(),
         others => format!(" (and {others} more)"),
     };
-    Some(Verdict::so("Stalled", first.reason, first.message + &more))
+    Some(Verdict::yes("Stalled", first.reason, first.message + &more))
 }
 
 fn problems(view: &View<'_>) -> Vec<Problem> {
@@ -74,7 +74,7 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
         };
         add(reason, message.clone());
     }
-    for pod in observed.pods.iter().filter(|pod| !pod.leaving) {
+    for pod in observed.pods.iter().filter(|pod| !pod.terminating) {
         let Some((reason, message)) = &pod.trouble else {
             continue;
         };

@@ -98,8 +98,7 @@ impl Api {
     }
 
     /// Wakes all watches.
-    // RENAME tell notify_watches
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify_watches(&self) {
         self.0.changed.send_replace(());
     }
 

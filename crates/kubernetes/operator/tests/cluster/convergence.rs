@@ -12,8 +12,7 @@ use crate::{
 
 /// One step of a random history.
 #[derive(Clone, Debug)]
-// RENAME Happening Action
-enum Happening {
+enum Action {
     /// The operator reconciles, with these faults in its requests.
     Reconcile(Vec<Fault>),
     /// The cluster's controllers run, and this many seconds pass.
@@ -32,11 +31,11 @@ enum Happening {
     Meddle(Kind, prop::sample::Index),
 }
 
-fn actions() -> impl Strategy<Value = Vec<Happening>> {
+fn actions() -> impl Strategy<Value = Vec<Action>> {
     let fault = prop_oneof![
         20 => Just(Fault::None),
         1 => Just(Fault::Lost),
-        1 => Just(Fault::Unheard),
+        1 => Just(Fault::ResponseLost),
         1 => Just(Fault::Busy),
         1 => Just(Fault::Hung),
     ];
@@ -53,14 +52,14 @@ fn actions() -> impl Strategy<Value = Vec<Happening>> {
     let any = any::<prop::sample::Index>;
     let image = select(vec!["node:1", "node:2", "missing:1"]);
     let action = prop_oneof![
-        8 => vec(fault, 0..60).prop_map(Happening::Reconcile),
-        6 => (0_i64..900).prop_map(Happening::Act),
-        2 => (3..9, select(vec!["1Gi", "2Gi"]), image).prop_map(|(a, b, c)| Happening::Write(a, b, c)),
-        2 => (1_u64..100).prop_map(Happening::Fill),
-        2 => prop::option::of(0_usize..12).prop_map(Happening::Want),
-        1 => Just(Happening::Rest),
-        1 => (part.clone(), any()).prop_map(|(kind, which)| Happening::Delete(kind, which)),
-        1 => (part, any()).prop_map(|(kind, which)| Happening::Meddle(kind, which)),
+        8 => vec(fault, 0..60).prop_map(Action::Reconcile),
+        6 => (0_i64..900).prop_map(Action::Act),
+        2 => (3..9, select(vec!["1Gi", "2Gi"]), image).prop_map(|(a, b, c)| Action::Write(a, b, c)),
+        2 => (1_u64..100).prop_map(Action::Fill),
+        2 => prop::option::of(0_usize..12).prop_map(Action::Want),
+        1 => Just(Action::Rest),
+        1 => (part.clone(), any()).prop_map(|(kind, which)| Action::Delete(kind, which)),
+        1 => (part, any()).prop_map(|(kind, which)| Action::Meddle(kind, which)),
     ];
     vec(action, 0..40)
 }
@@ -73,39 +72,39 @@ fn spec(max: i32, memory: &str, image: &str) -> Value {
     })
 }
 
-async fn perform(world: &World, action: &Happening) {
+async fn perform(world: &World, action: &Action) {
     match action {
-        Happening::Reconcile(faults) => {
+        Action::Reconcile(faults) => {
             world.api.state().faults.set(faults.iter().copied());
             // A failed request aborts the reconcile, as if the operator had been stopped there.
             let _ = world.reconcile("media").await;
             world.api.state().faults.set([]);
         }
-        Happening::Act(seconds) => {
+        Action::Act(seconds) => {
             world.act();
             world.pass(*seconds);
         }
-        Happening::Write(max, memory, image) => {
+        Action::Write(max, memory, image) => {
             world.write("media", spec(*max, memory, image));
         }
-        Happening::Fill(bytes) => {
+        Action::Fill(bytes) => {
             let mut state = world.api.state();
             world
                 .pools()
                 .of("media")
                 .fill("media", &mut state.store, *bytes);
         }
-        Happening::Want(nodes) => world.report("media", json!({ "wanted_nodes": nodes })),
-        Happening::Rest => {
+        Action::Want(nodes) => world.report("media", json!({ "wanted_nodes": nodes })),
+        Action::Rest => {
             let mut state = world.api.state();
             world.pools().of("media").rest("media", &mut state.store);
         }
-        Happening::Delete(kind, which) => {
+        Action::Delete(kind, which) => {
             if let Some(name) = one(world, *kind, which) {
                 world.api.state().store.remove(&key(*kind, &name));
             }
         }
-        Happening::Meddle(kind, which) => {
+        Action::Meddle(kind, which) => {
             if let Some(name) = one(world, *kind, which) {
                 world.edit(*kind, &name, |object| {
                     let labels = &mut object["metadata"]["labels"];
@@ -126,7 +125,7 @@ fn one(world: &World, kind: Kind, which: &prop::sample::Index) -> Option<String>
     (!names.is_empty()).then(|| which.get(&names).clone())
 }
 
-async fn converges(actions: Vec<Happening>) {
+async fn converges(actions: Vec<Action>) {
     let world = World::new();
     let theirs = json!({ "metadata": { "labels": { "a": "b" } }, "data": { "c": "d" } });
     let theirs = world

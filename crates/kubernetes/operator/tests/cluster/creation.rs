@@ -44,9 +44,15 @@ async fn cli_creates_scales_and_deletes_a_cache() {
     let client = world.api.client();
     let name: CacheName = "acme/media".parse().unwrap();
     let quota = Quota::of(&CacheSpec::default());
-    assert!(organisation::found(&client, "acme", quota).await.unwrap());
     assert!(
-        !organisation::found(&client, "acme", quota).await.unwrap(),
+        organisation::create_namespace(&client, "acme", quota)
+            .await
+            .unwrap()
+    );
+    assert!(
+        !organisation::create_namespace(&client, "acme", quota)
+            .await
+            .unwrap(),
         "an existing namespace is left unchanged"
     );
     caches::create(&client, &name, CacheSpec::default())

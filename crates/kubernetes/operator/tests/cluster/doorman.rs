@@ -93,7 +93,7 @@ async fn wake(login: &str, proxy_port: u16, first: &str) {
         let proxy = world.object(Kind::DEPLOYMENT, "media-proxy").unwrap();
         proxy["spec"]["replicas"].clone()
     };
-    let admin = doorman::anywhere(0).await.unwrap();
+    let admin = doorman::listen_on_all(0).await.unwrap();
     tokio::spawn(doorman::run(world.api.client(), admin, Lobby::default()));
     let connected = async {
         loop {

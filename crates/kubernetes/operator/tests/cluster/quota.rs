@@ -33,7 +33,9 @@ async fn created(is_computed: bool) -> World {
     let world = World::new();
     let client = world.api.client();
     let quota = Quota::of(&spec(14)).map(|it| Quota { is_computed, ..it });
-    organisation::found(&client, "acme", quota).await.unwrap();
+    organisation::create_namespace(&client, "acme", quota)
+        .await
+        .unwrap();
     caches::create(&client, &name("media"), spec(14))
         .await
         .unwrap();

@@ -95,7 +95,7 @@ async fn operator_uses_exactly_its_permissions() {
     };
     until(&world, "the toleration is shortened", || seconds() == 10).await;
     // Force the watches to restart.
-    world.api.state().store.forget();
+    world.api.state().store.compact();
     // Fewer nodes, no policies and no doormen.
     let network = json!({ "policies": "None" });
     world.write(

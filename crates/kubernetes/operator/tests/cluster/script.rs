@@ -50,7 +50,7 @@ async fn in_memory_server_matches_the_recording() {
         // Simulate an old cluster with a compacted history.
         let store = &mut world.api.state().store;
         store.version = 1_000_000;
-        store.forget();
+        store.compact();
         store.missing.insert("nothing.io".into());
     }
     let answers = play(&world.api.client(), world.namespace(), || world.act()).await;
@@ -155,13 +155,15 @@ impl Player {
         let status = head.status.as_u16();
         let tells = if step.events > 0 {
             let events = events(body, step.events).await;
-            let events = events.iter().map(|event| self.tells(step, status, event));
+            let events = events
+                .iter()
+                .map(|event| self.select_fields(step, status, event));
             events.collect()
         } else {
             let text = body.collect().await.unwrap().to_bytes();
             let document = serde_json::from_slice(&text).unwrap_or(Value::Null);
             self.learn(step, &document);
-            self.tells(step, status, &document)
+            self.select_fields(step, status, &document)
         };
         Answer {
             what: step.what.clone(),
@@ -188,8 +190,7 @@ impl Player {
         }
     }
 
-    // RENAME tells select_fields
-    fn tells(&self, step: &Step, status: u16, document: &Value) -> Value {
+    fn select_fields(&self, step: &Step, status: u16, document: &Value) -> Value {
         let refusal = || vec!["/reason".to_owned(), "/message".to_owned()];
         let tells = step.tells.clone();
         let tells = tells.unwrap_or_else(|| if status < 400 { Vec::new() } else { refusal() });

@@ -146,7 +146,7 @@ impl World {
             }
         }
         drop(state);
-        self.api.tell();
+        self.api.notify_watches();
     }
 
     /// Returns the `Cache` resource.
@@ -227,7 +227,7 @@ impl World {
         // Give the real controllers time to react.
         time::sleep(Duration::from_millis(50)).await;
         let objects = real.read().await;
-        self.api.state().store.take(objects);
+        self.api.state().store.replace_all(objects);
         done
     }
 
@@ -241,7 +241,7 @@ impl World {
         kubernetes::run_pods(&mut state.store);
         self.pools().act(&mut state.store);
         drop(state);
-        self.api.tell();
+        self.api.notify_watches();
     }
 
     /// Ages all objects by `seconds`. After five minutes or more, empty nodes that have left their

@@ -37,8 +37,8 @@ impl FakeProxy {
     async fn accept(&self, run: &str) -> Served {
         let (stream, _) = timeout(SOON, self.0.accept()).await.unwrap().unwrap();
         let mut served = Served(stream);
-        served.hears("10.0.0.1:7").await;
-        served.says(&format!("+{run}\r\n")).await;
+        served.read_until("10.0.0.1:7").await;
+        served.send(&format!("+{run}\r\n")).await;
         served
     }
 
@@ -57,8 +57,7 @@ impl FakeProxy {
 
 impl Served {
     /// Reads until the input ends with `end`. Returns all arguments received.
-    // RENAME hears read_until
-    async fn hears(&mut self, end: &str) -> String {
+    async fn read_until(&mut self, end: &str) -> String {
         let (mut received, end) = (Vec::new(), format!("{end}\r\n"));
         while !received.ends_with(end.as_bytes()) {
             let read = timeout(SOON, self.0.read_buf(&mut received)).await.unwrap();
@@ -72,8 +71,7 @@ impl Served {
         words.collect::<Vec<_>>().join(" ").trim_end().to_owned()
     }
 
-    // RENAME says send
-    async fn says(&mut self, text: &str) {
+    async fn send(&mut self, text: &str) {
         self.0.write_all(text.as_bytes()).await.unwrap();
     }
 }
@@ -82,17 +80,17 @@ fn address(proxy: SocketAddr) -> Address {
     proxy.to_string().parse().unwrap()
 }
 
-fn reach(address: Address) -> Proxy {
+fn reach(address: Address) -> LeaderClient {
     let options = ProxyOptions {
         login: None,
         connections: 1,
         links: 1,
         is_direct: false,
         deadline: SOON,
-        longest_pause: Duration::from_millis(50),
+        max_backoff: Duration::from_millis(50),
         secret: None,
     };
-    Proxy::new(address, &options, None, Budget::new(1 << 20))
+    LeaderClient::new(address, &options, None, Budget::new(1 << 20))
 }
 
 /// A client of a front.
@@ -145,14 +143,12 @@ impl Client {
         }
     }
 
-    // RENAME asks send
-    async fn asks(&mut self, text: &str) {
+    async fn send(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
     }
 
     /// Asserts that the next bytes are `expected`.
-    // RENAME hears assert_reply
-    async fn hears(&mut self, expected: &str) {
+    async fn assert_reply(&mut self, expected: &str) {
         let mut received = vec![0; expected.len()];
         let reading = timeout(SOON, self.socket.read_exact(&mut received)).await;
         reading.unwrap().unwrap();
@@ -175,27 +171,27 @@ async fn unanswered_commands_are_replayed_to_the_next_leader() {
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
     first
-        .says("@known\r\n@at 1-5\r\n@session 10\r\nSELECT 3\r\n\r\n@+0\r\n")
+        .send("@known\r\n@at 1-5\r\n@session 10\r\nSELECT 3\r\n\r\n@+0\r\n")
         .await;
-    first.hears("IC.BEGIN").await;
-    client.asks("SET a 1\r\nGET b\r\nGET c\r\n").await;
-    first.hears("c").await;
+    first.read_until("IC.BEGIN").await;
+    client.send("SET a 1\r\nGET b\r\nGET c\r\n").await;
+    first.read_until("c").await;
     // The second reply is incomplete and unmarked.
-    first.says("+OK\r\n@+1\r\n$3\r\nol").await;
-    client.hears("+OK\r\n").await;
+    first.send("+OK\r\n@+1\r\n$3\r\nol").await;
+    client.assert_reply("+OK\r\n").await;
     drop(first);
 
     let mut second = proxy.accept("two").await;
-    let received = second.hears("c").await;
+    let received = second.read_until("c").await;
     assert_eq!(
         received,
         "SELECT 3 IC.AHEAD 1 GET c IC.BEGIN IC.AGAIN 1-5 GET b IC.AGAIN 1-5 GET c"
     );
-    second.says("@+0\r\n$3\r\nnew\r\n$-1\r\n@+2\r\n").await;
-    client.hears("$3\r\nnew\r\n$-1\r\n").await;
-    client.asks("PING\r\n").await;
-    assert_eq!(second.hears("PING").await, "PING");
-    second.says("+PONG\r\n@+1\r\n@end\r\n").await;
+    second.send("@+0\r\n$3\r\nnew\r\n$-1\r\n@+2\r\n").await;
+    client.assert_reply("$3\r\nnew\r\n$-1\r\n").await;
+    client.send("PING\r\n").await;
+    assert_eq!(second.read_until("PING").await, "PING");
+    second.send("+PONG\r\n@+1\r\n@end\r\n").await;
     assert!(matches!(client.ended().await, (rest, Ok(())) if rest == "+PONG\r\n"));
 }
 
@@ -204,14 +200,14 @@ async fn unstarted_commands_are_resent_as_new() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
-    client.asks("INCR a\r\n").await;
-    first.hears("a").await;
-    first.says("@away\r\n").await;
+    client.send("INCR a\r\n").await;
+    first.read_until("a").await;
+    first.send("@away\r\n").await;
     // The same term may return if it turns out to still be the leader.
     let mut second = proxy.accept("one").await;
-    assert_eq!(second.hears("a").await, "IC.BEGIN INCR a");
-    second.says(":1\r\n@+1\r\n").await;
-    client.hears(":1\r\n").await;
+    assert_eq!(second.read_until("a").await, "IC.BEGIN INCR a");
+    second.send(":1\r\n@+1\r\n").await;
+    client.assert_reply(":1\r\n").await;
     assert_eq!(client.counters.moved.get(), 1);
 }
 
@@ -221,7 +217,7 @@ async fn certificate_user_is_sent_to_the_leader() {
     let _client = Client::connect_as(Some("ann".into()), proxy.address(), SOON);
     let mut served = proxy.accept("one").await;
     assert_eq!(
-        served.hears("IC.BEGIN").await,
+        served.read_until("IC.BEGIN").await,
         "IC.CERTIFICATE ann IC.BEGIN"
     );
 }
@@ -231,8 +227,8 @@ async fn close_by_a_live_leader_closes_the_client() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
-    client.asks("GET a\r\n").await;
-    first.hears("a").await;
+    client.send("GET a\r\n").await;
+    first.read_until("a").await;
     drop(first);
     let _second = proxy.accept("one").await;
     assert!(matches!(client.ended().await, (rest, Ok(())) if rest.is_empty()));
@@ -243,14 +239,17 @@ async fn failover_during_a_partial_reply_ends_the_session() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
-    client.asks("GET a\r\n").await;
-    first.hears("a").await;
+    client.send("GET a\r\n").await;
+    first.read_until("a").await;
     let part = "x".repeat(1 << 20);
-    first.says(&format!("$2000000\r\n{part}")).await;
-    client.hears("$2000000\r\nxxx").await;
+    first.send(&format!("$2000000\r\n{part}")).await;
+    client.assert_reply("$2000000\r\nxxx").await;
     drop(first);
     let (_, ended) = client.ended().await;
-    assert!(matches!(ended, Err(SessionError::Bound(_))), "{ended:?}");
+    assert!(
+        matches!(ended, Err(SessionError::NotResumable(_))),
+        "{ended:?}"
+    );
 }
 
 #[tokio::test]
@@ -260,23 +259,23 @@ async fn failover_timeout_fails_commands_but_keeps_the_session() {
     let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
     let mut first = proxy.accept("one").await;
     // The short timeout also applies to the first connection, so wait until it is established.
-    first.hears("IC.BEGIN").await;
-    client.asks("SET a 1\r\n").await;
-    first.hears("1").await;
+    first.read_until("IC.BEGIN").await;
+    client.send("SET a 1\r\n").await;
+    first.read_until("1").await;
     leads.send_replace(None);
     drop((first, proxy));
-    client.hears(&format!("-{IN_DOUBT}\r\n")).await;
-    client.asks("SET a 2\r\n").await;
-    client.hears(&format!("-{LOADING}\r\n")).await;
+    client.assert_reply(&format!("-{IN_DOUBT}\r\n")).await;
+    client.send("SET a 2\r\n").await;
+    client.assert_reply(&format!("-{LOADING}\r\n")).await;
 
     let proxy = FakeProxy::start().await;
     leads.send_replace(Some(reach(address(proxy.address()))));
     let mut second = proxy.accept("two").await;
-    assert_eq!(second.hears("IC.BEGIN").await, "IC.BEGIN");
-    client.asks("SET a 3\r\n").await;
-    second.hears("3").await;
-    second.says("+OK\r\n@+1\r\n").await;
-    client.hears("+OK\r\n").await;
+    assert_eq!(second.read_until("IC.BEGIN").await, "IC.BEGIN");
+    client.send("SET a 3\r\n").await;
+    second.read_until("3").await;
+    second.send("+OK\r\n@+1\r\n").await;
+    client.assert_reply("+OK\r\n").await;
 }
 
 #[tokio::test]
@@ -284,11 +283,14 @@ async fn unrestorable_session_ends() {
     let proxy = FakeProxy::start().await;
     let client = Client::connect(proxy.address(), SOON);
     let mut first = proxy.accept("one").await;
-    first.says("@bound\r\n@+0\r\n").await;
-    first.hears("IC.BEGIN").await;
+    first.send("@bound\r\n@+0\r\n").await;
+    first.read_until("IC.BEGIN").await;
     drop(first);
     let (_, ended) = client.ended().await;
-    assert!(matches!(ended, Err(SessionError::Bound(_))), "{ended:?}");
+    assert!(
+        matches!(ended, Err(SessionError::NotResumable(_))),
+        "{ended:?}"
+    );
 }
 
 #[tokio::test]
@@ -298,11 +300,11 @@ async fn command_times_out_when_no_leader_is_known() {
     let mut client = Client::connect_by(leader.into(), None, Duration::from_millis(200));
     let mut silent = proxy.accept("one").await;
     // The short timeout also applies to the first connection, so wait until it is established.
-    silent.hears("IC.BEGIN").await;
-    client.asks("SET a 1\r\n").await;
-    silent.hears("1").await;
+    silent.read_until("IC.BEGIN").await;
+    client.send("SET a 1\r\n").await;
+    silent.read_until("1").await;
     leads.send_replace(None);
-    client.hears(&format!("-{IN_DOUBT}\r\n")).await;
+    client.assert_reply(&format!("-{IN_DOUBT}\r\n")).await;
 }
 
 #[tokio::test]
@@ -311,12 +313,12 @@ async fn standalone_front_leaves_an_unresponsive_leader() {
     let leader = LeadingProxy::search(address(proxy.address()), reach);
     let mut client = Client::connect_by(leader, None, SOON);
     let mut silent = proxy.accept("one").await;
-    client.asks("GET a\r\n").await;
-    silent.hears("a").await;
+    client.send("GET a\r\n").await;
+    silent.read_until("a").await;
     let mut next = proxy.session_of("two").await;
-    next.hears("a").await;
-    next.says("$-1\r\n@+1\r\n").await;
-    client.hears("$-1\r\n").await;
+    next.read_until("a").await;
+    next.send("$-1\r\n@+1\r\n").await;
+    client.assert_reply("$-1\r\n").await;
 }
 
 #[tokio::test]
@@ -324,9 +326,14 @@ async fn clients_cannot_send_restore_commands() {
     let proxy = FakeProxy::start().await;
     let mut client = Client::connect(proxy.address(), SOON);
     let mut served = proxy.accept("one").await;
-    served.hears("IC.BEGIN").await;
+    served.read_until("IC.BEGIN").await;
     for name in infinicache_wire::front::FrontCommand::RESTORING {
-        client.asks(&format!("{name} default\r\n")).await;
-        assert!(served.hears("for fronts").await.starts_with("IC.REFUSE "));
+        client.send(&format!("{name} default\r\n")).await;
+        assert!(
+            served
+                .read_until("for fronts")
+                .await
+                .starts_with("IC.REFUSE ")
+        );
     }
 }

@@ -68,7 +68,7 @@ pub(crate) async fn receive<S: Store, R: Input, W: Output>(
     command: Command,
 ) -> Result<Result<Vec<Bytes>, ErrorReply>, Error> {
     let had_all = command.large.is_none();
-    let Some(args) = session.connection.whole(command).await? else {
+    let Some(args) = session.connection.read_all_arguments(command).await? else {
         return Ok(Err(ErrorReply::ARGUMENTS_TOO_LONG));
     };
     let checked = if had_all {

@@ -298,7 +298,7 @@ async fn run_large<S: Store, R: Input, W: Output>(
             }
             _ => {}
         }
-        let Some(args) = connection.whole(command).await? else {
+        let Some(args) = connection.read_all_arguments(command).await? else {
             let refused = Done::refused(ErrorReply::ARGUMENTS_TOO_LONG, None);
             return Ok(Outcome::Done(refused));
         };

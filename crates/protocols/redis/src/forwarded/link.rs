@@ -142,7 +142,7 @@ impl FrontLink {
         let replies = connection.replies();
         if self.is_known.0 != self.is_known.1 {
             self.is_known.1 = self.is_known.0;
-            mark(replies, &Mark::Known(self.is_known.0));
+            mark(replies, &Mark::Authenticated(self.is_known.0));
         }
         if std::mem::take(&mut self.session.1) {
             tell_session(replies, self.session.0.as_ref(), self.is_silent);

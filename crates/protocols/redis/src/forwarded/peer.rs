@@ -38,7 +38,7 @@ impl Proof {
         };
         let challenge = self.challenge.take().ok_or(REFUSED)?;
         let given = str::from_utf8(given).map_err(|_| REFUSED)?;
-        if !front::is_proof(secret, challenge.as_bytes(), given) {
+        if !front::verify_proof(secret, challenge.as_bytes(), given) {
             return Err(REFUSED);
         }
         self.is_given = true;

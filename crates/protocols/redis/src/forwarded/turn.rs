@@ -215,7 +215,7 @@ async fn run_own<S: Store, R: Input, W: Output>(
     session: &mut RedisSession<S, R, W>,
     command: Command,
 ) -> Result<Flow, Error> {
-    let words = session.connection.whole(command).await?;
+    let words = session.connection.read_all_arguments(command).await?;
     let Some(command) = words.as_deref().and_then(FrontCommand::parse) else {
         return Ok(Flow::Close);
     };

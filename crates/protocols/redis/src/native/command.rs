@@ -35,8 +35,8 @@ pub(crate) async fn run<S: Store>(
 impl From<CommandError> for ErrorReply {
     fn from(error: CommandError) -> Self {
         match error {
-            CommandError::NotAWrite => Self::text("ERR not the id of a write"),
-            CommandError::Terms(error) => error.into(),
+            CommandError::InvalidWriteId => Self::text("ERR not the id of a write"),
+            CommandError::Options(error) => error.into(),
             // The table of commands has seen to it.
             CommandError::Unknown | CommandError::Arity => Self::SYNTAX,
         }

@@ -40,9 +40,9 @@ const ANSWERS: usize = 64;
 /// Gives connections that sent `IC.LINK` to the relay.
 #[derive(Clone)]
 pub struct ToRelay {
-    pub(crate) cache: Cache,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) timeouts: Timeouts,
+    pub cache: Cache,
+    pub metrics: Arc<Metrics>,
+    pub timeouts: Timeouts,
 }
 
 impl TakeOver for ToRelay {
@@ -101,7 +101,9 @@ async fn read(
         while let Some(frame) = decoder.decode().map_err(invalid)? {
             relay(frame, memory.take(), &slots, &answers, &cache).await?;
         }
-        let awaited = decoder.awaited().map_or(0, |header| header.length as usize);
+        let awaited = decoder
+            .pending_header()
+            .map_or(0, |header| header.length as usize);
         if awaited > 0 && memory.is_none() {
             memory = Some(reserve(cache.budget(), awaited).await?);
         }

@@ -1,6 +1,6 @@
 //! What the proxy tells a front, and how the front restores the session of a client elsewhere.
 
-use infinicache_socket::entrance::Entrance;
+use infinicache_socket::client_listener::ClientListener;
 use infinicache_wire::{
     Secret,
     front::{self, Mark},
@@ -348,7 +348,7 @@ async fn who_knows_the_secret_tells_whom_the_certificate_of_a_client_names() {
 
 #[tokio::test]
 async fn a_port_for_peers_serves_none_but_those_who_know_the_secret() {
-    let for_peers = |it| Entrance {
+    let for_peers = |it| ClientListener {
         is_for_peers: true,
         ..it
     };

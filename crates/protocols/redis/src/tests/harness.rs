@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use infinicache_connection::ConnectionParts;
 use infinicache_socket::{
     Keepalive,
-    entrance::Entrance,
+    client_listener::ClientListener,
     maybe_tls::{MaybeTlsReader, MaybeTlsWriter},
     tls::TlsServer,
 };
@@ -57,13 +57,13 @@ impl Running {
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
-        let entrance = |it| Entrance { tls, ..it };
+        let entrance = |it| ClientListener { tls, ..it };
         Self::entered_by(entrance, accounts, config).await
     }
 
     /// The same with a port like this.
     pub(crate) async fn entered_by(
-        entrance: impl FnOnce(Entrance) -> Entrance,
+        entrance: impl FnOnce(ClientListener) -> ClientListener,
         accounts: Accounts,
         config: ServerConfig,
     ) -> Self {
@@ -72,7 +72,7 @@ impl Running {
         let state = state.trusting(Secret::new(SECRET).unwrap());
         let state = Arc::new(state.guarded_by(accounts, None));
         let listener =
-            infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::PROMPT);
+            infinicache_socket::listen((Ipv4Addr::LOCALHOST, 0).into(), Keepalive::INTERNAL);
         let listener = listener.await.unwrap();
         let address = listener.local_addr().unwrap();
         let entrances = vec![entrance(Arc::new(listener).into())];

@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Source, Terms};
+use infinicache_engine::{Error, Source, WriteOptions};
 
 use crate::{
     error_reply::ErrorReply,
@@ -25,7 +25,7 @@ pub(crate) async fn store<S: Store>(
     key: &Bytes,
     size: u64,
     mut derived: impl Derived,
-    terms: Terms,
+    terms: WriteOptions,
 ) -> Result<(), ErrorReply> {
     if size == 0 || store.is_small(size) {
         let value = derived.compute(size as usize).await?;

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
-use infinicache_engine::{Expiry, Pieces, Terms, zeros};
+use infinicache_engine::{Expiry, Pieces, WriteOptions, zeros};
 
 use super::{
     derived,
@@ -36,7 +36,7 @@ impl Segment {
 }
 
 /// The terms of a value that takes the place of what it was made of.
-pub(crate) const IN_PLACE: Terms = Terms {
+pub(crate) const IN_PLACE: WriteOptions = WriteOptions {
     condition: None,
     replaces: None,
     expiry: Expiry::Keep,
@@ -50,7 +50,7 @@ pub(crate) async fn store<S: Store>(
     key: &Bytes,
     of: Option<S::Value>,
     parts: Vec<Segment>,
-    terms: Terms,
+    terms: WriteOptions,
 ) -> Result<u64, ErrorReply> {
     let lengths = parts.iter().map(Segment::length);
     let size = lengths.fold(0, u64::saturating_add);

@@ -7,22 +7,21 @@ use infinicache_socket::simulation as network;
 use tokio::{task::JoinHandle, time::timeout};
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, instances, part, pause, reached, set, start_after, succeed,
+    DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, set, start_after,
     until_open,
 };
 use crate::{
-    clients::{self, ask_of},
+    clients::{self, spawn_command},
     draw::{chance, one_of},
     history::Invocation,
-    platform::{self, end_node, start_run},
+    platform::{self, kill_node, start_proxy},
     successor::witnesses,
     swarm::{Size, Swarm},
     world::{Run, World, instance_address},
 };
 
 /// Timeout of a command whose result is not needed.
-// RENAME PATIENCE SHORT_TIMEOUT
-const PATIENCE: Duration = Duration::from_secs(1);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn swarm() -> Swarm {
     Swarm {
@@ -37,7 +36,7 @@ pub(super) async fn changes(world: &Arc<World>) {
     let clients = clients::start(world);
     for _ in 0..2 {
         pause(1_000, 3_000).await;
-        run = succeed(world, &run).await;
+        run = fail_over(world, &run).await;
     }
     pause(1_000, 2_000).await;
     clients.iter().for_each(JoinHandle::abort);
@@ -65,10 +64,10 @@ pub(super) async fn overwrite(world: &Arc<World>) {
     drop(before_view);
     until_open(world, &next).await;
     ask(world, &next, GET).await;
-    ask_of(world, &next, one_of(&[DELETE, set(0)]));
+    spawn_command(world, &next, one_of(&[DELETE, set(0)]));
     pause(50, 500).await;
     ask(world, &next, GET).await;
-    let last = succeed(world, &next).await;
+    let last = fail_over(world, &next).await;
     ask(world, &last, GET).await;
 }
 
@@ -77,7 +76,7 @@ pub(super) async fn overwrite(world: &Arc<World>) {
 async fn placed_apart(world: &Arc<World>, run: &Run) -> Barrier {
     let before_commit = Barrier::new(&run.process, "commit");
     for _ in 0..2 {
-        ask_of(world, run, set(0));
+        spawn_command(world, run, set(0));
     }
     pause(300, 500).await;
     before_commit.pass_one();
@@ -99,15 +98,14 @@ pub(super) async fn covered(world: &Arc<World>) {
         }
     }
     ask(world, &run, DELETE).await;
-    expired_at_once(world, &run).await;
+    expired_immediately(world, &run).await;
 }
 
 /// A value expires before its commit has deleted the value that it overwrote.
-// RENAME expired_at_once expired_immediately
-async fn expired_at_once(world: &Arc<World>, run: &Run) {
+async fn expired_immediately(world: &Arc<World>, run: &Run) {
     ask(world, run, set(0)).await;
     let before_delete = Barrier::new(&run.process, "supersede");
-    let writing = ask_of(
+    let writing = spawn_command(
         world,
         run,
         Invocation::Set {
@@ -133,9 +131,9 @@ pub(super) async fn committed_again(world: &Arc<World>) {
     };
     silent.process.freeze();
     let before = Barrier::new(&run.process, "substitute");
-    let writing = ask_of(world, &run, set(0));
+    let writing = spawn_command(world, &run, set(0));
     reached(&before).await;
-    let _ = timeout(PATIENCE, ask_of(world, &run, set(0))).await;
+    let _ = timeout(SHORT_TIMEOUT, spawn_command(world, &run, set(0))).await;
     let before_delete = Barrier::new(&run.process, "supersede");
     drop(before);
     reached(&before_delete).await;
@@ -148,7 +146,7 @@ pub(super) async fn committed_again(world: &Arc<World>) {
         .iter()
         .find(|it| first.iter().all(|of| of.id != it.id))
     {
-        end_node(world, substitute);
+        kill_node(world, substitute);
     }
     until_open(world, &next).await;
     ask(world, &next, GET).await;
@@ -161,7 +159,7 @@ pub(super) async fn second_attempt(world: &Arc<World>) {
     let silent = one_of(&instances(world));
     silent.process.freeze();
     ask(world, &run, set(0)).await;
-    let deleting = ask_of(world, &run, DELETE);
+    let deleting = spawn_command(world, &run, DELETE);
     pause(500, 1_000).await;
     drop(before_free);
     silent.process.thaw();
@@ -172,7 +170,7 @@ pub(super) async fn second_attempt(world: &Arc<World>) {
 /// together with the proxy.
 pub(super) async fn unstored_view(world: &Arc<World>) {
     platform::start(world);
-    let run = start_run(world);
+    let run = start_proxy(world);
     let unstored = Barrier::new(&run.process, "store_view");
     reached(&unstored).await;
     if chance(50) {
@@ -182,13 +180,13 @@ pub(super) async fn unstored_view(world: &Arc<World>) {
         unstored.pass_one();
     }
     pause(500, 1_000).await;
-    ask_of(world, &run, set(0));
+    spawn_command(world, &run, set(0));
     pause(500, 1_000).await;
-    let _ = timeout(PATIENCE, ask_of(world, &run, GET)).await;
+    let _ = timeout(SHORT_TIMEOUT, spawn_command(world, &run, GET)).await;
     let witnesses = witnesses(world);
     if let [witness] = &witnesses[..] {
-        end_node(world, witness);
-        let next = succeed(world, &run).await;
+        kill_node(world, witness);
+        let next = fail_over(world, &run).await;
         ask(world, &next, GET).await;
     }
 }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use infinicache_host::simulation::Barrier;
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, instances, pause, reached, set, succeed, until_well,
+    DELETE, GET, ask, begin, fail_over, holders, instances, pause, reached, set, until_healthy,
 };
-use crate::{clients::ask_of, draw::one_of, history::Invocation, platform::end_node, world::World};
+use crate::{
+    clients::spawn_command, draw::one_of, history::Invocation, platform::kill_node, world::World,
+};
 
 /// A value is deleted while one of its chunks is rebuilt.
 pub(super) async fn deleted_in_repair(world: &Arc<World>) {
@@ -16,13 +18,13 @@ pub(super) async fn deleted_in_repair(world: &Arc<World>) {
     let before = Barrier::new(&run.process, "complete_rebuilt");
     let after = Barrier::new(&run.process, "enter_rebuilt");
     if let Some(holder) = holders(world, 0).first() {
-        end_node(world, holder);
+        kill_node(world, holder);
     }
     reached(&before).await;
     ask(world, &run, DELETE).await;
     drop(before);
     pause(10, 500).await;
-    ask_of(world, &run, GET);
+    spawn_command(world, &run, GET);
     pause(500, 1_000).await;
     drop(after);
 }
@@ -35,11 +37,11 @@ pub(super) async fn expiry_in_repair(world: &Arc<World>) {
     let after = 15_000;
     ask(world, &run, Invocation::Expire { key: 0, after }).await;
     if let Some(holder) = holders(world, 0).first() {
-        end_node(world, holder);
+        kill_node(world, holder);
     }
-    until_well(world).await;
+    until_healthy(world).await;
     ask(world, &run, GET).await;
-    let next = succeed(world, &run).await;
+    let next = fail_over(world, &run).await;
     pause(after + 3_000, after + 6_000).await;
     ask(world, &next, GET).await;
 }
@@ -76,7 +78,7 @@ pub(super) async fn substitutes(world: &Arc<World>) {
         nodes.retain(|it| it.id != victim.id);
         victim.process.freeze();
     }
-    let writing = ask_of(world, &run, set(0));
+    let writing = spawn_command(world, &run, set(0));
     if reached(&before).await {
         pause(500, 3_000).await;
     }

@@ -22,7 +22,7 @@ pub(super) async fn late_unit(world: &Arc<World>) {
         network::delay(own, node, Duration::from_secs(3));
         clients::ask(&world, 0, &mut library, set(0)).await;
         pause(5_000, 6_000).await;
-        let figures = pages::figures(SocketAddr::new(node, WAKES)).await.ok()?;
+        let figures = pages::metrics(SocketAddr::new(node, WAKES)).await.ok()?;
         if figures["infinicache_node_pending_bytes"] > 0 {
             world.violation("a node keeps units of a finished write".into());
         }

@@ -10,11 +10,11 @@ use infinicache_host::simulation::{Barrier, range};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{task::JoinHandle, time::timeout};
 
-use super::stage::{begin, instances, pause, succeed, until_well};
+use super::stage::{begin, fail_over, instances, pause, until_healthy};
 use crate::{
     clients::reader,
     draw::one_of,
-    platform::end_node,
+    platform::kill_node,
     redis::Redis,
     world::{Run, World},
 };
@@ -73,8 +73,8 @@ pub(super) async fn pieces(world: &Arc<World>) {
         );
         pause(0, one_of(&[10, 40, 300])).await;
         match range(0, 7) {
-            0 | 1 => run = succeed(world, &run).await,
-            2 => end_node(
+            0 | 1 => run = fail_over(world, &run).await,
+            2 => kill_node(
                 world,
                 &instances(world)[range(0, instances(world).len() as u64) as usize],
             ),
@@ -83,7 +83,7 @@ pub(super) async fn pieces(world: &Arc<World>) {
             _ => {}
         }
         let is_acknowledged = is_acknowledged(sent).await;
-        until_well(world).await;
+        until_healthy(world).await;
         match get(&run, KEY).await.map(Option::unwrap_or_default) {
             Some(found) if found == after || found == value && !is_acknowledged => value = found,
             found => {
@@ -108,7 +108,7 @@ pub(super) async fn flush(world: &Arc<World>) {
     let is_flushed = is_acknowledged(send(&run, &[b"FLUSHALL", b"ASYNC"])).await;
     let is_rewritten = is_acknowledged(send(&run, &[b"SET", keys[0].as_bytes(), b"new"])).await;
     pause(0, 600).await;
-    let run = succeed(world, &run).await;
+    let run = fail_over(world, &run).await;
     if is_rewritten && get(&run, &keys[0]).await != Some(Some(b"new".into())) {
         world.violation("a value that was set after a flush is gone".into());
     }

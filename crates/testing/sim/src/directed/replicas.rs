@@ -6,14 +6,15 @@ use infinicache_host::simulation::Barrier;
 use infinicache_socket::simulation as network;
 
 use super::stage::{
-    GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_open, until_well,
+    GET, ask, holders, instances, part, pause, reached, rejoin, set, until, until_healthy,
+    until_open,
 };
 use crate::{
     audit,
-    clients::{ask_of, reader},
+    clients::{reader, spawn_command},
     history::{Completion, Invocation},
     pages,
-    platform::{self, end_run, start_run},
+    platform::{self, kill_proxy, start_proxy},
     successor,
     world::{Run, World},
 };
@@ -21,7 +22,7 @@ use crate::{
 /// Starts two replicas and returns them as `[leader, follower]`.
 async fn begin(world: &Arc<World>) -> [Run; 2] {
     platform::start(world);
-    let [one, other] = [(); 2].map(|()| start_run(world));
+    let [one, other] = [(); 2].map(|()| start_proxy(world));
     let is_open = |run: &Run| world.history().is_open(run.id);
     until(|| is_open(&one) || is_open(&other)).await;
     if is_open(&one) {
@@ -33,8 +34,7 @@ async fn begin(world: &Arc<World>) -> [Run; 2] {
 
 /// Starts two replicas without members, then partitions the leader from the follower and from the
 /// witness.
-// RENAME apart begin_partitioned
-async fn apart(world: &Arc<World>) -> [Run; 2] {
+async fn begin_partitioned(world: &Arc<World>) -> [Run; 2] {
     let [leader, other] = begin(world).await;
     world.witness.cut_off(&leader.process);
     cut([&leader, &other].map(|run| run.process.address()));
@@ -48,12 +48,12 @@ fn cut(ends: [IpAddr; 2]) {
             network::sever(id, [Duration::ZERO; 2]);
         }
     }
-    network::part(ends[0], ends[1]);
+    network::partition(ends[0], ends[1]);
 }
 
 /// The follower takes over a pool without members and stores a value.
 pub(super) async fn unheard_successor(world: &Arc<World>) {
-    let [leader, other] = apart(world).await;
+    let [leader, other] = begin_partitioned(world).await;
     until_open(world, &other).await;
     ask(world, &other, set(0)).await;
     ask(world, &leader, GET).await;
@@ -61,8 +61,8 @@ pub(super) async fn unheard_successor(world: &Arc<World>) {
 
 /// A value is stored while the leader cannot record in the witness that there are members.
 pub(super) async fn unwitnessed_members(world: &Arc<World>) {
-    let [leader, other] = apart(world).await;
-    let storing = ask_of(world, &leader, set(0));
+    let [leader, other] = begin_partitioned(world).await;
+    let storing = spawn_command(world, &leader, set(0));
     until_open(world, &other).await;
     let _ = storing.await;
     ask(world, &other, GET).await;
@@ -72,7 +72,7 @@ pub(super) async fn unwitnessed_members(world: &Arc<World>) {
 pub(super) async fn needed_member(world: &Arc<World>) {
     let [leader, other] = begin(world).await;
     ask(world, &leader, set(0)).await;
-    until_well(world).await;
+    until_healthy(world).await;
     let [gone, late] = &holders(world, 0)[..] else {
         return;
     };
@@ -81,7 +81,7 @@ pub(super) async fn needed_member(world: &Arc<World>) {
     let persist = Invocation::Expire { key: 0, after: 0 };
     ask(world, &leader, persist).await;
     part(&other, late);
-    end_run(world, &leader);
+    kill_proxy(world, &leader);
     gone.process.thaw();
     pause(3_600, 4_600).await;
     rejoin(&other, late);
@@ -90,13 +90,12 @@ pub(super) async fn needed_member(world: &Arc<World>) {
 }
 
 /// Starts two replicas and stores a value through the follower, so that the pool has members.
-// RENAME in_use begin_with_members
-async fn in_use(world: &Arc<World>) -> [Run; 2] {
+async fn begin_with_members(world: &Arc<World>) -> [Run; 2] {
     let mut runs = begin(world).await;
     // Until there are members, a slow witness makes leadership alternate.
     for _ in 0..20 {
         let answer = ask(world, &runs[1], set(1)).await;
-        until_well(world).await;
+        until_healthy(world).await;
         // Give the follower time to learn all members.
         pause(1_000, 2_000).await;
         let looking = world.clone();
@@ -112,9 +111,9 @@ async fn in_use(world: &Arc<World>) -> [Run; 2] {
 
 /// The leader gets SIGTERM. Its successor must not have to wait for the lease.
 pub(super) async fn handover(world: &Arc<World>) {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     leader.term.cancel();
-    let is_leased = || !leader.process.is_alive() && successor::all_tell_of_leases(world);
+    let is_leased = || !leader.process.is_alive() && successor::all_report_leases(world);
     until(|| is_leased() || world.history().is_led_by(other.id)).await;
     if is_leased() {
         world.violation("a leader shut down gracefully but did not release its lease".into());
@@ -125,13 +124,13 @@ pub(super) async fn handover(world: &Arc<World>) {
 /// The leader is briefly partitioned from the follower and from one member. It must stay the
 /// leader and regain that member.
 pub(super) async fn unheard_leader(world: &Arc<World>) {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     for process in [&other.process, &instances(world)[0].process] {
         cut([leader.process.address(), process.address()]);
     }
     pause(4_000, 5_000).await;
-    network::reunite();
-    until_well(world).await;
+    network::heal_partitions();
+    until_healthy(world).await;
     if world.is_fenced(&leader) || world.history().is_led_by(other.id) {
         world.violation("a follower disrupted a leader that still had a majority".into());
     }
@@ -139,7 +138,7 @@ pub(super) async fn unheard_leader(world: &Arc<World>) {
 
 /// The follower is partitioned from a healthy leader. It must be unready until it reconnects.
 pub(super) async fn cut_off_follower(world: &Arc<World>) {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     let is_ready = async || {
         let admin = other.admin();
         let page = reader().spawn(async move { pages::get(admin, "/readyz").await });
@@ -150,7 +149,7 @@ pub(super) async fn cut_off_follower(world: &Arc<World>) {
     if is_ready().await {
         world.violation("a follower is ready although it cannot reach the leader".into());
     }
-    network::reunite();
+    network::heal_partitions();
     pause(5_000, 6_000).await;
     if !is_ready().await {
         world.violation("a follower is not ready after the partition healed".into());
@@ -159,9 +158,9 @@ pub(super) async fn cut_off_follower(world: &Arc<World>) {
 
 /// The follower takes over while the witness is unreachable, and stays leader when it returns.
 pub(super) async fn without_witness(world: &Arc<World>) {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     world.witness.cut_off(&other.process);
-    end_run(world, &leader);
+    kill_proxy(world, &leader);
     until(|| world.history().is_led_by(other.id)).await;
     pause(1_000, 2_000).await;
     ask(world, &other, Invocation::Get { key: 1 }).await;
@@ -170,7 +169,7 @@ pub(super) async fn without_witness(world: &Arc<World>) {
     }
     let elections = async || {
         let admin = other.admin();
-        let figures = reader().spawn(async move { pages::figures(admin).await });
+        let figures = reader().spawn(async move { pages::metrics(admin).await });
         let figures = figures.await.ok()?.ok()?;
         figures.get("infinicache_replica_elections_total").copied()
     };
@@ -186,9 +185,11 @@ pub(super) async fn without_witness(world: &Arc<World>) {
 /// The leader loses its majority just before it commits the follower's writes. They must succeed
 /// on the next leader.
 pub(super) async fn in_minority(world: &Arc<World>) {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     let before = Barrier::new(&leader.process, "commit");
-    let writing: Vec<_> = (0..6).map(|key| ask_of(world, &other, set(key))).collect();
+    let writing: Vec<_> = (0..6)
+        .map(|key| spawn_command(world, &other, set(key)))
+        .collect();
     pause(1_000, 1_500).await;
     instances(world)
         .iter()
@@ -203,16 +204,16 @@ pub(super) async fn in_minority(world: &Arc<World>) {
             ));
         }
     }
-    network::reunite();
+    network::heal_partitions();
 }
 
 /// Sends `command` through the follower, kills the leader before `step`, and returns the outcome.
 async fn killed_before(world: &Arc<World>, step: &'static str, command: Invocation) -> Completion {
-    let [leader, other] = in_use(world).await;
+    let [leader, other] = begin_with_members(world).await;
     let barrier = Barrier::new(&leader.process, step);
-    let asked = ask_of(world, &other, command);
+    let asked = spawn_command(world, &other, command);
     reached(&barrier).await;
-    end_run(world, &leader);
+    kill_proxy(world, &leader);
     let answer = asked.await.unwrap_or(Completion::Unknown);
     ask(world, &other, GET).await;
     answer

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use infinicache_host::simulation::Barrier;
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, instances, part, pause, reached, rejoin, set, succeed,
-    until_well,
+    DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, rejoin, set,
+    until_healthy,
 };
-use crate::{clients::ask_of, draw::chance, history::Completion, world::World};
+use crate::{clients::spawn_command, draw::chance, history::Completion, world::World};
 
 /// A node is partitioned when its value is deleted. It then rejoins, or a new leader reaches it.
 pub(super) async fn missed_delete(world: &Arc<World>) {
@@ -19,11 +19,11 @@ pub(super) async fn missed_delete(world: &Arc<World>) {
     part(&run, silent);
     ask(world, &run, DELETE).await;
     if chance(50) {
-        let next = succeed(world, &run).await;
+        let next = fail_over(world, &run).await;
         ask(world, &next, GET).await;
     } else {
         rejoin(&run, silent);
-        until_well(world).await;
+        until_healthy(world).await;
         ask(world, &run, GET).await;
     }
 }
@@ -65,17 +65,17 @@ pub(super) async fn back_from_loss(world: &Arc<World>) {
 pub(super) async fn many_silent(world: &Arc<World>) {
     let run = begin(world).await;
     // Write concurrently, so that both values are placed on the same nodes.
-    let other = ask_of(world, &run, set(1));
+    let other = spawn_command(world, &run, set(1));
     ask(world, &run, set(0)).await;
     let _ = other.await;
     let silent = holders(world, 0);
     silent.iter().for_each(|it| it.process.freeze());
-    ask_of(world, &run, set(1));
+    spawn_command(world, &run, set(1));
     pause(3_000, 5_000).await;
-    ask_of(world, &run, GET);
+    spawn_command(world, &run, GET);
     pause(5_000, 7_000).await;
     silent.iter().for_each(|it| it.process.thaw());
-    until_well(world).await;
+    until_healthy(world).await;
     ask(world, &run, GET).await;
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn silent_class(world: &Arc<World>) {
     far.iter().for_each(|it| it.process.freeze());
     pause(4_000, 5_000).await;
     let written = ask(world, &run, set(0)).await;
-    let next = succeed(world, &run).await;
+    let next = fail_over(world, &run).await;
     let read = ask(world, &next, GET).await;
     if !matches!((&written, &read), (Completion::Done, Completion::Value(_))) {
         world.violation(format!(
@@ -117,7 +117,7 @@ pub(super) async fn back_too_soon(world: &Arc<World>) {
     let Some(silent) = held.first() else { return };
     silent.process.freeze();
     let unstored = Barrier::new(&run.process, "store_view");
-    let deleting = ask_of(world, &run, DELETE);
+    let deleting = spawn_command(world, &run, DELETE);
     reached(&unstored).await;
     silent.process.thaw();
     pause(1_500, 3_000).await;

@@ -8,21 +8,19 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use crate::{
-    clients::ask_of,
+    clients::spawn_command,
     faults,
     history::{Completion, Invocation, Millis},
-    platform::{self, end_run, start_run},
+    platform::{self, kill_proxy, start_proxy},
     successor,
     world::{Instance, Run, World, instance_address, run_address},
 };
 
 /// Timeout of each wait. The script continues when it expires.
-// RENAME PATIENCE WAIT_TIMEOUT
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polling interval of each wait.
-// RENAME LOOK POLL_INTERVAL
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) const GET: Invocation = Invocation::Get { key: 0 };
 pub(super) const DELETE: Invocation = Invocation::Delete { key: 0 };
@@ -44,34 +42,33 @@ pub(super) async fn pause(from: Millis, to: Millis) {
 pub(super) async fn until(holds: impl Fn() -> bool) {
     let waiting = async {
         while !holds() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(PATIENCE, waiting).await;
+    let _ = timeout(WAIT_TIMEOUT, waiting).await;
 }
 
 /// Waits until a task reaches `barrier`. Returns `false` on timeout.
 pub(super) async fn reached(barrier: &Barrier) -> bool {
-    timeout(PATIENCE, barrier.reached()).await.is_ok()
+    timeout(WAIT_TIMEOUT, barrier.reached()).await.is_ok()
 }
 
 /// Starts a proxy and waits until all nodes are members.
 pub(super) async fn begin(world: &Arc<World>) -> Run {
     platform::start(world);
-    let run = start_run(world);
-    until_well(world).await;
+    let run = start_proxy(world);
+    until_healthy(world).await;
     run
 }
 
 /// Waits until the pool has a leader and no pending repairs, deletes or view changes.
-// RENAME until_well until_healthy
-pub(super) async fn until_well(world: &Arc<World>) {
+pub(super) async fn until_healthy(world: &Arc<World>) {
     let waiting = async {
-        while faults::look(world).await.is_some() {
-            sleep(LOOK).await;
+        while faults::health_problem(world).await.is_some() {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(PATIENCE, waiting).await;
+    let _ = timeout(WAIT_TIMEOUT, waiting).await;
 }
 
 /// Waits until a proxy has finished recovery and serves requests.
@@ -81,13 +78,12 @@ pub(super) async fn until_open(world: &World, run: &Run) {
 
 /// Kills `run` and starts a new proxy.
 pub(super) fn start_after(world: &Arc<World>, run: &Run) -> Run {
-    end_run(world, run);
-    start_run(world)
+    kill_proxy(world, run);
+    start_proxy(world)
 }
 
 /// Kills `run`, starts a new proxy and waits until it has finished recovery.
-// RENAME succeed fail_over
-pub(super) async fn succeed(world: &Arc<World>, run: &Run) -> Run {
+pub(super) async fn fail_over(world: &Arc<World>, run: &Run) -> Run {
     let next = start_after(world, run);
     until_open(world, &next).await;
     next
@@ -95,7 +91,7 @@ pub(super) async fn succeed(world: &Arc<World>, run: &Run) -> Run {
 
 /// Sends a command to a proxy and waits for the outcome.
 pub(super) async fn ask(world: &Arc<World>, run: &Run, command: Invocation) -> Completion {
-    let asked = ask_of(world, run, command).await;
+    let asked = spawn_command(world, run, command).await;
     asked.unwrap_or(Completion::Unknown)
 }
 
@@ -107,12 +103,12 @@ pub(super) fn holders(world: &World, key: u8) -> Vec<Instance> {
 /// Partitions a proxy from a node.
 pub(super) fn part(run: &Run, node: &Instance) {
     info!(run = run.id, instance = node.id, "node partitioned");
-    network::part(run_address(run.id), instance_address(node.id));
+    network::partition(run_address(run.id), instance_address(node.id));
 }
 
 pub(super) fn rejoin(run: &Run, node: &Instance) {
     info!(run = run.id, instance = node.id, "node partition healed");
-    network::rejoin(run_address(run.id), instance_address(node.id));
+    network::heal_partition(run_address(run.id), instance_address(node.id));
 }
 
 pub(super) fn instances(world: &World) -> Vec<Instance> {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use infinicache_host::simulation::Barrier;
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, instances, part, pause, reached, set, start_after, succeed,
+    DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, set, start_after,
     until, until_open,
 };
 use crate::{
-    clients::ask_of,
+    clients::spawn_command,
     draw::one_of,
     history::{Completion, Invocation},
-    platform::{end_node, start_run},
+    platform::{kill_node, start_proxy},
     swarm::{Size, StoreUse, Swarm},
     world::{Run, World},
 };
@@ -45,8 +45,8 @@ async fn begin_parked(world: &Arc<World>) -> Run {
 
 /// Kills all nodes and the proxy, and checks that a new proxy finds the stored value.
 async fn lose_everything(world: &Arc<World>, run: &Run) {
-    instances(world).iter().for_each(|it| end_node(world, it));
-    let next = succeed(world, run).await;
+    instances(world).iter().for_each(|it| kill_node(world, it));
+    let next = fail_over(world, run).await;
     let stored = world.stored(0);
     if ask(world, &next, GET).await == Completion::Absent && stored.is_some() {
         world.violation("a backed-up value was not found".into());
@@ -56,13 +56,13 @@ async fn lose_everything(world: &Arc<World>, run: &Run) {
 /// Partitions a proxy from all nodes, but not from the store, and starts another proxy.
 fn depose(world: &Arc<World>, run: &Run) -> Run {
     instances(world).iter().for_each(|it| part(run, it));
-    start_run(world)
+    start_proxy(world)
 }
 
 /// Sends `change` and blocks the log batch that withdraws the old value.
 async fn withdrawing(world: &Arc<World>, run: &Run, change: Invocation) -> Barrier {
     let before_append = Barrier::new(&run.process, "append");
-    ask_of(world, run, change);
+    spawn_command(world, run, change);
     reached(&before_append).await;
     before_append
 }
@@ -169,7 +169,7 @@ pub(super) async fn full_store(world: &Arc<World>) {
     if ask(world, &run, DELETE).await == Completion::Unknown {
         world.violation("a full store blocked a delete".into());
     }
-    instances(world).iter().for_each(|it| end_node(world, it));
+    instances(world).iter().for_each(|it| kill_node(world, it));
     let next = start_after(world, &run);
     pause(0, 20_000).await;
     store().enlarge();

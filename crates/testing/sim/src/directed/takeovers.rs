@@ -6,22 +6,21 @@ use infinicache_host::simulation::{Barrier, range};
 use infinicache_socket::simulation as network;
 
 use super::stage::{
-    DELETE, GET, ask, begin, holders, instances, part, pause, reached, set, start_after, succeed,
+    DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, set, start_after,
     until, until_open,
 };
 use crate::{
     audit,
-    clients::ask_of,
-    faults::{reunite, separate},
+    clients::spawn_command,
+    faults::{heal_partitions, separate},
     history::{Invocation, Millis, now},
-    platform::{end_node, end_run, start_run},
+    platform::{kill_node, kill_proxy, start_proxy},
     successor::witnesses,
     world::{Run, World},
 };
 
 /// Time within which a proxy must finish recovery once it is the only one.
-// RENAME BEGINS_ANEW RECOVERY_LIMIT
-const BEGINS_ANEW: Millis = 20_000;
+const RECOVERY_LIMIT: Millis = 20_000;
 
 /// A proxy that has no members freezes, and another takes its place.
 pub(super) async fn without_members(world: &Arc<World>) {
@@ -31,10 +30,10 @@ pub(super) async fn without_members(world: &Arc<World>) {
     pause(300, 1_000).await;
     run.process.freeze();
     pause(4_000, 6_000).await;
-    let next = start_run(world);
+    let next = start_proxy(world);
     until_open(world, &next).await;
     ask(world, &next, set(0)).await;
-    let asking: Vec<_> = (0..4).map(|_| ask_of(world, &run, GET)).collect();
+    let asking: Vec<_> = (0..4).map(|_| spawn_command(world, &run, GET)).collect();
     pause(200, 500).await;
     run.process.thaw();
     for answer in asking {
@@ -50,22 +49,21 @@ pub(super) async fn isolated(world: &Arc<World>) {
     if let Some(missed) = holders(world, 0).first() {
         part(&run, missed);
     }
-    ask_of(world, &run, DELETE);
+    spawn_command(world, &run, DELETE);
     until(|| holders(world, 0).len() == 1).await;
-    forsake(world, &run, || Duration::from_secs(30));
+    sever_node_links(world, &run, || Duration::from_secs(30));
     let names = 0..world.swarm.names;
     separate(world, names.map(|name| (run.id, name)), 60_000..61_000);
-    let next = start_run(world);
+    let next = start_proxy(world);
     for _ in 0..50 {
         pause(200, 400).await;
-        ask_of(world, &run, Invocation::Get { key: 1 });
+        spawn_command(world, &run, Invocation::Get { key: 1 });
     }
     ask(world, &next, GET).await;
 }
 
 /// Breaks all links of `run`. The nodes notice immediately, and the proxy after `notices()`.
-// RENAME forsake sever_node_links
-fn forsake(world: &World, run: &Run, notices: impl Fn() -> Duration) {
+fn sever_node_links(world: &World, run: &Run, notices: impl Fn() -> Duration) {
     let nodes = instances(world).into_iter().map(|it| it.process.address());
     let nodes: Vec<IpAddr> = nodes.collect();
     for (id, ends) in network::connections() {
@@ -87,14 +85,14 @@ pub(super) async fn overtaken(world: &Arc<World>) {
     let second = start_after(world, &first);
     let before = Barrier::new(&second.process, "succeed");
     reached(&before).await;
-    forsake(world, &second, || Duration::from_secs(6));
+    sever_node_links(world, &second, || Duration::from_secs(6));
     let names = 0..world.swarm.names;
     separate(world, names.map(|name| (second.id, name)), 60_000..61_000);
-    let third = start_run(world);
+    let third = start_proxy(world);
     until_open(world, &third).await;
     ask(world, &third, set(0)).await;
-    end_run(world, &third);
-    reunite(world);
+    kill_proxy(world, &third);
+    heal_partitions(world);
     drop(before);
     let ended = now();
     // The second proxy may have stepped down for the third and been restarted.
@@ -103,7 +101,7 @@ pub(super) async fn overtaken(world: &Arc<World>) {
         newest.is_some_and(|run| world.history().is_open(run.id))
     })
     .await;
-    if now() > ended + BEGINS_ANEW {
+    if now() > ended + RECOVERY_LIMIT {
         world.violation("an overtaken proxy did not restart its recovery".into());
     }
     let last = world.newest().unwrap_or(second);
@@ -115,7 +113,7 @@ pub(super) async fn seesaw(world: &Arc<World>) {
     let first = begin(world).await;
     ask(world, &first, set(0)).await;
     first.process.freeze();
-    let second = start_run(world);
+    let second = start_proxy(world);
     until_open(world, &second).await;
     ask(world, &second, set(0)).await;
     second.process.freeze();
@@ -123,7 +121,7 @@ pub(super) async fn seesaw(world: &Arc<World>) {
     first.process.thaw();
     for _ in 0..20 {
         pause(200, 400).await;
-        ask_of(world, &first, GET);
+        spawn_command(world, &first, GET);
     }
 }
 
@@ -131,7 +129,7 @@ pub(super) async fn seesaw(world: &Arc<World>) {
 pub(super) async fn one_too_many(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
-    audit::start_one_too_many(world).await;
+    audit::check_surplus_proxy(world).await;
 }
 
 /// The nodes are split between two proxies. The first learns that it is fenced just before it
@@ -139,15 +137,15 @@ pub(super) async fn one_too_many(world: &Arc<World>) {
 pub(super) async fn split(world: &Arc<World>) {
     let first = begin(world).await;
     let (own, others): (Vec<_>, Vec<_>) = instances(world).into_iter().partition(|it| it.name == 0);
-    forsake(world, &first, || Duration::from_millis(range(7_500, 8_500)));
+    sever_node_links(world, &first, || Duration::from_millis(range(7_500, 8_500)));
     others.iter().for_each(|it| part(&first, it));
-    let second = start_run(world);
+    let second = start_proxy(world);
     let names = own.iter().map(|it| (second.id, it.name));
     separate(world, names, 60_000..61_000);
     pause(9_000, 10_000).await;
     for _ in 0..20 {
         pause(200, 400).await;
-        ask_of(world, &first, GET);
+        spawn_command(world, &first, GET);
     }
 }
 
@@ -160,7 +158,7 @@ pub(super) async fn unheard_view(world: &Arc<World>) {
     let Some(removed) = held.first() else { return };
     part(&first, removed);
     let unstored = Barrier::new(&first.process, "store_view");
-    ask_of(world, &first, DELETE);
+    spawn_command(world, &first, DELETE);
     let is_all = || witnesses(world).len() == world.swarm.names;
     reached(&unstored).await;
     for _ in 0..world.swarm.names {
@@ -170,20 +168,20 @@ pub(super) async fn unheard_view(world: &Arc<World>) {
         }
     }
     let unheard = witnesses(world);
-    end_run(world, &first);
+    kill_proxy(world, &first);
     unheard.iter().for_each(|it| it.process.freeze());
 
-    let second = start_run(world);
+    let second = start_proxy(world);
     let _unstored = Barrier::new(&second.process, "store_view");
     pause(15_000, 16_000).await;
-    let writing = ask_of(world, &second, set(1));
+    let writing = spawn_command(world, &second, set(1));
     pause(500, 1_000).await;
     writing.abort();
     let mut held = holders(world, 1).into_iter();
     if let Some(lost) = held.find(|it| it.id != removed.id) {
-        end_node(world, &lost);
+        kill_node(world, &lost);
     }
     unheard.iter().for_each(|it| it.process.thaw());
-    let third = succeed(world, &second).await;
+    let third = fail_over(world, &second).await;
     ask(world, &third, Invocation::Get { key: 1 }).await;
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct LifecycleTimings {
     /// A PING is sent this long after the last.
-    pub(crate) ping_every: Duration,
+    pub ping_every: Duration,
     /// A member that was not heard of for this long is lost if the pool can do without it.
-    pub(crate) lost_after: Duration,
+    pub lost_after: Duration,
     /// A member that was not heard of for this long is lost.
-    pub(crate) dead_after: Duration,
+    pub dead_after: Duration,
     /// How long a woken node may take to dial back.
-    pub(crate) wake_deadline: Duration,
+    pub wake_deadline: Duration,
     /// A member that was not heard of for this long is pinged before it is relied on.
-    pub(crate) preflight_freshness: Duration,
+    pub preflight_freshness: Duration,
     /// A failed wake is not repeated for about this long, doubled for each further failure.
-    pub(crate) wake_backoff: Duration,
+    pub wake_backoff: Duration,
     /// A node with data is woken again this long after its last wake, or the platform would stop it.
-    pub(crate) keep_awake_every: Duration,
+    pub keep_awake_every: Duration,
 }
 
 impl LifecycleTimings {

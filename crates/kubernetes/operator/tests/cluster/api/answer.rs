@@ -17,7 +17,7 @@ use super::{
         already_exists, another_uid, invalid, modified, not_found, precondition, refusal,
         uid_of_nothing,
     },
-    request::Asked,
+    request::ApiRequest,
     store::{Gone, Key},
 };
 
@@ -29,7 +29,7 @@ impl Api {
     pub(super) async fn exchange(&self, request: Request<KubeBody>) -> Option<Response<Body>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        let Some(request) = Asked::read(&head.method, &head.uri) else {
+        let Some(request) = ApiRequest::read(&head.method, &head.uri) else {
             return Some(response(refusal(404, "NotFound", "no such path")));
         };
         let is_apply = head.headers.get("content-type");
@@ -54,20 +54,20 @@ impl Api {
             match fault {
                 Fault::Lost | Fault::Hung => return None,
                 Fault::Busy => refusal(429, "TooManyRequests", "try again"),
-                Fault::None | Fault::Unheard => {
+                Fault::None | Fault::ResponseLost => {
                     let answer = state.answer(&request, &body, is_apply);
-                    if fault == Fault::Unheard {
+                    if fault == Fault::ResponseLost {
                         return None;
                     }
                     answer
                 }
             }
         };
-        self.tell();
+        self.notify_watches();
         Some(response(answer))
     }
 
-    fn watched(&self, request: &Asked) -> Response<Body> {
+    fn watched(&self, request: &ApiRequest) -> Response<Body> {
         if let Some(refusal) = self.state().refuse(request) {
             return response(refusal);
         }
@@ -109,7 +109,7 @@ fn response((status, document): Answer) -> Response<Body> {
 
 impl State {
     /// Returns an error response if the request is forbidden or its API group does not exist.
-    fn refuse(&mut self, request: &Asked) -> Option<Answer> {
+    fn refuse(&mut self, request: &ApiRequest) -> Option<Answer> {
         let right = request.right();
         if let Some(granted) = &self.granted
             && !granted.contains(&right)
@@ -122,7 +122,7 @@ impl State {
         is_missing.then(|| refusal(404, "NotFound", "the server could not find the resource"))
     }
 
-    fn answer(&mut self, request: &Asked, body: &[u8], is_apply: bool) -> Answer {
+    fn answer(&mut self, request: &ApiRequest, body: &[u8], is_apply: bool) -> Answer {
         if let Some(refusal) = self.refuse(request) {
             return refusal;
         }
@@ -135,15 +135,14 @@ impl State {
             .query
             .contains_key("dryRun")
             .then(|| self.store.clone());
-        let answer = self.done(request, body, is_apply);
+        let answer = self.dispatch(request, body, is_apply);
         if let Some(before) = before {
             self.store = before;
         }
         answer
     }
 
-    // RENAME done dispatch
-    fn done(&mut self, request: &Asked, body: &[u8], is_apply: bool) -> Answer {
+    fn dispatch(&mut self, request: &ApiRequest, body: &[u8], is_apply: bool) -> Answer {
         let body = || serde_json::from_slice::<Value>(body).unwrap_or_default();
         let Some(name) = request.name.clone() else {
             return match request.verb {
@@ -167,7 +166,7 @@ impl State {
         }
     }
 
-    fn list(&self, request: &Asked) -> Answer {
+    fn list(&self, request: &ApiRequest) -> Answer {
         let selector = request
             .query
             .get("labelSelector")
@@ -185,7 +184,7 @@ impl State {
         (200, list)
     }
 
-    fn create(&mut self, request: &Asked, document: Value, operation: &str) -> Answer {
+    fn create(&mut self, request: &ApiRequest, document: Value, operation: &str) -> Answer {
         let name = document["metadata"]["name"].as_str().unwrap().to_owned();
         let key = (request.place.clone(), name);
         if self.store.objects.contains_key(&key) {
@@ -226,7 +225,7 @@ impl State {
 
     fn patch(
         &mut self,
-        request: &Asked,
+        request: &ApiRequest,
         key: &Key,
         live: Value,
         patch: &Value,

@@ -10,8 +10,7 @@ pub(crate) enum Fault {
     /// The request never arrives.
     Lost,
     /// The request takes effect, but the response is lost.
-    // RENAME Unheard ResponseLost
-    Unheard,
+    ResponseLost,
     /// The server responds with 429.
     Busy,
     /// The server accepts the request and never responds.

@@ -24,8 +24,7 @@ pub(crate) struct Place {
 
 /// A parsed API request.
 #[derive(Clone, Debug)]
-// RENAME Asked ApiRequest
-pub(crate) struct Asked {
+pub(crate) struct ApiRequest {
     pub(crate) place: Place,
     pub(crate) name: Option<String>,
     pub(crate) subresource: Option<String>,
@@ -33,7 +32,7 @@ pub(crate) struct Asked {
     pub(crate) query: HashMap<String, String>,
 }
 
-impl Asked {
+impl ApiRequest {
     /// Parses a request. Returns `None` for an unknown path or method.
     pub(crate) fn read(method: &Method, uri: &Uri) -> Option<Self> {
         let query = uri.query().unwrap_or_default();

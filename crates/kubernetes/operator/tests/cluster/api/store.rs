@@ -37,8 +37,7 @@ struct Change {
 
 impl Change {
     /// Returns the event type for a watch with `selector`. Losing the labels counts as a deletion.
-    // RENAME told event_type
-    fn told(&self, selector: &str) -> Option<&'static str> {
+    fn event_type(&self, selector: &str) -> Option<&'static str> {
         let was_there = self.before.as_ref().is_some_and(|it| selects(selector, it));
         match (
             was_there,
@@ -91,8 +90,7 @@ impl Store {
     }
 
     /// Replaces all objects.
-    // RENAME take replace_all
-    pub(crate) fn take(&mut self, objects: BTreeMap<Key, Value>) {
+    pub(crate) fn replace_all(&mut self, objects: BTreeMap<Key, Value>) {
         self.version += u64::from(self.objects != objects);
         self.objects = objects;
     }
@@ -103,17 +101,22 @@ impl Store {
         self.version += 1;
         let mut deleted = object.clone();
         deleted["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        self.note(key.0.clone(), "DELETED", deleted, Some(object.clone()));
+        self.record_change(key.0.clone(), "DELETED", deleted, Some(object.clone()));
         Some(object)
     }
 
     fn enter(&mut self, key: Key, kind: &'static str, object: Value) {
         let before = self.objects.insert(key.clone(), object.clone());
-        self.note(key.0, kind, object, before);
+        self.record_change(key.0, kind, object, before);
     }
 
-    // RENAME note record_change
-    fn note(&mut self, place: Place, kind: &'static str, object: Value, before: Option<Value>) {
+    fn record_change(
+        &mut self,
+        place: Place,
+        kind: &'static str,
+        object: Value,
+        before: Option<Value>,
+    ) {
         self.changes.push(Change {
             version: self.version,
             place,
@@ -124,8 +127,7 @@ impl Store {
     }
 
     /// Discards the change history.
-    // RENAME forget compact
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn compact(&mut self) {
         self.changes.clear();
         self.forgotten = self.version;
     }
@@ -152,7 +154,7 @@ impl Store {
         }
         let changes = self.changes.iter();
         let changes = changes.filter(|it| it.version > version && contains(place, &it.place));
-        let mut events = changes.filter_map(|it| Some((it, it.told(selector)?)));
+        let mut events = changes.filter_map(|it| Some((it, it.event_type(selector)?)));
         Ok(events.next().map(|(it, kind)| {
             let mut object = it.object.clone();
             if let (Some(before), "DELETED") = (&it.before, kind) {

@@ -94,7 +94,7 @@ impl Pool {
         let Some(proxy) = proxy(store, cache).filter(|_| !self.is_loading) else {
             return;
         };
-        self.tell_witness(cache, store);
+        self.update_witness(cache, store);
         let listed = listed(store, cache);
         if self.proxy != proxy {
             // A new leader only discovers nodes in the pool. At most `parity` nodes have left it,
@@ -119,8 +119,7 @@ impl Pool {
     }
 
     /// Records in the Lease whether the nodes hold data.
-    // RENAME tell_witness update_witness
-    fn tell_witness(&self, cache: &str, store: &mut Store) {
+    fn update_witness(&self, cache: &str, store: &mut Store) {
         let key = super::key(Kind::LEASE, &format!("{cache}-proxy"));
         let Some(mut lease) = store.objects.get(&key).cloned() else {
             return;
@@ -148,7 +147,7 @@ impl Pool {
             knative::start(store, &service);
             *self.held.entry(name).or_default() += bytes;
         }
-        self.tell_witness(cache, store);
+        self.update_witness(cache, store);
     }
 
     /// Scales the empty nodes to zero.

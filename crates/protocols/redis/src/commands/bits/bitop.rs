@@ -8,7 +8,7 @@
 use std::iter;
 
 use bytes::Bytes;
-use infinicache_engine::Terms;
+use infinicache_engine::WriteOptions;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) async fn run<S: Store>(store: &S, args: &[Bytes]) -> Answer {
             at: 0,
             size,
         };
-        derived::store(&store, &keys[0], size, combined, Terms::default()).await?;
+        derived::store(&store, &keys[0], size, combined, WriteOptions::default()).await?;
     }
     Ok(BytesFrame::Integer(size as i64))
 }

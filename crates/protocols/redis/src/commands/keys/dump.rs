@@ -8,7 +8,7 @@
 //! longer ones go by `GET` and `SET`.
 
 use bytes::Bytes;
-use infinicache_engine::{Condition, Expiry, Terms};
+use infinicache_engine::{Condition, Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{rdb, rdb::RdbError};
@@ -59,10 +59,10 @@ pub(crate) async fn restore<S: Store>(store: &S, args: &[Bytes]) -> Answer {
         at if options.is_absolute => Expiry::At(at),
         ttl => Expiry::At(ttl.saturating_add(store.now())),
     };
-    let terms = Terms {
+    let terms = WriteOptions {
         condition: (!options.replaces).then_some(Condition::Absent),
         expiry,
-        ..Terms::default()
+        ..WriteOptions::default()
     };
     match store.put(key, value, terms).await? {
         SetOutcome::Stored { .. } => Ok(ok()),

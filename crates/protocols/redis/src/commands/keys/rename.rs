@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::Database;
-use infinicache_engine::{Expiry, Terms};
+use infinicache_engine::{Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -145,9 +145,9 @@ async fn write<S: Store>(
     // One that has expired since it was found has expired there too.
     let info = here.stat(from).await?;
     let expires_at = info.map_or(Some(here.now()), |info| info.expires_at);
-    let terms = Terms {
+    let terms = WriteOptions {
         expiry: expires_at.map_or(Expiry::Never, Expiry::At),
-        ..Terms::default()
+        ..WriteOptions::default()
     };
     if let Some(upload) = there.duplicate(&value, to).await? {
         upload.commit(terms).await?;

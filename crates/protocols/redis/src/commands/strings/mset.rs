@@ -15,10 +15,10 @@ use std::iter;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, Terms};
+use infinicache_engine::{Condition, WriteOptions};
 use infinicache_host::hash::HashMap;
 use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
-use infinicache_wire::terms::TermsError;
+use infinicache_wire::write_options::WriteOptionsError;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::set_options::dated;
@@ -75,10 +75,10 @@ impl MSetForm {
     }
 
     /// Under which terms values are stored, by what stands behind them.
-    fn terms(self, name: &str, options: &[Bytes], now: u64) -> Result<Terms, ErrorReply> {
-        let terms = Terms::parse(options).and_then(|terms| dated(terms, now));
+    fn terms(self, name: &str, options: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
+        let terms = WriteOptions::parse(options).and_then(|terms| dated(terms, now));
         let mut terms = terms.map_err(|error| match error {
-            TermsError::ExpireTime => ErrorReply::expire_time(name),
+            WriteOptionsError::ExpireTime => ErrorReply::expire_time(name),
             other => other.into(),
         })?;
         if terms.previous {
@@ -114,7 +114,7 @@ pub(crate) async fn run<S: Store>(store: &S, name: &str, form: MSetForm, args: &
 async fn store_all<S: Store>(
     store: &S,
     values: HashMap<Bytes, Pending<S>>,
-    terms: Terms,
+    terms: WriteOptions,
 ) -> Result<bool, ErrorReply> {
     let keys: Vec<Bytes> = values.keys().cloned().collect();
     let store = store.hold(&keys).await;
@@ -142,18 +142,21 @@ async fn store_all<S: Store>(
 async fn met<S: Store>(
     store: &S,
     keys: &[Bytes],
-    terms: Terms,
-) -> Result<Option<Terms>, ErrorReply> {
+    terms: WriteOptions,
+) -> Result<Option<WriteOptions>, ErrorReply> {
     for key in keys {
         store.admit(key).await?;
     }
     if terms.condition.is_some() {
         let found = store.find_all(keys).await?;
-        if !found.iter().all(|value| terms.hold(value.is_some())) {
+        if !found
+            .iter()
+            .all(|value| terms.condition_holds(value.is_some()))
+        {
             return Ok(None);
         }
     }
-    Ok(Some(Terms {
+    Ok(Some(WriteOptions {
         condition: None,
         ..terms
     }))
@@ -184,7 +187,7 @@ impl<S: Store> Values<S> {
     /// Returns whether there is memory to keep a value, and counts it if so.
     fn reserve(&mut self, key: &[u8], value: &[u8], memory: &ClientMemory) -> bool {
         let kept = self.kept + kept_cost(key, value);
-        let fits = kept <= MOST_KEPT && self.claim.cover(memory, kept);
+        let fits = kept <= MOST_KEPT && self.claim.grow_to(memory, kept);
         if fits {
             self.kept = kept;
         }
@@ -210,7 +213,7 @@ fn kept_cost(key: &[u8], value: &[u8]) -> usize {
 /// Values that have been received, and that are not their keys' yet.
 pub(crate) struct ReceivedMSet<S: Store> {
     values: Values<S>,
-    terms: Terms,
+    terms: WriteOptions,
     form: MSetForm,
 }
 

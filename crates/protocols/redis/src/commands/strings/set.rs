@@ -21,7 +21,7 @@
 
 use bytes::Bytes;
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, Expiry, Terms};
+use infinicache_engine::{Condition, Expiry, WriteOptions};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -55,8 +55,8 @@ impl SetForm {
     }
 
     /// The terms of what stands before the value; a `SET` has its own behind it.
-    fn terms(self, name: &str, args: &[Bytes], now: u64) -> Result<Terms, ErrorReply> {
-        let mut terms = Terms::default();
+    fn terms(self, name: &str, args: &[Bytes], now: u64) -> Result<WriteOptions, ErrorReply> {
+        let mut terms = WriteOptions::default();
         match self {
             Self::Options => {}
             Self::Timed(unit) => {
@@ -132,7 +132,7 @@ impl Set<'_> {
         let held = store.hold(std::slice::from_ref(self.key)).await;
         let found = held.find(self.key).await?;
         let SetOptions { terms, comparison } = self.options;
-        let is_met = terms.hold(found.is_some())
+        let is_met = terms.condition_holds(found.is_some())
             && match comparison {
                 Some(comparison) => comparison.holds(&held, found.clone()).await?,
                 None => true,
@@ -145,7 +145,7 @@ impl Set<'_> {
         if !is_met {
             return Ok(answer);
         }
-        let terms = Terms {
+        let terms = WriteOptions {
             previous: false,
             ..terms
         };
@@ -237,14 +237,14 @@ async fn upload<S: Store, R: Input, W: Output>(
     store: &S,
     connection: &mut Connection<R, W>,
     form: SetForm,
-    terms: Terms,
+    terms: WriteOptions,
     command: Command,
 ) -> Result<Result<ReceivedSet<S>, ErrorReply>, Error> {
     let source = Body::new(connection.value(), command.reference.as_ref());
     let size = command.large.unwrap_or(0);
     let is_blind = match form {
         SetForm::Options => matches!(command.count, 3 | 5),
-        _ => terms.are_blind(),
+        _ => terms.is_blind(),
     };
     let upload = match store.upload(&command.args[1], size, is_blind, source).await {
         Ok(upload) => upload,
@@ -255,7 +255,7 @@ async fn upload<S: Store, R: Input, W: Output>(
         }
     };
     let rest = connection.rest().await?;
-    let Some(rest) = connection.whole(rest).await? else {
+    let Some(rest) = connection.read_all_arguments(rest).await? else {
         return Ok(Err(ErrorReply::ARGUMENTS_TOO_LONG));
     };
     let options = match form {

@@ -1,8 +1,8 @@
 //! What follows the value of a `SET`.
 
 use bytes::Bytes;
-use infinicache_engine::{Expiry, Terms};
-use infinicache_wire::terms::TermsError;
+use infinicache_engine::{Expiry, WriteOptions};
+use infinicache_wire::write_options::WriteOptionsError;
 
 use super::comparison::Comparison;
 use crate::error_reply::ErrorReply;
@@ -10,13 +10,13 @@ use crate::error_reply::ErrorReply;
 /// What follows the value of a `SET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SetOptions {
-    pub(crate) terms: Terms,
+    pub(crate) terms: WriteOptions,
     /// What must hold of the value before, besides the terms.
     pub(crate) comparison: Option<Comparison>,
 }
 
-impl From<Terms> for SetOptions {
-    fn from(terms: Terms) -> Self {
+impl From<WriteOptions> for SetOptions {
+    fn from(terms: WriteOptions) -> Self {
         Self {
             terms,
             comparison: None,
@@ -26,11 +26,11 @@ impl From<Terms> for SetOptions {
 
 impl SetOptions {
     pub(crate) fn parse(args: &[Bytes], now: u64) -> Result<Self, ErrorReply> {
-        let (terms, comparison) = match Terms::parse(args) {
+        let (terms, comparison) = match WriteOptions::parse(args) {
             // A comparison is none of the terms.
-            Err(TermsError::Syntax) => {
+            Err(WriteOptionsError::Syntax) => {
                 let (comparison, others) = Comparison::among(args)?;
-                (Terms::parse(&others)?, comparison)
+                (WriteOptions::parse(&others)?, comparison)
             }
             terms => (terms?, None),
         };
@@ -43,17 +43,17 @@ impl SetOptions {
 
     /// Whether they ask nothing of the value that the key has.
     pub(crate) fn are_blind(&self) -> bool {
-        self.terms.are_blind() && self.comparison.is_none()
+        self.terms.is_blind() && self.comparison.is_none()
     }
 }
 
 /// The same terms with a time instead of a time to live that begins `now`.
-pub(crate) fn dated(mut terms: Terms, now: u64) -> Result<Terms, TermsError> {
+pub(crate) fn dated(mut terms: WriteOptions, now: u64) -> Result<WriteOptions, WriteOptionsError> {
     if let Expiry::After(ttl_ms) = terms.expiry {
         let at = now.checked_add(ttl_ms);
         // As of Redis, whose numbers are signed.
         let at = at.filter(|&at| i64::try_from(at).is_ok());
-        terms.expiry = Expiry::At(at.ok_or(TermsError::ExpireTime)?);
+        terms.expiry = Expiry::At(at.ok_or(WriteOptionsError::ExpireTime)?);
     }
     Ok(terms)
 }
@@ -78,11 +78,11 @@ mod tests {
 
     #[test]
     fn a_time_that_redis_cannot_tell_is_refused() {
-        let longest = Terms {
+        let longest = WriteOptions {
             expiry: Expiry::After(i64::MAX as u64),
-            ..Terms::default()
+            ..WriteOptions::default()
         };
         assert!(dated(longest, 0).is_ok());
-        assert_eq!(dated(longest, 1), Err(TermsError::ExpireTime));
+        assert_eq!(dated(longest, 1), Err(WriteOptionsError::ExpireTime));
     }
 }

@@ -143,7 +143,7 @@ impl<S: Store> CommandQueue<S> {
                 let received = mset::receive(store, connection, spec.name, form, command);
                 received.await?.map(QueuedArguments::MSet)
             }
-            _ => match connection.whole(command).await? {
+            _ => match connection.read_all_arguments(command).await? {
                 Some(args) => hold(store, spec, args, self.bytes >= HELD).await,
                 None => Err(ErrorReply::ARGUMENTS_TOO_LONG),
             },
@@ -158,7 +158,7 @@ impl<S: Store> CommandQueue<S> {
         memory: &ClientMemory,
     ) -> Result<(), ErrorReply> {
         self.bytes += queued.arguments.cost() + 2 * size_of::<Queued<S>>();
-        if !self.claim.cover(memory, self.bytes) {
+        if !self.claim.grow_to(memory, self.bytes) {
             return Err(ErrorReply::ARGUMENTS_TOO_LONG);
         }
         self.commands.push(queued);

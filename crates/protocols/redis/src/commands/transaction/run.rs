@@ -110,7 +110,7 @@ impl<S: Store> Outcomes<S> {
     /// Adds one; if there is no memory for it, it is that.
     fn push(&mut self, name: &'static str, outcome: Outcome<S>, memory: &ClientMemory) {
         let bytes = self.bytes + outcome.bytes();
-        if self.claim.cover(memory, bytes) {
+        if self.claim.grow_to(memory, bytes) {
             self.bytes = bytes;
             self.all.push((name, outcome));
         } else {

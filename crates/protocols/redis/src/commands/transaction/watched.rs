@@ -51,7 +51,7 @@ impl<S: Store> WatchedKeys<S> {
             return Ok(());
         }
         let bytes = self.bytes + KEY_COST + 3 * key.len();
-        if !self.claim.cover(memory, bytes) {
+        if !self.claim.grow_to(memory, bytes) {
             return Err(ErrorReply::ARGUMENTS_TOO_LONG);
         }
         self.bytes = bytes;

@@ -74,13 +74,13 @@ pub(crate) struct CommandFigures {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientLimits {
     /// How many may be connected.
-    pub(crate) max_clients: u64,
+    pub max_clients: u64,
     /// How long they may ask for nothing; zero is for ever.
-    pub(crate) idle_timeout: Duration,
+    pub idle_timeout: Duration,
     /// After how long a silence the system asks whether they are still there; zero is never.
-    pub(crate) keepalive: Duration,
+    pub keepalive: Duration,
     /// The longest value, in bytes.
-    pub(crate) max_object_bytes: u64,
+    pub max_object_bytes: u64,
 }
 
 impl Figures {

@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_cache::{Database, key_changes};
 use infinicache_host::{clock, hash::HashSet, task};
-use infinicache_script::{Question, Script, Stop};
+use infinicache_script::{HostRequest, Script, Stop};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -56,7 +56,7 @@ const LOCK_OVERHEAD: usize = 256;
 const LONGEST_VALUE: u64 = 16 << 20;
 
 /// What a script asks, and where the answer goes.
-type ScriptQuestion = (Question, oneshot::Sender<BytesFrame>);
+type ScriptQuestion = (HostRequest, oneshot::Sender<BytesFrame>);
 
 /// A script with what it is run on.
 pub(super) struct Invocation<'a> {
@@ -122,8 +122,8 @@ impl Invocation<'_> {
         let answering = async {
             while let Some((question, reply)) = asked.recv().await {
                 let answer = match question {
-                    Question::Call(args) => commands.run(&mut store, &args).await,
-                    Question::MayCall(args) => commands.may_run(&args),
+                    HostRequest::Call(args) => commands.run(&mut store, &args).await,
+                    HostRequest::MayCall(args) => commands.may_run(&args),
                 };
                 let _ = reply.send(answer);
             }
@@ -150,7 +150,7 @@ impl Drop for StopOnDrop {
 }
 
 /// Asks the client's task. It is called on the script's thread.
-fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: Question) -> BytesFrame {
+fn ask(asking: &mpsc::Sender<ScriptQuestion>, question: HostRequest) -> BytesFrame {
     let (sender, reply) = oneshot::channel();
     let is_asked = asking.blocking_send((question, sender)).is_ok();
     let reply = is_asked.then(|| reply.blocking_recv().ok()).flatten();

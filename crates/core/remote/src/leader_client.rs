@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, Terms,
+    Budget, CommitOutcome, Error, Holders, Incident, LatencyTracker, Pool, WriteOptions,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::{clock, hash::HashMap, random, task};
@@ -30,7 +30,7 @@ use tracing::debug;
 use crate::{
     address::{Address, Login},
     connection::Owner,
-    connector::{Connector, DIAL_DEADLINE, LONGEST_PAUSE},
+    connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
     control::Control,
     direct::{Direct, Routed},
     error_reply::plain_redis,
@@ -40,8 +40,7 @@ use crate::{
 
 /// The maximum number of background notifications in flight. Further ones are dropped, and the
 /// proxy eventually cleans up by itself.
-// RENAME MOST_MESSAGES MAX_NOTIFICATIONS
-const MOST_MESSAGES: usize = 256;
+const MAX_NOTIFICATIONS: usize = 256;
 
 /// The number of data chunks to assume until the pool's status is known.
 const PRESUMED_DATA: usize = 10;
@@ -60,8 +59,7 @@ pub struct ProxyOptions {
     /// The timeout of each request.
     pub deadline: Duration,
     /// The maximum backoff after failing to connect to the proxy.
-    // RENAME longest_pause max_backoff
-    pub longest_pause: Duration,
+    pub max_backoff: Duration,
     /// The pool's shared secret, if known. It is used instead of the login.
     pub secret: Option<Secret>,
 }
@@ -74,7 +72,7 @@ impl Default for ProxyOptions {
             links: 2,
             is_direct: true,
             deadline: Duration::from_secs(60),
-            longest_pause: LONGEST_PAUSE,
+            max_backoff: MAX_BACKOFF,
             secret: None,
         }
     }
@@ -82,12 +80,10 @@ impl Default for ProxyOptions {
 
 /// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
-// RENAME Proxy LeaderClient
-pub struct Proxy(Arc<ProxyInner>);
+pub struct LeaderClient(Arc<Inner>);
 
 #[derive(Debug)]
-// RENAME ProxyInner Inner
-struct ProxyInner {
+struct Inner {
     address: String,
     control: Control,
     relay: Arc<Relay>,
@@ -102,7 +98,7 @@ struct ProxyInner {
     runtime: Handle,
 }
 
-impl Proxy {
+impl LeaderClient {
     /// Creates a client that connects lazily. Must be called within a tokio runtime.
     pub fn new(
         at: Address,
@@ -124,11 +120,11 @@ impl Proxy {
         let address = at.to_string();
         let login = at.login().or(options.login.as_ref());
         let tls = tls.filter(|_| at.is_tls());
-        let tls = tls.map(|tls| (tls.clone(), at.name().to_owned()));
+        let tls = tls.map(|tls| (tls.clone(), at.server_name().to_owned()));
         let connector = Connector::new(address.clone(), login.cloned(), tls);
-        let connector = connector.with(options.secret.clone(), options.longest_pause);
+        let connector = connector.with(options.secret.clone(), options.max_backoff);
         let connector = Arc::new(connector.with_setup(at.database(), setup_timeout));
-        Self(Arc::new(ProxyInner {
+        Self(Arc::new(Inner {
             address,
             control: Control::new(connector.clone(), options.connections, options.deadline),
             relay: Arc::new(Relay::new(connector, options.links)),
@@ -138,7 +134,7 @@ impl Proxy {
             budget,
             latencies: LatencyTracker::default(),
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
-            messages: Arc::new(Semaphore::new(MOST_MESSAGES)),
+            messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
             owners: Mutex::default(),
             runtime: Handle::current(),
         }))
@@ -159,7 +155,7 @@ impl Proxy {
         let fetched = self
             .0
             .control
-            .ask(&ControlCommand::Nodes)
+            .query(&ControlCommand::Nodes)
             .await
             .map(Arc::new);
         self.0
@@ -169,8 +165,7 @@ impl Proxy {
     }
 
     /// Returns the cached pool status, and refreshes it in the background if it is old.
-    // RENAME view cached_status
-    pub(crate) fn view(&self) -> Option<Arc<PoolStatus>> {
+    pub(crate) fn cached_status(&self) -> Option<Arc<PoolStatus>> {
         let now = clock::now();
         if self.0.view.must_fetch(now) {
             let proxy = self.clone();
@@ -184,8 +179,7 @@ impl Proxy {
     }
 
     /// Sends a best-effort notification to the proxy in the background.
-    // RENAME tell notify
-    fn tell(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
+    fn notify(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let Ok(permit) = self.0.messages.clone().try_acquire_owned() else {
             debug!(
                 proxy = self.address(),
@@ -203,9 +197,8 @@ impl Proxy {
     }
 
     /// Waits until all background notifications have been delivered or have failed.
-    // RENAME told flush
-    pub async fn told(&self) {
-        let all = self.0.messages.acquire_many(MOST_MESSAGES as u32).await;
+    pub async fn flush(&self) {
+        let all = self.0.messages.acquire_many(MAX_NOTIFICATIONS as u32).await;
         drop(all);
     }
 
@@ -234,7 +227,7 @@ impl Proxy {
             peek: true,
         };
         let commands: Vec<_> = keys.into_iter().map(peek).collect();
-        let replies = self.0.control.ask_each(&commands).await?;
+        let replies = self.0.control.query_each(&commands).await?;
         let found = |located| LocatedValue::new(self.clone(), located, None);
         let replies = replies.into_iter();
         Ok(replies.map(|it| it?.map(found).transpose()).collect())
@@ -263,14 +256,13 @@ impl Proxy {
     ) -> Result<Option<LocatedValue>, Error> {
         let key = Bytes::copy_from_slice(key);
         let locate = ControlCommand::Locate { key, direct, peek };
-        let located = self.0.control.ask_to_open(&locate).await?;
+        let located = self.0.control.query_with_owner(&locate).await?;
         let found = |(located, owner)| LocatedValue::new(self.clone(), located, Some(owner));
         located.map(found).transpose()
     }
 
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
-    // RENAME sent finish_sending
-    pub(crate) fn sent(&self, write: WriteId) -> Option<Owner> {
+    pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
         if let Some(direct) = &self.0.direct {
             direct.forget(write, Permission::Put);
         }
@@ -289,7 +281,7 @@ impl Proxy {
     ) -> Result<Opened, Error> {
         let seed = self.0.seed.fetch_add(1, Relaxed);
         let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
-        let view = self.view();
+        let view = self.cached_status();
         let proposal = view
             .as_ref()
             .map_or(Vec::new(), |view| propose(view, size, seed, is_slow));
@@ -300,12 +292,12 @@ impl Proxy {
             direct: self.0.direct.is_some(),
             blind,
         };
-        let answer: Option<(Opened, Owner)> = self.0.control.ask_to_open(&open).await?;
+        let answer: Option<(Opened, Owner)> = self.0.control.query_with_owner(&open).await?;
         let no_write = || Error::Protocol("unexpected nil reply to IC.OPEN".into());
         let (mut opened, owner) = answer.ok_or_else(no_write)?;
         self.owners().insert(opened.write, owner);
         if let Some(direct) = &self.0.direct {
-            direct.learn(
+            direct.register(
                 opened.write,
                 Permission::Put,
                 std::mem::take(&mut opened.routes),
@@ -319,13 +311,13 @@ impl Proxy {
                 .any(|it| it.member == Some(*id))
         };
         if !opened.members.iter().all(is_known) {
-            self.0.view.doubt();
+            self.0.view.mark_stale();
         }
         Ok(opened)
     }
 }
 
-impl Pool for Proxy {
+impl Pool for LeaderClient {
     type Link = Routed;
     type Value = LocatedValue;
 
@@ -354,7 +346,7 @@ impl Pool for Proxy {
     }
 
     fn full_stripe(&self) -> usize {
-        let view = self.view();
+        let view = self.cached_status();
         view.map_or(PRESUMED_DATA, |view| usize::from(view.data).max(1)) * UNIT_MAX
     }
 
@@ -378,20 +370,20 @@ impl Pool for Proxy {
 
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         let reserve = ControlCommand::Reserve { write, bytes };
-        let reserved = self.0.control.ask_number(&reserve).await?;
+        let reserved = self.0.control.query_number(&reserve).await?;
         Ok(reserved.max(bytes))
     }
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        self.0.view.doubt();
+        self.0.view.mark_stale();
         let replace = ControlCommand::Replace {
             write,
             index,
             direct: self.0.direct.is_some(),
         };
-        let mut placed: Placed = self.0.control.ask(&replace).await?;
+        let mut placed: Placed = self.0.control.query(&replace).await?;
         if let (Some(direct), Some(route)) = (&self.0.direct, placed.route.take()) {
-            direct.learn_more(write, Permission::Put, route);
+            direct.add_route(write, Permission::Put, route);
         }
         Ok(placed)
     }
@@ -400,27 +392,32 @@ impl Pool for Proxy {
         &self,
         write: WriteId,
         size: u64,
-        terms: &Terms,
+        terms: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
         let terms = *terms;
         let commit = ControlCommand::Commit { write, size, terms };
-        let reply: CommitReply = self.0.control.ask(&commit).await?;
+        let reply: CommitReply = self.0.control.query(&commit).await?;
         if !matches!(reply, CommitReply::Incomplete { .. }) {
-            self.sent(write);
+            self.finish_sending(write);
         }
         Ok(reply.into())
     }
 
     fn abort(&self, write: WriteId) {
-        self.sent(write);
+        self.finish_sending(write);
         let proxy = self.clone();
-        self.tell(async move { proxy.control().tell(&ControlCommand::Abort { write }).await });
+        self.notify(async move {
+            proxy
+                .control()
+                .execute(&ControlCommand::Abort { write })
+                .await
+        });
     }
 }
 
 /// An open write that its caller has not received yet. Dropping it aborts the write.
 struct Unclaimed {
-    proxy: Proxy,
+    proxy: LeaderClient,
     opened: Option<Opened>,
 }
 
@@ -434,26 +431,24 @@ impl Drop for Unclaimed {
 
 /// A located value. Its read lease, if any, is released when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct LocatedValue(Arc<Inside>);
+pub struct LocatedValue(Arc<LocatedInner>);
 
 #[derive(Debug)]
-// RENAME Inside LocatedInner
-struct Inside {
-    proxy: Proxy,
+struct LocatedInner {
+    proxy: LeaderClient,
     located: Located,
     /// The expiry time on the local clock.
     expires_at: Option<SystemTime>,
     geometry: Geometry,
     /// For each chunk, true if it turned out to be missing or corrupt.
-    // RENAME given_up is_lost
-    given_up: Vec<AtomicBool>,
+    is_lost: Vec<AtomicBool>,
     _lease: Option<ReadLease>,
 }
 
 /// A read lease granted by the proxy, released on drop.
 #[derive(Debug)]
 struct ReadLease {
-    proxy: Proxy,
+    proxy: LeaderClient,
     number: u64,
     /// Keeps the lease's connection open, if nothing else does.
     _owner: Option<Owner>,
@@ -466,7 +461,7 @@ impl LocatedValue {
     ///
     /// [`Error::Protocol`] if the reply is invalid.
     pub(crate) fn new(
-        proxy: Proxy,
+        proxy: LeaderClient,
         mut located: Located,
         owner: Option<Owner>,
     ) -> Result<Self, Error> {
@@ -485,7 +480,7 @@ impl LocatedValue {
         let geometry = Geometry::new(located.size, code);
         let routes = std::mem::take(&mut located.routes);
         if let Some(direct) = &proxy.0.direct {
-            direct.learn(located.write, Permission::Get, routes, &located.members);
+            direct.register(located.write, Permission::Get, routes, &located.members);
         }
         let given_up = located
             .members
@@ -495,12 +490,12 @@ impl LocatedValue {
         let ttl = located.ttl_ms.map(Duration::from_millis);
         let now = UNIX_EPOCH + Duration::from_millis(clock::unix_ms());
         let expires_at = ttl.and_then(|ttl| now.checked_add(ttl));
-        Ok(Self(Arc::new(Inside {
+        Ok(Self(Arc::new(LocatedInner {
             proxy,
             located,
             expires_at,
             geometry,
-            given_up,
+            is_lost: given_up,
             _lease: lease,
         })))
     }
@@ -531,15 +526,15 @@ impl Holders for LocatedValue {
 
     fn holder(&self, index: usize) -> Option<MemberId> {
         let member = *self.0.located.members.get(index)?;
-        member.filter(|_| !self.0.given_up[index].load(Relaxed))
+        member.filter(|_| !self.0.is_lost[index].load(Relaxed))
     }
 
     fn give_up(&self, index: usize, _member: MemberId) {
-        self.0.given_up[index].store(true, Relaxed);
+        self.0.is_lost[index].store(true, Relaxed);
     }
 }
 
-impl Drop for Inside {
+impl Drop for LocatedInner {
     fn drop(&mut self) {
         if let Some(direct) = &self.proxy.0.direct {
             direct.forget(self.located.write, Permission::Get);
@@ -550,10 +545,10 @@ impl Drop for Inside {
 impl Drop for ReadLease {
     fn drop(&mut self) {
         let (proxy, lease) = (self.proxy.clone(), self.number);
-        self.proxy.tell(async move {
+        self.proxy.notify(async move {
             proxy
                 .control()
-                .tell(&ControlCommand::Release { lease })
+                .execute(&ControlCommand::Release { lease })
                 .await
         });
     }

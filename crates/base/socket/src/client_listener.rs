@@ -12,13 +12,11 @@ use crate::{
 };
 
 /// The timeout for a client's TLS handshake.
-// RENAME HANDSHAKE HANDSHAKE_TIMEOUT
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A listener for clients, with its TLS configuration.
 #[derive(Clone, Debug)]
-// RENAME Entrance ClientListener
-pub struct Entrance {
+pub struct ClientListener {
     /// The listening socket. It closes when the last reference is dropped.
     pub listener: Arc<Listener>,
     /// The TLS server, if clients must use TLS.
@@ -29,7 +27,7 @@ pub struct Entrance {
     pub is_accepting: Option<watch::Receiver<bool>>,
 }
 
-impl Entrance {
+impl ClientListener {
     /// Waits for the next connection that this process may accept.
     ///
     /// # Cancellation
@@ -68,8 +66,7 @@ async fn until(condition: &mut watch::Receiver<bool>, value: bool) {
 
 /// A client connection that is ready for commands.
 #[derive(Debug)]
-// RENAME Entered ClientStream
-pub struct Entered {
+pub struct ClientStream {
     /// The read half.
     pub reader: MaybeTlsReader,
     /// The write half.
@@ -78,7 +75,7 @@ pub struct Entered {
     pub user: Option<String>,
 }
 
-impl From<Arc<Listener>> for Entrance {
+impl From<Arc<Listener>> for ClientListener {
     fn from(listener: Arc<Listener>) -> Self {
         Self {
             listener,
@@ -94,19 +91,18 @@ impl From<Arc<Listener>> for Entrance {
 /// # Errors
 ///
 /// Fails if the TLS handshake fails or times out.
-// RENAME enter establish
-pub async fn enter(stream: Stream, tls: Option<&TlsServer>) -> io::Result<Entered> {
+pub async fn establish(stream: Stream, tls: Option<&TlsServer>) -> io::Result<ClientStream> {
     let Some(tls) = tls else {
         let (reader, writer) = plain(stream);
-        return Ok(Entered {
+        return Ok(ClientStream {
             reader,
             writer,
             user: None,
         });
     };
-    let handshake = time::timeout(HANDSHAKE, tls.accept(stream));
+    let handshake = time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream));
     let (reader, writer, user) = handshake.await.map_err(io::Error::from)??;
-    Ok(Entered {
+    Ok(ClientStream {
         reader,
         writer,
         user,

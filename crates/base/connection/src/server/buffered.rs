@@ -15,8 +15,10 @@ use crate::{
 impl<R: Input, W: Output> Connection<R, W> {
     /// Reads all arguments of `command` into memory. If there is not enough memory, discards the
     /// rest of the command and returns `None`.
-    // RENAME whole read_all_arguments
-    pub async fn whole(&mut self, mut command: Command) -> Result<Option<Vec<Bytes>>, Error> {
+    pub async fn read_all_arguments(
+        &mut self,
+        mut command: Command,
+    ) -> Result<Option<Vec<Bytes>>, Error> {
         while command.large.is_some() {
             match self.take_large(command).await? {
                 Some(taken) => command = taken,
@@ -50,7 +52,11 @@ impl<R: Input, W: Output> Connection<R, W> {
         self.held = Default::default();
         let (before, mut claim) = (cost(&args) + ITEM_COST, MemoryClaim::default());
         let length = large.unwrap_or(0);
-        let Some(arg) = self.reader.hold(length, before, &mut claim).await? else {
+        let Some(arg) = self
+            .reader
+            .buffer_argument(length, before, &mut claim)
+            .await?
+        else {
             self.discard_rest().await?;
             return Ok(None);
         };
@@ -72,8 +78,7 @@ impl<R: Input, W: Output> Connection<R, W> {
 impl<R: Input> Reader<R> {
     /// Buffers the large argument, or returns `None` if there is not enough memory. The preceding
     /// arguments cost `before` bytes.
-    // RENAME hold buffer_argument
-    async fn hold(
+    async fn buffer_argument(
         &mut self,
         length: u64,
         before: usize,
@@ -87,7 +92,7 @@ impl<R: Input> Reader<R> {
         loop {
             let step = (length - arg.len()).min(arg.len().max(STREAM_THRESHOLD));
             let taken = before + arg.len() + step;
-            if !claim.cover(&self.limits().memory, taken) {
+            if !claim.grow_to(&self.limits().memory, taken) {
                 return Ok(None);
             }
             let piece = self.piece(step).await?;

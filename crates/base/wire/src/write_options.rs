@@ -13,8 +13,7 @@ use crate::id::Version;
 
 /// The options that control how a write is committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME Terms WriteOptions
-pub struct Terms {
+pub struct WriteOptions {
     /// The condition on the key's existence.
     pub condition: Option<Condition>,
     /// If set, the write only replaces this version. `SET` has no such option.
@@ -50,8 +49,7 @@ pub enum Expiry {
 
 /// An error from parsing the options of `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME TermsError WriteOptionsError
-pub enum TermsError {
+pub enum WriteOptionsError {
     /// An option is unknown, is missing its argument, or conflicts with another.
     #[error("syntax error")]
     Syntax,
@@ -72,17 +70,15 @@ enum Time {
     PxAt,
 }
 
-impl Terms {
+impl WriteOptions {
     /// Returns whether the options are independent of the key's current value.
-    // RENAME are_blind is_blind
-    pub fn are_blind(&self) -> bool {
+    pub fn is_blind(&self) -> bool {
         let asks = self.condition.is_some() || self.replaces.is_some();
         !asks && self.expiry != Expiry::Keep && !self.previous
     }
 
     /// Returns whether the NX or XX condition holds, given whether the key exists.
-    // RENAME hold condition_holds
-    pub fn hold(&self, has_value: bool) -> bool {
+    pub fn condition_holds(&self, has_value: bool) -> bool {
         match self.condition {
             None => true,
             Some(Condition::Absent) => !has_value,
@@ -95,7 +91,7 @@ impl Terms {
     /// # Errors
     ///
     /// Returns [`WriteOptionsError`] if Redis would reject them.
-    pub fn parse(options: &[Bytes]) -> Result<Self, TermsError> {
+    pub fn parse(options: &[Bytes]) -> Result<Self, WriteOptionsError> {
         let mut terms = Self::default();
         let mut time: Option<(Time, &Bytes)> = None;
         let mut keep = false;
@@ -112,12 +108,12 @@ impl Terms {
             } else if is("KEEPTTL") && time.is_none() {
                 keep = true;
             } else {
-                let unit = Time::named(option).ok_or(TermsError::Syntax)?;
+                let unit = Time::named(option).ok_or(WriteOptionsError::Syntax)?;
                 let [number, following @ ..] = rest else {
-                    return Err(TermsError::Syntax);
+                    return Err(WriteOptionsError::Syntax);
                 };
                 if keep || time.is_some_and(|(before, _)| before != unit) {
-                    return Err(TermsError::Syntax);
+                    return Err(WriteOptionsError::Syntax);
                 }
                 rest = following;
                 time = Some((unit, number));
@@ -125,7 +121,7 @@ impl Terms {
         }
         terms.expiry = match time {
             Some((unit, number)) => {
-                unit.expiry(integer(number).ok_or(TermsError::NotAnInteger)?)?
+                unit.expiry(integer(number).ok_or(WriteOptionsError::NotAnInteger)?)?
             }
             None if keep => Expiry::Keep,
             None => Expiry::Never,
@@ -166,7 +162,7 @@ impl Time {
         words.into_iter().find(is).map(|(_, time)| time)
     }
 
-    fn expiry(self, number: i64) -> Result<Expiry, TermsError> {
+    fn expiry(self, number: i64) -> Result<Expiry, WriteOptionsError> {
         let factor = match self {
             Self::Ex | Self::ExAt => 1000,
             Self::Px | Self::PxAt => 1,
@@ -174,7 +170,7 @@ impl Time {
         let milliseconds = number
             .checked_mul(factor)
             .filter(|&milliseconds| milliseconds > 0)
-            .ok_or(TermsError::ExpireTime)?
+            .ok_or(WriteOptionsError::ExpireTime)?
             .unsigned_abs();
         Ok(match self {
             Self::Ex | Self::Px => Expiry::After(milliseconds),
@@ -195,13 +191,13 @@ pub(crate) mod tests {
 
     use super::*;
 
-    fn parsed(line: &str) -> Result<Terms, TermsError> {
+    fn parsed(line: &str) -> Result<WriteOptions, WriteOptionsError> {
         let words = line.split(' ').filter(|word| !word.is_empty());
         let options: Vec<Bytes> = words.map(|word| word.to_owned().into()).collect();
-        Terms::parse(&options)
+        WriteOptions::parse(&options)
     }
 
-    pub(crate) fn terms() -> impl Strategy<Value = Terms> {
+    pub(crate) fn terms() -> impl Strategy<Value = WriteOptions> {
         let condition = prop_oneof![
             Just(None),
             Just(Some(Condition::Absent)),
@@ -214,7 +210,7 @@ pub(crate) mod tests {
             time.clone().prop_map(Expiry::At),
             time.prop_map(Expiry::After),
         ];
-        (condition, expiry, any::<bool>()).prop_map(|(condition, expiry, previous)| Terms {
+        (condition, expiry, any::<bool>()).prop_map(|(condition, expiry, previous)| WriteOptions {
             condition,
             replaces: None,
             expiry,
@@ -225,7 +221,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn options_round_trip(terms in terms()) {
-            prop_assert_eq!(Terms::parse(&terms.options()), Ok(terms));
+            prop_assert_eq!(WriteOptions::parse(&terms.options()), Ok(terms));
         }
     }
 
@@ -244,7 +240,7 @@ pub(crate) mod tests {
 
     #[test]
     fn options_parse_in_any_order() {
-        let terms = Terms {
+        let terms = WriteOptions {
             condition: Some(Condition::Present),
             expiry: Expiry::Keep,
             previous: true,
@@ -264,13 +260,13 @@ pub(crate) mod tests {
             "EX x KEEPTTL",
             "EX x Y",
         ] {
-            assert_eq!(parsed(line), Err(TermsError::Syntax), "{line}");
+            assert_eq!(parsed(line), Err(WriteOptionsError::Syntax), "{line}");
         }
         for line in ["EX x", "EX +1", "EX 01", "EX -0", "PX 9223372036854775808"] {
-            assert_eq!(parsed(line), Err(TermsError::NotAnInteger), "{line}");
+            assert_eq!(parsed(line), Err(WriteOptionsError::NotAnInteger), "{line}");
         }
         for line in ["EX 0", "PXAT -1", "EX 9223372036854775807"] {
-            assert_eq!(parsed(line), Err(TermsError::ExpireTime), "{line}");
+            assert_eq!(parsed(line), Err(WriteOptionsError::ExpireTime), "{line}");
         }
     }
 }
