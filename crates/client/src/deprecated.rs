@@ -30,7 +30,7 @@ use crate::{
 
 pub use infinicache_engine::{
     Budget, Code, Condition, Expiry, Holders, Incident, Mux, MuxLink, NodeLink, Pool, Reader,
-    Source, Stream, Upload, WriteOptions, ask_at_once, upload,
+    Source, Stream, Upload, WriteOptions as Terms, ask_at_once, upload,
 };
 pub use infinicache_remote::ChunkStat;
 
@@ -299,7 +299,7 @@ pub mod place {
 #[deprecated(note = "use `infinicache_engine::pool`")]
 pub mod pool {
     pub use infinicache_engine::{
-        CommitOutcome as Commit, Condition, Expiry, Holders, Incident, Pool, WriteOptions,
+        CommitOutcome as Commit, Condition, Expiry, Holders, Incident, Pool, WriteOptions as Terms,
     };
 }
 
