@@ -7,7 +7,7 @@ services:
       dockerfile: docker/cli.Dockerfile
     # 14 nodes of 256 MiB. `docker compose run --rm cache up --help` lists the other flags.
     command: [up, --bind, 0.0.0.0]
-    # Set a password (docs/access.md) before you publish these beyond this machine.
+    # Set a password (docs/guide/access.md) before you publish these beyond this machine.
     ports:
       - 127.0.0.1:6378:6378
       - 127.0.0.1:6380:6380

@@ -26,7 +26,7 @@ data:
   INFINICACHE_RECOVERY_DEADLINE: 60s
   # Pods are slow to start when many start concurrently on one host.
   INFINICACHE_WAKE_DEADLINE: 15s
-  # Clients need a password if the Secret has the key `password` (docs/access.md). The first variable
+  # Clients need a password if the Secret has the key `password` (docs/guide/access.md). The first variable
   # also protects pods of an earlier release. The file is optional only while both values are
   # identical; the `./` ensures that a path that you set yourself differs, and so is required.
   INFINICACHE_PASSWORD_FILE: /etc/infinicache/secret/./password

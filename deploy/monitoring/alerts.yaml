@@ -1,4 +1,4 @@
-# docs/alerts.md has a runbook for each alert.
+# docs/guide/alerts.md has a runbook for each alert.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -16,7 +16,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "No proxy is the leader. Client requests wait and then fail"
-            runbook: docs/alerts.md#infinicachenoleader
+            runbook: docs/guide/alerts.md#infinicachenoleader
         - alert: InfinicacheObjectsLost
           # A new leader's series starts at the number of objects that it found lost, and increase() misses
           # that first sample. Proxies of version 0.1.0 report that number only in the gauge.
@@ -29,7 +29,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "Objects lost more chunks than parity can repair"
-            runbook: docs/alerts.md#infinicacheobjectslost
+            runbook: docs/guide/alerts.md#infinicacheobjectslost
         - alert: InfinicacheBegunEmpty
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_recovery_without_quorum) == 1
@@ -37,7 +37,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "Recovery had no quorum of nodes, so the proxy started with an empty cache"
-            runbook: docs/alerts.md#infinicachebegunempty
+            runbook: docs/guide/alerts.md#infinicachebegunempty
         - alert: InfinicacheObjectsDegraded
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_objects_degraded) > 0
@@ -45,7 +45,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Objects have been missing chunks for 15 minutes. Another node failure may lose them"
-            runbook: docs/alerts.md#infinicacheobjectsdegraded
+            runbook: docs/guide/alerts.md#infinicacheobjectsdegraded
         - alert: InfinicacheViewChangePending
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_view_change_pending) == 1
@@ -53,7 +53,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "A membership change has no quorum. Another node failure may lose data"
-            runbook: docs/alerts.md#infinicacheviewchangepending
+            runbook: docs/guide/alerts.md#infinicacheviewchangepending
         - alert: InfinicacheWakesFail
           expr: >-
             sum by (namespace, infinicache_io_cache, reason) (increase(infinicache_proxy_wake_failures_total[10m])) > 10
@@ -61,7 +61,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Waking nodes fails ({{ $labels.reason }}), so the cache cannot grow"
-            runbook: docs/alerts.md#infinicachewakesfail
+            runbook: docs/guide/alerts.md#infinicachewakesfail
         - alert: InfinicacheFailovers
           expr: >-
             max by (namespace, infinicache_io_cache) (increase(infinicache_replica_failover_seconds_count[1h])) > 5
@@ -69,7 +69,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "More than 5 leader failovers in the last hour"
-            runbook: docs/alerts.md#infinicachefailovers
+            runbook: docs/guide/alerts.md#infinicachefailovers
         - alert: InfinicacheBuffersFull
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_buffer_used_bytes / infinicache_proxy_buffer_capacity_bytes) > 0.95
@@ -77,7 +77,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Proxy buffers are over 95% full, so clients wait for memory"
-            runbook: docs/alerts.md#infinicachebuffersfull
+            runbook: docs/guide/alerts.md#infinicachebuffersfull
         - alert: InfinicacheUsersStale
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_users_stale) == 1
@@ -85,7 +85,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The users file cannot be loaded. The last valid users stay in effect"
-            runbook: docs/alerts.md#infinicacheusersstale
+            runbook: docs/guide/alerts.md#infinicacheusersstale
         - alert: InfinicacheCertificateInvalid
           expr: >-
             min by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_valid) == 0
@@ -93,7 +93,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "The TLS certificate has expired or is not yet valid: clients reject it"
-            runbook: docs/alerts.md#infinicachecertificateinvalid
+            runbook: docs/guide/alerts.md#infinicachecertificateinvalid
         - alert: InfinicacheCertificateExpiring
           expr: >-
             min by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
@@ -101,7 +101,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The TLS certificate expires within a week"
-            runbook: docs/alerts.md#infinicachecertificateexpiring
+            runbook: docs/guide/alerts.md#infinicachecertificateexpiring
         - alert: InfinicacheCertificateStale
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_certificate_stale) == 1
@@ -109,7 +109,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The TLS files cannot be loaded. Proxies serve the last valid certificate"
-            runbook: docs/alerts.md#infinicachecertificatestale
+            runbook: docs/guide/alerts.md#infinicachecertificatestale
         - alert: InfinicacheStoreFails
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_store_failing) == 1
@@ -117,7 +117,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Requests to the backing store are failing"
-            runbook: docs/alerts.md#infinicachestorefails
+            runbook: docs/guide/alerts.md#infinicachestorefails
         - alert: InfinicacheBackupsLag
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_backup_lag_seconds) > 600
@@ -125,7 +125,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Backups are over 10 minutes behind. Objects without a backup are lost if their nodes fail"
-            runbook: docs/alerts.md#infinicachebackupslag
+            runbook: docs/guide/alerts.md#infinicachebackupslag
         - alert: InfinicachePoliciesStale
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_policies_stale) == 1
@@ -133,7 +133,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The policies file cannot be loaded. The last valid policies stay in effect"
-            runbook: docs/alerts.md#infinicachepoliciesstale
+            runbook: docs/guide/alerts.md#infinicachepoliciesstale
         - alert: InfinicacheCacheNotReady
           expr: >-
             infinicache_operator_cache_condition{type="Ready",status!="True"} == 1
@@ -141,7 +141,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "Cache {{ $labels.namespace }}/{{ $labels.cache }} is not ready: {{ $labels.reason }}"
-            runbook: docs/alerts.md#infinicachecachenotready
+            runbook: docs/guide/alerts.md#infinicachecachenotready
         - alert: InfinicacheCacheStalled
           expr: >-
             infinicache_operator_cache_condition{type="Stalled",status="True"} == 1
@@ -149,7 +149,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Cache {{ $labels.namespace }}/{{ $labels.cache }} is stalled and needs intervention: {{ $labels.reason }}"
-            runbook: docs/alerts.md#infinicachecachestalled
+            runbook: docs/guide/alerts.md#infinicachecachestalled
         - alert: InfinicacheOperatorFails
           expr: >-
             sum(increase(infinicache_operator_failures_total[10m])) > 10
@@ -157,7 +157,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The operator is failing to reconcile caches"
-            runbook: docs/alerts.md#infinicacheoperatorfails
+            runbook: docs/guide/alerts.md#infinicacheoperatorfails
         - alert: InfinicacheDoormanLate
           expr: >-
             sum(increase(infinicache_doorman_late_total[10m])) > 0
@@ -165,7 +165,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "A hibernating cache did not wake in time for its clients"
-            runbook: docs/alerts.md#infinicachedoormanlate
+            runbook: docs/guide/alerts.md#infinicachedoormanlate
         - alert: InfinicacheDoormanFull
           expr: >-
             sum(increase(infinicache_doorman_refused_total[10m])) > 0
@@ -173,4 +173,4 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "The doorman reached its connection limit and rejected clients of hibernating caches"
-            runbook: docs/alerts.md#infinicachedoormanfull
+            runbook: docs/guide/alerts.md#infinicachedoormanfull

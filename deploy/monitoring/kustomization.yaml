@@ -4,7 +4,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: monitoring
 # kube-prometheus-stack selects only monitors and rules that have the name of its Helm release in this
-# label. Change it if yours has another name: see docs/alerts.md.
+# label. Change it if yours has another name: see docs/guide/alerts.md.
 labels:
   - pairs: {release: kube-prometheus-stack}
 resources:

@@ -139,7 +139,7 @@ fn missing_binary_reports_the_build_command() {
 /// Cargo silently ignores some feature flags, such as `--features infinicache/kubernetes`.
 #[test]
 fn documented_build_has_all_programs_and_features() {
-    let page = fs::read_to_string(repository("docs/install.md")).unwrap();
+    let page = fs::read_to_string(repository("docs/guide/install.md")).unwrap();
     let build = page
         .lines()
         .find_map(|line| line.strip_prefix("$ cargo build --release "));

@@ -19,7 +19,7 @@
 //! - `proxy`: the checked-in proxy matches the operator's, except for names;
 //! - `refusals`: invalid manifests are rejected for the right reason;
 //! - `agreement`: the manifests agree with each other;
-//! - `flows`: the network policies match the table in docs/operations.md;
+//! - `flows`: the network policies match the table in docs/guide/operations.md;
 //! - `components`, `helm`: the optional components and the chart;
 //! - `footprint`, `rights`: resource requests and permissions are minimal;
 //! - `monitoring`: alerts and dashboards;

@@ -51,7 +51,7 @@ fn prometheus_accepts_all_rules_and_queries() {
 
 #[test]
 fn every_alert_has_a_runbook() {
-    let page = fs::read_to_string(repository("docs/alerts.md")).unwrap();
+    let page = fs::read_to_string(repository("docs/guide/alerts.md")).unwrap();
     let explained: Vec<&str> = page
         .lines()
         .filter_map(|it| it.strip_prefix("## "))
@@ -62,7 +62,7 @@ fn every_alert_has_a_runbook() {
     let mut alerts = Vec::new();
     for rule in rules {
         let name = rule["alert"].as_str().unwrap();
-        let anchor = format!("docs/alerts.md#{}", name.to_lowercase());
+        let anchor = format!("docs/guide/alerts.md#{}", name.to_lowercase());
         assert_eq!(rule["annotations"]["runbook"], anchor);
         alerts.push(name);
     }

@@ -17,7 +17,7 @@ use crate::{
     resp::Raw,
 };
 
-const PAGE: &str = include_str!("../../docs/metrics.md");
+const PAGE: &str = include_str!("../../docs/reference/metrics.md");
 
 const PROGRAM: &str = "All programs";
 const PROXY: &str = "Proxy";
@@ -25,7 +25,7 @@ const NODES: &str = "Nodes, as the proxy serves them";
 const NODE: &str = "Nodes, as they serve themselves";
 const REPLICAS: &str = "Replicas";
 
-/// Returns the metrics that `sections` of docs/metrics.md list. A table's header gives the name
+/// Returns the metrics that `sections` of docs/reference/metrics.md list. A table's header gives the name
 /// prefix, and its first column has the names in backticks.
 fn documented(sections: &[&str]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! `docs/configuration.md` has each flag and variable of the programs: its tables are made of their
+//! `docs/reference/configuration.md` has each flag and variable of the programs: its tables are made of their
 //! definitions. And what documents say of flags and commands is what the programs understand.
 
 use std::{collections::BTreeSet, env, fmt::Write, fs};
@@ -89,7 +89,7 @@ fn add(text: &mut String, title: &str, command: &Command, wanted: impl Fn(&Arg) 
 
 #[test]
 fn the_page_of_flags_and_variables_is_that_of_the_definitions() {
-    let path = root().join("docs/configuration.md");
+    let path = root().join("docs/reference/configuration.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (told, after) = rest.split_once(MARKS[1]).unwrap();

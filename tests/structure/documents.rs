@@ -15,7 +15,7 @@ pub(crate) fn root() -> PathBuf {
 /// The documents that tell how things are, by their path in the repository.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let mut paths = vec!["deploy/README.md".to_owned()];
-    for folder in ["", "docs/", "docs/adr/"] {
+    for folder in ["", "docs/", "docs/design/adr/"] {
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             // The changelog tells how things were.
@@ -177,7 +177,7 @@ fn the_page_on_consistency_has_each_rule_of_the_protocol() {
     let rules = fs::read_to_string(root().join("crates/testing/sim/src/rules.rs")).unwrap();
     let rules = rules.split("    rule(\n        \"").skip(1);
     let rules: BTreeSet<&str> = rules.filter_map(|it| it.split('"').next()).collect();
-    let page = fs::read_to_string(root().join("docs/consistency.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/consistency.md")).unwrap();
     let rows = page.lines().filter_map(|it| it.strip_prefix("| `"));
     let told: BTreeSet<&str> = rows.filter_map(|it| it.split('`').next()).collect();
     assert_eq!(told, rules);

@@ -1,5 +1,5 @@
 //! The API of the first release, where it can coexist with the current one. See
-//! `docs/upgrading.md`.
+//! `docs/guide/upgrading.md`.
 //!
 //! The crate root exports everything here. Deprecated fields are declared with their structs.
 #![allow(deprecated, reason = "deprecated items refer to each other")]

@@ -1,4 +1,4 @@
-//! Flags, fields and metrics of earlier releases that still work. See `docs/upgrading.md`.
+//! Flags, fields and metrics of earlier releases that still work. See `docs/guide/upgrading.md`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Parses sizes, durations and dates in flags, variables, files and the `Cache` resource.
 //!
-//! `docs/configuration.md` describes the syntax. Every form that a release accepted keeps its
+//! `docs/reference/configuration.md` describes the syntax. Every form that a release accepted keeps its
 //! meaning.
 
 mod date;

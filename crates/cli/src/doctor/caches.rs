@@ -172,7 +172,7 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
         findings.push(Finding::bad(&subject, why, &advice));
     }
     if let Some((_, why)) = if_true("Stalled") {
-        let advice = "see docs/operator.md for the meaning of each reason";
+        let advice = "see docs/guide/operator.md for the meaning of each reason";
         findings.push(Finding::bad(&subject, format!("is stalled: {why}"), advice));
     }
     let ready = condition_status(cache, "Ready");

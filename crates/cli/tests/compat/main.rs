@@ -1,4 +1,4 @@
-//! Checks that everything a release offered still works. See `docs/compatibility.md`.
+//! Checks that everything a release offered still works. See `docs/reference/compatibility.md`.
 //!
 //! Each release has a directory here, named after its version, with lists of what it offered and a
 //! backing store that it wrote. Every test checks the current programs against all of them.

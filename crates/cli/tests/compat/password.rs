@@ -27,7 +27,7 @@ const CONFIG_MAP: &str = include_str!("../../../../deploy/k8s/configuration.yaml
 /// Where the Deployment mounts the Secret.
 const MOUNT: &str = "/etc/infinicache/secret";
 
-/// The setting that `docs/access.md` recommends, and that the ConfigMap of ef2c92a had.
+/// The setting that `docs/guide/access.md` recommends, and that the ConfigMap of ef2c92a had.
 const REQUIRED: (&str, &str) = (
     "INFINICACHE_PASSWORD_FILE",
     "/etc/infinicache/secret/password",

@@ -119,6 +119,6 @@ mod documents {
     #[doc = include_str!("../../../../README.md")]
     struct Readme;
 
-    #[doc = include_str!("../../../../docs/clients.md")]
+    #[doc = include_str!("../../../../docs/guide/clients.md")]
     struct Clients;
 }

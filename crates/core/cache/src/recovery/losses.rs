@@ -2,7 +2,7 @@
 //!
 //! Its catalog is gone, so there are two sources. The labels of surviving chunks name keys exactly.
 //! Values of which no chunk survived show only in the number of keys that this replica last heard
-//! from the leader. See `docs/metrics.md` for the precision.
+//! from the leader. See `docs/reference/metrics.md` for the precision.
 
 use std::collections::BTreeSet;
 

@@ -51,7 +51,7 @@ fn tables() -> String {
 
 #[test]
 fn the_page_of_commands_is_that_of_the_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/commands.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/commands.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (told, after) = rest.split_once(MARKS[1]).unwrap();
