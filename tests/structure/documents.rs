@@ -15,7 +15,14 @@ pub(crate) fn root() -> PathBuf {
 /// The documents that tell how things are, by their path in the repository.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let mut paths = vec!["deploy/README.md".to_owned()];
-    for folder in ["", "docs/", "docs/design/adr/"] {
+    for folder in [
+        "",
+        "docs/",
+        "docs/guide/",
+        "docs/reference/",
+        "docs/design/",
+        "docs/design/adr/",
+    ] {
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             // The changelog tells how things were.
