@@ -360,7 +360,7 @@ async fn draining_leader_serves_new_follower_clients() {
     slow.send_part(&value, 0, value.size - 1).await;
     kill(leader.process, Signal::TERM);
     until("the leader drains", async || {
-        cluster.logged().find("proxy::server: shutdown requested")
+        cluster.logged().find("redis::server: shutdown requested")
     })
     .await;
     assert_eq!(

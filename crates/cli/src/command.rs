@@ -37,7 +37,7 @@ use crate::help;
 /// proxy and the commands report the same problems with more context. The progress of the final
 /// backup is shown.
 const DEFAULT_LOG: &str =
-    "warn,infinicache_node=error,kube_client=off,infinicache_proxy::tiers::final_backup=info";
+    "warn,infinicache_node=error,kube_client=off,infinicache_cache::tiers::final_backup=info";
 
 /// An erasure-coded in-memory cache for large objects, with nodes that scale to zero when empty
 #[derive(Parser)]

@@ -1,5 +1,5 @@
 //! Configuration, logging, metrics and signal handling shared by the long-running processes. This
-//! crate knows nothing about caching.
+//! crate makes no caching decisions.
 //!
 //! - [`units`]: parsing of sizes, durations and dates;
 //! - [`follow`]: reloads files when they change; [`LastGood`]: their last valid content;
@@ -8,7 +8,9 @@
 //! - [`signals`]: shutdown signals;
 //! - [`memory`]: memory usage and limits;
 //! - [`files`]: the open file limit;
-//! - [`exposition`]: the metrics text format; [`deprecated`]: former metric names;
+//! - [`pages`]: the admin port's HTTP server and the status page;
+//! - [`metrics`]: common labels, and registration; [`exposition`]: the metrics text format;
+//!   [`deprecated`]: former metric names;
 //! - [`process_metrics`]: standard process metrics.
 #![forbid(unsafe_code)]
 
@@ -20,6 +22,7 @@ mod follow;
 mod last_good;
 pub mod memory;
 pub mod metrics;
+mod moved_targets;
 pub mod pages;
 mod process_metrics;
 pub mod processor;
