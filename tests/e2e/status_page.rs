@@ -67,6 +67,8 @@ async fn page_shows_activity_but_no_keys() {
             .find(|it| it.bytes_in > 0)
     })
     .await;
+    let metrics = cluster.metrics().await;
+    assert!(metrics.total("infinicache_proxy_writes_total") >= 1.0);
     holders(&cluster, "secret-key").await[0].kill();
     until("the value is repaired", async || {
         Some(report().await).filter(|it| it.repaired_chunks > 0 && it.degraded_objects == 0)
@@ -85,8 +87,11 @@ async fn page_shows_activity_but_no_keys() {
         "infinicache serving",
         "objects 1 used, with parity 3.0 MiB",
         "hit ratio 50.0 %",
-        "iB/s from nodes",
-        "1.0 MiB, 1 chunks",
+        "capacity of all nodes",
+        "objects evicted 0 last eviction never",
+        "written to nodes",
+        "Tolerates 1 more node failure.",
+        "1.0 MiB, chunks: 1",
         "&lt;i&gt;north",
         "chunks rebuilt 1 objects lost 0",
         "SLOWLOG GET GET",
@@ -103,7 +108,7 @@ async fn follower_page_names_the_leader() {
     until("the page names the leader", async || {
         let (leader, others) = roles(&cluster).await;
         let page = browse(others[0].admin).await;
-        page.find(&format!("The proxy at {} leads", leader.redis))
+        page.find(&format!("The leader is the proxy at {}", leader.redis))
     })
     .await;
 }

@@ -46,6 +46,9 @@ pub struct CacheReport {
     pub capacity_bytes: u64,
     /// Bytes of data and parity stored on those nodes.
     pub used_bytes: u64,
+    /// Total capacity of all usable nodes of that class, including those that are asleep. Proxies
+    /// of 0.1.0 do not report it.
+    pub total_capacity_bytes: u64,
     /// The nodes of the pool, including those that are leaving it.
     pub nodes: Vec<NodeStatus>,
     /// Names of nodes that have left the pool and hold no data.
@@ -62,6 +65,8 @@ pub struct CacheReport {
     pub restarted_empty: bool,
     /// Number of degraded objects that miss no chunk and are only waiting to leave a draining node.
     pub evacuating_objects: u64,
+    /// Objects evicted since the proxy started.
+    pub evicted_objects: u64,
     /// Seconds since the last eviction for lack of space, if there has been one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_eviction_seconds: Option<u64>,
@@ -91,9 +96,14 @@ pub struct StoreReport {
 
 /// Per-second throughput, averaged over [`ThroughputSample::SPAN`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ThroughputSample {
     /// Client reads, including misses.
     pub reads: u64,
+    /// Values written.
+    pub writes: u64,
+    /// Objects evicted.
+    pub evictions: u64,
     /// Bytes received by nodes, including parity.
     pub bytes_in: u64,
     /// Bytes sent by nodes.

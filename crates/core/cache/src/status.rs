@@ -30,6 +30,8 @@ pub struct Usage {
     pub hits: u64,
     /// Reads that found none.
     pub misses: u64,
+    /// Values written.
+    pub writes: u64,
     /// Objects that lost too many chunks.
     pub lost: u64,
     /// Objects that expired.
@@ -86,6 +88,8 @@ impl Cache {
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
+            total_capacity_bytes: self.total_capacity(self.settings().presumed_capacity),
+            evicted_objects: self.metrics().removals("evicted"),
             released: released(self),
             wanted_nodes: Some(self.writes().growth.update(|it| it.wanted_nodes())),
             last_eviction_seconds: last_eviction.map(|it| it.as_secs()),
@@ -114,11 +118,6 @@ impl Cache {
         let all = metadata.catalog.tally(&Prefix::default());
         let states = nodes.list().states();
         let count = |state| states.iter().filter(|it| **it == state).count() as u64;
-        let capacity = |usable: Usable| {
-            let of_member = usable.member.map(|member| member.memory.capacity());
-            of_member.unwrap_or(usable.capacity)
-        };
-        let usable = nodes.availability().usable_in(NodeClass::Memory);
         let members = nodes.members().all();
         let in_memory = members.iter().filter(|member| member.class.is_memory());
         let (hits, misses) = metrics.served().reads();
@@ -128,13 +127,14 @@ impl Cache {
             bytes_out,
             hits,
             misses,
+            writes: metrics.served().writes(),
             lost: metrics.removals("lost"),
             expired: metrics.removals("expired"),
             evicted: metrics.removals("evicted"),
             databases: all.databases,
             memory_limit: metadata.quotas.limit(),
             used_bytes: in_memory.map(|member| member.memory.used()).sum(),
-            capacity_bytes: usable.into_iter().map(capacity).sum(),
+            capacity_bytes: self.total_capacity(0),
             nodes: [
                 NodeState::Active,
                 NodeState::Asleep,
@@ -148,6 +148,20 @@ impl Cache {
             parked: all.parked,
             policies: metadata.policies.all(),
         }
+    }
+
+    /// Returns the capacity of all usable memory nodes, including those that are asleep. A node that
+    /// has never reported its capacity counts as `unknown` bytes.
+    fn total_capacity(&self, unknown: u64) -> u64 {
+        let capacity = |usable: Usable| {
+            let of_member = usable.member.map(|member| member.memory.capacity());
+            match of_member.unwrap_or(usable.capacity) {
+                0 => unknown,
+                known => known,
+            }
+        };
+        let usable = self.nodes().availability().usable_in(NodeClass::Memory);
+        usable.into_iter().map(capacity).sum()
     }
 
     /// Returns the usage and quota of each tenant.

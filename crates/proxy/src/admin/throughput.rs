@@ -1,5 +1,5 @@
-//! What the cache has moved in the last minutes. Nodes count the bytes, so those of direct links are
-//! among them.
+//! Samples request and byte rates for the status page. Nodes count the bytes, so direct links are
+//! included.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -9,18 +9,20 @@ use infinicache_pool::Nodes;
 use infinicache_wire::{MemberId, cache_report::ThroughputSample};
 use tokio::time;
 
-/// How many samples are kept: five minutes.
-const KEPT: usize = 60;
+/// The number of samples to keep: five minutes' worth.
+const MAX_SAMPLES: usize = 60;
 
 /// The counters at one moment.
 struct CounterReading {
     at: Instant,
     reads: u64,
+    writes: u64,
+    evictions: u64,
     /// Bytes in and out.
     members: BTreeMap<MemberId, [u64; 2]>,
 }
 
-/// Adds to `samples`, for ever.
+/// Appends a sample every [`ThroughputSample::SPAN`]. Never returns.
 pub(crate) async fn sample(
     cache: Cache,
     nodes: Nodes,
@@ -31,7 +33,7 @@ pub(crate) async fn sample(
         time::sleep(ThroughputSample::SPAN).await;
         let now = CounterReading::of(&cache, &nodes);
         samples.send_modify(|samples| {
-            samples.drain(..samples.len().saturating_sub(KEPT - 1));
+            samples.drain(..samples.len().saturating_sub(MAX_SAMPLES - 1));
             samples.push(now.since(&before));
         });
         before = now;
@@ -43,17 +45,20 @@ impl CounterReading {
         let usage = cache.usage();
         let members = nodes.members().all().into_iter();
         let reports = members.map(|member| (member.id, member.report()));
-        let told = reports.filter(|(_, report)| report.capacity_bytes > 0);
+        let reported = reports.filter(|(_, report)| report.capacity_bytes > 0);
         Self {
             at: clock::now(),
             reads: usage.hits + usage.misses,
-            members: told
+            writes: usage.writes,
+            evictions: usage.evicted,
+            members: reported
                 .map(|(id, it)| (id, [it.bytes_in, it.bytes_out]))
                 .collect(),
         }
     }
 
-    /// A member counts from its second reading on: it may have served earlier proxies for days.
+    /// Returns the rates since `before`. A member counts from its second reading, because its
+    /// counters include what it served for previous leaders.
     fn since(&self, before: &Self) -> ThroughputSample {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |count: u64| (count as f64 / seconds).round() as u64;
@@ -64,6 +69,8 @@ impl CounterReading {
         });
         ThroughputSample {
             reads: rate(self.reads - before.reads),
+            writes: rate(self.writes - before.writes),
+            evictions: rate(self.evictions - before.evictions),
             bytes_in,
             bytes_out,
         }
@@ -75,15 +82,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_come_or_go_make_no_peak() {
+    fn joining_or_leaving_members_cause_no_spike() {
         let began = clock::now();
         let reading = |spans: u32, members: [(u32, [u64; 2]); 2]| CounterReading {
             at: began + ThroughputSample::SPAN * spans,
             reads: u64::from(spans) * 50,
+            writes: u64::from(spans) * 10,
+            evictions: u64::from(spans) * 5,
             members: members.map(|(id, bytes)| (MemberId(id), bytes)).into(),
         };
         let before = reading(0, [(1, [9_000, 9_000]), (2, [100, 200])]);
         let sample = reading(1, [(2, [600, 1_200]), (3, [7_000, 7_000])]).since(&before);
+        assert_eq!((sample.writes, sample.evictions), (2, 1));
         assert_eq!(
             (sample.reads, sample.bytes_in, sample.bytes_out),
             (10, 100, 200)

@@ -68,7 +68,7 @@ async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
 async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
     match admin.term.borrow() {
         Some(routes) => routes.oneshot(request).await.into_response(),
-        None => status::of_follower(admin.leader.borrow().as_ref().map(LeaderClient::address)),
+        None => status::follower_page(admin.leader.borrow().as_ref().map(LeaderClient::address)),
     }
 }
 

@@ -1,7 +1,7 @@
-//! A listener whose connections are few at a time, and end when nothing is asked over them.
+//! A listener that limits concurrent connections and closes idle ones.
 //!
-//! Any process in the network may connect. Those that do must not use up the files that clients and
-//! nodes need, nor keep probes out for good.
+//! Anything on the network can connect to the admin port. It must not exhaust the file descriptors
+//! that clients and nodes need, or lock out probes permanently.
 
 use std::{
     io,
@@ -20,10 +20,10 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
-/// How many connections may be open at once. Further ones wait.
-const MOST: usize = 64;
+/// The limit on open connections. Further ones wait to be accepted.
+const MAX_CONNECTIONS: usize = 64;
 
-/// How long nothing may be asked: longer than the intervals of probes and of Prometheus.
+/// How long a connection may be idle. Longer than the usual probe and scrape intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A bounded listener.
@@ -36,12 +36,12 @@ impl Bounded<RetryingListener> {
     pub(super) fn new(listener: Arc<infinicache_socket::Listener>) -> Self {
         Self {
             listener: RetryingListener(listener),
-            slots: Arc::new(Semaphore::new(MOST)),
+            slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         }
     }
 }
 
-/// A listener that goes on after it failed.
+/// A listener that retries when `accept` fails.
 pub(super) struct RetryingListener(Arc<infinicache_socket::Listener>);
 
 impl Listener for RetryingListener {
@@ -77,10 +77,10 @@ impl<L: Listener> Listener for Bounded<L> {
     }
 }
 
-/// An open connection, which fails once nothing has come over it for too long.
+/// An open connection, whose reads fail after [`IDLE_TIMEOUT`] without data.
 pub(super) struct Open<S> {
     stream: S,
-    /// Set anew each time something comes.
+    /// Reset by each read.
     idle: Pin<Box<Sleep>>,
     _slot: OwnedSemaphorePermit,
 }
@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Gives the near ends of pipes, as many as there are.
+    /// Accepts the given pipes, and then blocks.
     struct Pipes(Vec<DuplexStream>);
 
     impl Listener for Pipes {
@@ -158,14 +158,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connections_that_ask_for_nothing_make_way_for_others() {
-        let (near, mut far): (Vec<_>, Vec<_>) = (0..=MOST).map(|_| duplex(10)).unzip();
+    async fn idle_connections_are_closed_to_admit_others() {
+        let (near, mut far): (Vec<_>, Vec<_>) = (0..=MAX_CONNECTIONS).map(|_| duplex(10)).unzip();
         let mut listener = Bounded {
             listener: Pipes(near),
-            slots: Arc::new(Semaphore::new(MOST)),
+            slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         };
         let mut open = Vec::new();
-        for _ in 0..MOST {
+        for _ in 0..MAX_CONNECTIONS {
             open.push(listener.accept().await.0);
         }
         let is_full = time::timeout(10 * IDLE_TIMEOUT, listener.accept()).await;

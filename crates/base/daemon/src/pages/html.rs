@@ -1,6 +1,6 @@
-//! Parts of a page. Each takes plain text, and gives HTML.
+//! HTML fragments. Each function escapes the plain text that it is given.
 
-/// Text as it may stand in an element or an attribute.
+/// Escapes text for use in an element or a quoted attribute.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
@@ -8,19 +8,19 @@ pub(crate) fn escape(text: &str) -> String {
         .replace('"', "&quot;")
 }
 
-/// Figures beside each other, each under its name.
-pub(crate) fn figures(all: &[(&str, String)]) -> String {
-    let figure = |(name, value): &(&str, String)| {
+/// Renders a row of labeled values.
+pub(crate) fn cards(all: &[(&str, String)]) -> String {
+    let card = |(name, value): &(&str, String)| {
         format!(
             "<div><dt>{}</dt><dd>{}</dd></div>",
             escape(name),
             escape(value)
         )
     };
-    format!("<dl>{}</dl>", all.iter().map(figure).collect::<String>())
+    format!("<dl>{}</dl>", all.iter().map(card).collect::<String>())
 }
 
-/// A table.
+/// Renders a table.
 pub(crate) fn table<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
@@ -31,8 +31,8 @@ pub(crate) fn table<const N: usize>(
     format!("<table><tr>{head}</tr>{}</table>", rows.collect::<String>())
 }
 
-/// A curve from nothing up to the highest of `values`, which `show` puts in words.
-pub(crate) fn chart(name: &str, values: &[u64], show: fn(u64) -> String) -> String {
+/// Renders a line chart scaled from zero to the peak. `format` formats the latest and peak values.
+pub(crate) fn chart(name: &str, values: &[u64], format: fn(u64) -> String) -> String {
     let peak = values.iter().copied().max().unwrap_or(0);
     let point = |(x, value): (usize, &u64)| {
         format!(
@@ -43,7 +43,7 @@ pub(crate) fn chart(name: &str, values: &[u64], show: fn(u64) -> String) -> Stri
     let points: String = values.iter().enumerate().map(point).collect();
     let width = values.len().max(2) - 1;
     let now = values.last().copied().unwrap_or(0);
-    let [name, now, peak] = [name, &show(now), &show(peak)].map(escape);
+    let [name, now, peak] = [name, &format(now), &format(peak)].map(escape);
     format!(
         "<figure><figcaption>{name} <b>{now}</b> <small>peak {peak}</small></figcaption>\
          <svg viewBox=\"0 -3 {width} 106\" preserveAspectRatio=\"none\" aria-hidden=\"true\">\

@@ -1,4 +1,4 @@
-//! The status page: the report of a cache, for people. It has no script and loads nothing.
+//! The status page, which shows a cache's report to people. It has no scripts and loads nothing.
 
 use axum::{
     http::header,
@@ -9,41 +9,45 @@ use infinicache_wire::{
     control::NodeStatus,
 };
 
-use super::html::{chart, escape, figures, table};
+use super::html::{cards, chart, escape, table};
 
-/// Nodes choose what they are called: a browser is to run nothing, whatever that is.
+/// Nodes choose their own names, so the browser must not run anything that the page contains.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
-/// The page of the proxy that leads.
-pub fn of_cache(report: &CacheReport) -> Response {
+/// Renders the leader's page.
+pub fn leader_page(report: &CacheReport) -> Response {
     let (class, state) = match report.closed {
-        Some(why) => ("bad", why.to_string()),
-        None if report.restarted_empty => ("warn", "serving, after restarting empty".into()),
+        Some(reason) => ("bad", format!("not serving: {reason}")),
+        None if report.restarted_empty => ("warn", "serving; restarted empty".into()),
         None if report.degraded_objects > report.evacuating_objects => {
-            ("warn", "serving, and repairing".into())
+            ("warn", "serving; repair in progress".into())
         }
         None => ("good", "serving".into()),
     };
-    let nodes: String = report.nodes.iter().map(node).collect();
     let sections = [
-        ("Cache", summary(report)),
-        ("Throughput", throughput(&report.throughput)),
-        ("Pool", format!("<ul>{nodes}</ul>")),
-        ("Repairs", repairs(report)),
+        ("Capacity", capacity(report)),
+        ("Traffic", traffic(report)),
+        ("Redundancy", redundancy(report)),
+        ("Backing store", backing_store(report)),
+        ("Nodes", nodes(report)),
         ("Slow commands", slow_commands(report)),
     ];
-    let sections = sections.map(|(title, body)| format!("<h2>{title}</h2>{body}"));
-    page(class, &state, &sections.concat())
+    let sections = sections.iter().filter(|(_, body)| !body.is_empty());
+    let body: String = sections
+        .map(|(title, body)| format!("<h2>{title}</h2>{body}"))
+        .collect();
+    page(class, &state, &body)
 }
 
-/// The page of another one, which knows at most where the `leader` serves clients.
-pub fn of_follower(leader: Option<&str>) -> Response {
+/// Renders a follower's page. `leader` is the leader's Redis address, if there is a leader.
+pub fn follower_page(leader: Option<&str>) -> Response {
     let Some(leader) = leader.map(escape) else {
-        return page("bad", "no proxy leads", "");
+        return page("bad", "no leader", "");
     };
-    let text =
-        format!("<p>The proxy at <b>{leader}</b> leads. Its admin port shows the cache.</p>");
-    page("good", "following", &text)
+    let text = format!(
+        "<p>The leader is the proxy at <b>{leader}</b>. Open its admin port to see the cache.</p>"
+    );
+    page("good", "follower", &text)
 }
 
 fn page(class: &str, state: &str, body: &str) -> Response {
@@ -59,39 +63,87 @@ fn page(class: &str, state: &str, body: &str) -> Response {
     ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(page)).into_response()
 }
 
-fn summary(report: &CacheReport) -> String {
-    let awake = report.nodes.iter().filter(|node| node.member.is_some());
-    figures(&[
+fn capacity(report: &CacheReport) -> String {
+    // A draining node still holds data, but its capacity no longer counts as usable.
+    let total = report.total_capacity_bytes.max(report.capacity_bytes);
+    let last_eviction = report.last_eviction_seconds;
+    cards(&[
         ("objects", report.objects.to_string()),
         ("used, with parity", bytes(report.used_bytes)),
-        (
-            "nodes awake",
-            format!("{} of {}", awake.count(), report.nodes.len()),
-        ),
-        (
-            "their fill",
-            percent(report.used_bytes, report.capacity_bytes),
-        ),
+        ("capacity of all nodes", bytes(total)),
+        ("full", percent(report.used_bytes, total)),
+        ("objects evicted", report.evicted_objects.to_string()),
+        ("last eviction", last_eviction.map_or("never".into(), ago)),
+    ])
+}
+
+fn traffic(report: &CacheReport) -> String {
+    let samples = &report.throughput;
+    let series = |of: fn(&ThroughputSample) -> u64| samples.iter().map(of).collect::<Vec<_>>();
+    let count_rate = |count| format!("{count}/s");
+    let byte_rate = |count| format!("{}/s", bytes(count));
+    let charts = [
+        chart("reads", &series(|it| it.reads), count_rate),
+        chart("writes", &series(|it| it.writes), count_rate),
+        chart("evictions", &series(|it| it.evictions), count_rate),
+        chart("read from nodes", &series(|it| it.bytes_out), byte_rate),
+        chart("written to nodes", &series(|it| it.bytes_in), byte_rate),
+    ];
+    let totals = cards(&[
         (
             "hit ratio",
             percent(report.hits, report.hits + report.misses),
         ),
-    ])
-}
-
-fn throughput(samples: &[ThroughputSample]) -> String {
-    let of = |figure: fn(&ThroughputSample) -> u64| samples.iter().map(figure).collect::<Vec<_>>();
-    let rate = |count| format!("{}/s", bytes(count));
-    let charts = [
-        chart("reads", &of(|it| it.reads), |count| format!("{count}/s")),
-        chart("to nodes", &of(|it| it.bytes_in), rate),
-        chart("from nodes", &of(|it| it.bytes_out), rate),
-    ];
+        ("hits", report.hits.to_string()),
+        ("misses", report.misses.to_string()),
+    ]);
     let seconds = samples.len() as u64 * ThroughputSample::SPAN.as_secs();
     format!(
-        "<section>{}</section><small>The last {seconds} s.</small>",
+        "{totals}<section>{}</section>\
+         <small>Charts show the last {seconds} s. Totals count since this proxy became leader.</small>",
         charts.concat()
     )
+}
+
+fn redundancy(report: &CacheReport) -> String {
+    let (class, tolerance) = match report.losses_survivable {
+        0 => ("bad", "Another node failure may lose data.".into()),
+        1 => ("warn", "Tolerates 1 more node failure.".into()),
+        count => ("good", format!("Tolerates {count} more node failures.")),
+    };
+    let repairs = cards(&[
+        ("degraded objects", report.degraded_objects.to_string()),
+        ("repair backlog", bytes(report.repair_backlog_bytes)),
+        ("chunks rebuilt", report.repaired_chunks.to_string()),
+        ("objects lost", report.lost_objects.to_string()),
+    ]);
+    format!("<p class=\"{class}\">{tolerance}</p>{repairs}")
+}
+
+fn backing_store(report: &CacheReport) -> String {
+    let Some(store) = &report.store else {
+        return String::new();
+    };
+    let failure = store.failure.as_deref().map_or(String::new(), |error| {
+        format!(
+            "<p class=\"bad\">Requests are failing: {}</p>",
+            escape(error)
+        )
+    });
+    let totals = cards(&[
+        ("objects backed up", store.objects.to_string()),
+        ("size", bytes(store.bytes)),
+        ("objects parked", report.parked_objects.to_string()),
+        ("backup lag", format!("{} s", store.lag_seconds)),
+    ]);
+    format!("{failure}{totals}")
+}
+
+fn nodes(report: &CacheReport) -> String {
+    let awake = report.nodes.iter().filter(|it| it.member.is_some()).count();
+    let (all, list) = (report.nodes.len(), report.nodes.iter().map(node));
+    let list: String = list.collect();
+    format!("<p>{awake} of {all} awake. Nodes without data sleep.</p><ul>{list}</ul>")
 }
 
 fn node(node: &NodeStatus) -> String {
@@ -106,30 +158,17 @@ fn node(node: &NodeStatus) -> String {
         .filter(|it| !it.is_memory())
         .map_or(String::new(), String::from);
     let place = escape(format!("{class} {} {}", node.host, node.zone).trim());
-    let trouble = match node.wake_failure {
-        Some(why) => format!(", wake: {}", why.as_str()),
+    let problem = match node.wake_failure {
+        Some(reason) => format!(", wake failed: {}", reason.as_str()),
         None if node.slow => ", slow".into(),
         None => String::new(),
     };
     format!(
-        "<li class=\"{state}\"><b>{name}</b> <span>{state}{trouble}</span> \
+        "<li class=\"{state}\"><b>{name}</b> <span>{state}{problem}</span> \
          <progress value=\"{used}\" max=\"{capacity}\"></progress> \
-         <small>{}, {chunks} chunks</small> <small>{place}</small></li>",
+         <small>{}, chunks: {chunks}</small> <small>{place}</small></li>",
         bytes(used)
     )
-}
-
-fn repairs(report: &CacheReport) -> String {
-    figures(&[
-        (
-            "nodes that may be lost",
-            report.losses_survivable.to_string(),
-        ),
-        ("degraded objects", report.degraded_objects.to_string()),
-        ("to rebuild", bytes(report.repair_backlog_bytes)),
-        ("chunks rebuilt", report.repaired_chunks.to_string()),
-        ("objects lost", report.lost_objects.to_string()),
-    ])
 }
 
 fn slow_commands(report: &CacheReport) -> String {
@@ -140,11 +179,19 @@ fn slow_commands(report: &CacheReport) -> String {
         [
             it.command.clone(),
             format!("{:.1} ms", it.micros as f64 / 1e3),
-            format!("{} s ago", it.age_seconds),
+            ago(it.age_seconds),
             it.id.to_string(),
         ]
     });
-    table(["command", "took", "when", "id in SLOWLOG GET"], rows)
+    table(["command", "duration", "when", "ID in SLOWLOG GET"], rows)
+}
+
+fn ago(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds} s ago"),
+        120..7_200 => format!("{} min ago", seconds / 60),
+        _ => format!("{} h ago", seconds / 3_600),
+    }
 }
 
 fn bytes(count: u64) -> String {

@@ -29,6 +29,7 @@ use super::{
 use crate::{
     capacity::open_writes::OpenWrite,
     gc_queue::{GcQueue, GcTask},
+    keys::database::Database,
     metadata::{
         Metadata,
         catalog::{ChunkReclaimer, Object, ObjectRef, object::label_kind},
@@ -286,6 +287,9 @@ impl Commits {
             Some(before) if self.swap(before, &object) => None,
             Some(_) => return Err(Error::NoWrite),
         };
+        if commit_record.same.is_none() && !Database::is_internal(object.key()) {
+            self.writes.metrics.served().record_write();
+        }
         let (key, code) = (object.key().escape_ascii(), object.code());
         trace!(event = "value_stored", %key, write = %object.write(), %code, members = ?object.members(), "value stored");
         if self.holders.lacks_parity(&object) {

@@ -24,6 +24,7 @@ pub(crate) struct RequestMetrics {
     taken_in: PerThreadCounter,
     given_out: PerThreadCounter,
     relayed: Counter,
+    writes: PerThreadCounter,
     reads: Family<ByResult, Counter>,
     hits: Counter,
     misses: Counter,
@@ -42,6 +43,7 @@ impl Default for RequestMetrics {
             given_out: moved("out"),
             bytes,
             relayed: Counter::default(),
+            writes: PerThreadCounter::default(),
             hits: read("hit"),
             misses: read("miss"),
             lost: read("lost"),
@@ -56,9 +58,18 @@ impl RequestMetrics {
         register_metrics! { registry, self;
             bytes: "value" in Bytes, "Value bytes received from and sent to clients";
             relayed: "relayed" in Bytes, "Bytes relayed for smart clients, in both directions";
+            writes: "writes", "Values written, including those fetched from origins";
             reads: "reads", "Reads by result: hit, miss or lost";
             small_reads: "small_reads", "Lookups of small values in the hot cache, by result";
         }
+    }
+
+    pub(crate) fn record_write(&self) {
+        self.writes.inc_by(1);
+    }
+
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes.get()
     }
 
     /// Counts a batch of reads.
