@@ -70,7 +70,13 @@ async fn status_page(State(admin): State<Admin>) -> Response {
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {
-    pages::metrics(metrics::render(&admin))
+    pages::metrics(metrics::render(
+        &admin.redis_metrics,
+        &admin.cache,
+        &admin.nodes,
+        admin.certificate.as_ref(),
+        admin.repair_bytes_per_second,
+    ))
 }
 
 impl Admin {

@@ -148,8 +148,9 @@ mod tests {
         ) {
             let directives: Vec<_> = chosen.iter().map(|(old, level)| format!("{old}={level}")).collect();
             let filter = directives.join(",");
-            // `infinicache_proxy` now also covers the replica, which became a module of that crate.
-            for (old, new) in MOVED.iter().filter(|(_, new)| !new.starts_with("infinicache_proxy")) {
+            // These moved below another target, whose directives now cover them too.
+            let is_nested = |new: &str| new.contains("::replica") || new.ends_with("::send");
+            for (old, new) in MOVED.iter().filter(|(_, new)| !is_nested(new)) {
                 prop_assert_eq!(logs_debug(&expand(&filter), new), logs_debug(&filter, old), "{}", old);
             }
         }

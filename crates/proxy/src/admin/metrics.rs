@@ -5,13 +5,12 @@
 
 use std::fmt::Write;
 
-use infinicache_cache::TenantUsage;
+use infinicache_cache::{Cache, TenantUsage};
 use infinicache_daemon::{exposition, process_metrics};
 use infinicache_pool::{Member, Nodes};
 use infinicache_wire::control::NodeState;
 use prometheus_client::registry::Registry;
 
-use super::Admin;
 use crate::{certificate::Certificate, deprecated};
 
 /// A metric's name, its help, and a function that reads its value from a `T`.
@@ -44,17 +43,23 @@ const NODE_METRICS: [Row<Member, u64>; 14] = [
 ];
 
 /// Returns all metrics, followed by their deprecated aliases.
-pub(super) fn render(admin: &Admin) -> String {
+pub(super) fn render(
+    redis: &infinicache_redis::Metrics,
+    cache: &Cache,
+    nodes: &Nodes,
+    certificate: Option<&Certificate>,
+    repair_bytes_per_second: u64,
+) -> String {
     let mut registry = Registry::with_prefix("infinicache_proxy");
-    admin.redis_metrics.register(&mut registry);
-    admin.cache.register_metrics(&mut registry);
-    admin.cache.refresh_metrics(admin.repair_bytes_per_second);
-    admin.nodes.register_metrics(&mut registry);
-    admin.nodes.refresh_metrics();
+    redis.register(&mut registry);
+    cache.register_metrics(&mut registry);
+    cache.refresh_metrics(repair_bytes_per_second);
+    nodes.register_metrics(&mut registry);
+    nodes.refresh_metrics();
     let mut text = exposition::text(&registry);
-    write_nodes(&mut text, &admin.nodes);
-    write_tenants(&mut text, &admin.cache.tenants());
-    text.extend(admin.certificate.as_ref().map(Certificate::metrics));
+    write_nodes(&mut text, nodes);
+    write_tenants(&mut text, &cache.tenants());
+    text.extend(certificate.map(Certificate::metrics));
     text += &process_metrics();
     deprecated::METRICS.add_to(&text)
 }
