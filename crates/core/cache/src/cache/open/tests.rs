@@ -1,0 +1,341 @@
+use std::pin::pin;
+
+use infinicache_engine::{Condition, WriteOptions};
+
+use super::*;
+use crate::{
+    cache::fixture::OneNode,
+    keys::tenant::Prefix,
+    metadata::{catalog::ObjectRef, key_changes::Change, key_locks::HeldKeys},
+};
+
+const MIB: u64 = 1 << 20;
+
+impl OneNode {
+    /// Makes a value of so many bytes that of a key; it takes twice as many on the node.
+    async fn stored(&self, key: &[u8], sequence: u64, size: u64) -> Arc<Object> {
+        let member = self.pool.awake().await;
+        let object = self.object_of(key, sequence, size);
+        member.memory.take(object.bytes_on(member.id));
+        self.cache.metadata().catalog.insert(object.clone());
+        object
+    }
+
+    /// The value of the node's key, which is so long, is removed, but still read.
+    async fn read_on(&self, size: u64) -> Arc<Object> {
+        let read = self.stored(b"key", 1, size).await;
+        self.cache.metadata().catalog.remove(&read, Change::Deleted);
+        self.cache.deletes().delete_in_background(&read, "deleted");
+        read
+    }
+
+    /// Opens a write of the node's key.
+    async fn open(&self, size: u64, blind: bool) -> WriteId {
+        self.open_of(b"key", size, blind).await
+    }
+
+    /// The same of another key.
+    async fn open_of(&self, key: &'static [u8], size: u64, blind: bool) -> WriteId {
+        let (writes, code) = (self.cache.writes().open(), Code::new(1, 0).unwrap());
+        let (id, members) = (writes.next_id(), vec![self.pool.awake().await]);
+        let key = Bytes::from_static(key);
+        let write = OpenWrite::new(id, key, code, Some(size), blind, members);
+        writes.insert(Arc::new(write));
+        id
+    }
+}
+
+#[tokio::test]
+async fn a_write_waits_until_a_removed_value_is_read_no_more() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    let read = node.read_on(100 * MIB).await;
+    let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
+    let other = node.object_of(b"other", 9, 1);
+    let mut taking = pin!(
+        node.cache
+            .writes()
+            .reservations
+            .reserve_beside(&other, &needed)
+    );
+    assert!(futures_util::poll!(&mut taking).is_pending());
+    drop(read);
+    taking.await.unwrap();
+}
+
+#[tokio::test]
+async fn what_is_not_freed_in_time_is_made_up_for_by_another_value() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    let _read = node.read_on(100 * MIB).await;
+    drop(node.stored(b"last", 2, 100 * MIB).await);
+    time::pause();
+    let (other, free) = (node.object_of(b"other", 9, 1), member.memory.free());
+    let take = async |bytes| {
+        let needed = [Share::whole(member.clone(), bytes)];
+        node.cache
+            .writes()
+            .reservations
+            .reserve_beside(&other, &needed)
+            .await
+    };
+    let too_much = take(free + 300 * MIB).await.unwrap_err();
+    assert!(matches!(too_much, Error::OutOfMemory(_)), "{too_much:?}");
+    assert!(node.cache.metadata().find(b"last").is_some());
+    take(free + MIB).await.unwrap();
+    assert!(node.cache.metadata().find(b"last").is_none());
+}
+
+#[tokio::test]
+async fn a_value_that_only_a_remote_read_holds_makes_room_at_once() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    let object = node.stored(b"key", 1, 100 * MIB).await;
+    node.cache
+        .metadata()
+        .read_leases
+        .grant(&ObjectRef(object), clock::now());
+    let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
+    let other = node.object_of(b"other", 9, 1);
+    let mut taking = pin!(
+        node.cache
+            .writes()
+            .reservations
+            .reserve_beside(&other, &needed)
+    );
+    let taken = futures_util::poll!(&mut taking);
+    assert!(matches!(taken, std::task::Poll::Ready(Ok(()))), "{taken:?}");
+}
+
+#[tokio::test]
+async fn the_old_value_goes_for_a_blind_write_that_does_not_fit_beside_it_and_not_before() {
+    let node = OneNode::new().await;
+    drop(node.stored(b"key", 1, 300 * MIB).await);
+    let write = node.open(600 * MIB, true).await;
+    let ensure_capacity = async |bytes| node.cache.writes().ensure_capacity(write, bytes).await;
+    ensure_capacity(100 * MIB).await.unwrap();
+    assert!(node.cache.metadata().find(b"key").is_some());
+    ensure_capacity(600 * MIB).await.unwrap();
+    assert!(node.cache.metadata().find(b"key").is_none());
+
+    let terms = WriteOptions {
+        condition: Some(Condition::Present),
+        ..WriteOptions::default()
+    };
+    let refused = node
+        .cache
+        .shared
+        .commits
+        .commit(write, 600 * MIB, &terms, &HeldKeys::default())
+        .await;
+    assert!(matches!(refused, Err(Error::OutOfMemory(_))), "{refused:?}");
+    assert!(
+        node.cache.writes().open().get(write).is_none(),
+        "it was given up"
+    );
+}
+
+#[tokio::test]
+async fn the_old_value_stays_for_a_write_that_may_depend_on_it() {
+    let node = OneNode::new().await;
+    let old = node.stored(b"key", 1, 300 * MIB).await;
+    let bytes = old.bytes_on(node.member);
+    let write = node.open(600 * MIB, false).await;
+    let refused = node.cache.writes().ensure_capacity(write, MIB).await;
+    let Err(Error::OutOfMemory(text)) = refused else {
+        panic!("{refused:?}");
+    };
+    assert!(
+        text.contains(&format!("{bytes} by the value before")),
+        "{text}"
+    );
+    assert!(node.cache.metadata().find(b"key").is_some());
+}
+
+#[tokio::test]
+async fn a_blind_write_that_can_never_fit_leaves_the_old_value_alone() {
+    let node = OneNode::new().await;
+    drop(node.stored(b"key", 1, 300 * MIB).await);
+    node.pool.awake().await.memory.take(300 * MIB);
+    let write = node.open(800 * MIB, true).await;
+    let refused = node.cache.writes().ensure_capacity(write, MIB).await;
+    assert!(matches!(refused, Err(Error::OutOfMemory(_))), "{refused:?}");
+    assert!(node.cache.metadata().find(b"key").is_some());
+}
+
+#[tokio::test]
+async fn a_value_stays_while_earlier_ones_of_its_key_are_on_their_way_out() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    node.cache.metadata().catalog.insert(node.object(100));
+    let earlier = WriteId {
+        epoch: 1,
+        sequence: 0,
+    };
+    let holders = [(0, node.member)];
+    node.cache
+        .deletes()
+        .add_tombstone(b"key", earlier, 1, holders);
+    let too_much = member.memory.free() + 1;
+    let take = || {
+        let share = Share::whole(member.clone(), too_much);
+        node.cache
+            .writes()
+            .reservations
+            .reserve_shares(&[share], b"other", false, |_| ())
+    };
+    assert!(take().is_err_and(|insufficient| insufficient.outlook == Outlook::Uncertain));
+    assert!(node.cache.metadata().find(b"key").is_some());
+    let [(chunk, member)] = node
+        .cache
+        .metadata()
+        .tombstones
+        .of(b"key")
+        .unwrap()
+        .chunks_left()[..]
+    else {
+        panic!("one chunk is left");
+    };
+    node.cache.deletes().chunk_freed(chunk, member);
+    assert!(take().is_err());
+    assert!(
+        node.cache.metadata().find(b"key").is_none(),
+        "it was evicted"
+    );
+}
+
+#[tokio::test]
+async fn two_chunks_of_a_write_never_go_to_the_same_node() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    let failed = Arc::new(Member::of(MemberId(member.id.0 + 1)));
+    let (writes, code) = (&node.cache.writes().open(), Code::new(1, 1).unwrap());
+    let members = vec![member.clone(), failed];
+    let write = OpenWrite::new(writes.next_id(), Bytes::new(), code, None, false, members);
+    let write = Arc::new(write);
+    writes.insert(write.clone());
+    // Placed before the other chunk was.
+    let beside = node.cache.writes().try_substitute(&write, 1, &member);
+    assert!(matches!(beside, Ok(Ok(None))));
+    let alone = node.cache.writes().substitute(write.id, 1).await;
+    assert!(matches!(alone, Err(Error::Unreachable(_))), "{alone:?}");
+}
+
+#[tokio::test]
+async fn a_member_that_fails_before_it_is_known_to_have_gone_is_replaced_by_its_successor() {
+    let node = OneNode::new().await;
+    let member = node.pool.awake().await;
+    let (writes, code) = (&node.cache.writes().open(), Code::new(1, 0).unwrap());
+    let members = vec![member.clone()];
+    let write = OpenWrite::new(writes.next_id(), Bytes::new(), code, None, false, members);
+    let id = write.id;
+    writes.insert(Arc::new(write));
+    let disposal = async { node.pool.end(&member) };
+    let (placed, ()) = tokio::join!(node.cache.writes().substitute(id, 0), disposal);
+    assert_ne!(placed.unwrap().member, member.id);
+}
+
+/// Which of these keys have a value; to ask does not count as use.
+fn there(node: &OneNode, keys: &[&'static str]) -> Vec<&'static str> {
+    let catalog = &node.cache.metadata().catalog;
+    let keys = keys.iter().copied();
+    keys.filter(|key| catalog.peek(key.as_bytes()).is_some())
+        .collect()
+}
+
+#[tokio::test]
+async fn only_the_tenant_over_its_quota_loses_what_it_has_not_used_lately() {
+    let node = OneNode::new().await;
+    let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
+    let quota = |bytes| {
+        [(Prefix::new(b"acme:").unwrap(), Some(bytes))]
+            .into_iter()
+            .collect()
+    };
+    metadata.set_tenants(quota(30 * MIB));
+    let all = ["other", "acme:1", "acme:2", "acme:3"];
+    for (sequence, key) in (1..).zip(all) {
+        drop(node.stored(key.as_bytes(), sequence, 10 * MIB).await);
+    }
+    assert!(metadata.find(b"acme:1").is_some());
+
+    let same = node.open_of(b"acme:3", 10 * MIB, true).await;
+    writes.ensure_capacity(same, 10 * MIB).await.unwrap();
+    assert_eq!(
+        there(&node, &all),
+        all,
+        "the value before makes room for it"
+    );
+    writes.give_up(same);
+
+    let new = node.open_of(b"acme:new", 10 * MIB, true).await;
+    writes.ensure_capacity(new, 0).await.unwrap();
+    assert_eq!(there(&node, &all), all, "what is announced takes no room");
+    writes.ensure_capacity(new, MIB).await.unwrap();
+    assert_eq!(there(&node, &all), ["other", "acme:1", "acme:3"]);
+    writes.ensure_capacity(new, 10 * MIB).await.unwrap();
+    assert_eq!(there(&node, &all), ["other", "acme:1", "acme:3"]);
+    assert_eq!(metadata.tenants()[0].tally.evicted, 1);
+
+    let second = node.open_of(b"acme:second", 10 * MIB, true).await;
+    writes.ensure_capacity(second, 10 * MIB).await.unwrap();
+    assert_eq!(there(&node, &all).len(), 2, "what is being written counts");
+    writes.give_up(second);
+
+    metadata.set_tenants(quota(10 * MIB));
+    let others = node.open_of(b"other", 10 * MIB, true).await;
+    writes.ensure_capacity(others, 10 * MIB).await.unwrap();
+    assert_eq!(
+        there(&node, &all).len(),
+        2,
+        "the writes of others do not evict for a smaller quota"
+    );
+    let too_large = node.open_of(b"acme:large", 11 * MIB, true).await;
+    let refused = writes.ensure_capacity(too_large, 0).await.unwrap_err();
+    assert!(matches!(refused, Error::OutOfMemory(_)), "{refused:?}");
+    assert_eq!(there(&node, &all).len(), 2);
+}
+
+#[tokio::test]
+async fn a_limit_of_all_values_holds_beside_the_quotas_of_tenants() {
+    let node = OneNode::new().await;
+    let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
+    let quota = [(Prefix::new(b"acme:").unwrap(), Some(30 * MIB))];
+    metadata.set_tenants(quota.into_iter().collect());
+    let all = ["other", "acme:1", "acme:2"];
+    for (sequence, key) in (1..).zip(all) {
+        drop(node.stored(key.as_bytes(), sequence, 10 * MIB).await);
+    }
+    metadata.quotas.limit_all(Some(30 * MIB));
+    assert_eq!(metadata.quotas.limit(), Some(30 * MIB));
+    let same = node.open_of(b"other", 10 * MIB, true).await;
+    writes.ensure_capacity(same, 10 * MIB).await.unwrap();
+    assert_eq!(there(&node, &all).len(), 3);
+    writes.give_up(same);
+    let new = node.open_of(b"acme:new", 10 * MIB, true).await;
+    writes.ensure_capacity(new, 10 * MIB).await.unwrap();
+    assert_eq!(there(&node, &all).len(), 2);
+
+    let too_large = node.open_of(b"large", 31 * MIB, true).await;
+    let refused = writes.ensure_capacity(too_large, 0).await.unwrap_err();
+    assert!(matches!(refused, Error::OutOfMemory(_)), "{refused:?}");
+    metadata.quotas.limit_all(None);
+    writes.ensure_capacity(too_large, 0).await.unwrap();
+    assert_eq!(there(&node, &all).len(), 2);
+}
+
+#[tokio::test]
+async fn a_tenant_whose_values_are_all_read_is_refused_more_than_its_quota() {
+    let node = OneNode::new().await;
+    let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
+    let quota = [(Prefix::new(b"acme:").unwrap(), Some(10 * MIB))];
+    metadata.set_tenants(quota.into_iter().collect());
+    let read = node.stored(b"acme:read", 1, 10 * MIB).await;
+    let write = node.open_of(b"acme:new", MIB, true).await;
+    time::pause();
+    let refused = writes.ensure_capacity(write, MIB).await.unwrap_err();
+    assert!(matches!(refused, Error::OutOfMemory(_)), "{refused:?}");
+    drop(read);
+    writes.ensure_capacity(write, MIB).await.unwrap();
+    assert!(metadata.find(b"acme:read").is_none());
+}
