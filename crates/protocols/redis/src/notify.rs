@@ -1,12 +1,13 @@
-//! What connections have to do with each other.
+//! Communication between connections: Pub/Sub, client-side caching, keyspace notifications,
+//! `MONITOR` and `CLIENT PAUSE`.
 //!
-//! What one has for another waits in the other's inbox, which is bounded, until that can send it:
+//! A message for a client waits in that client's bounded inbox until its connection can send it:
 //!
 //! ```text
-//! PUBLISH     ─▶ channels     ─┐
-//! a key       ─▶ tracked keys ─┼─▶ inbox of a client ─▶ its connection
-//!             ─▶ key events   ─┤
-//! any command ─▶ monitors     ─┘
+//! PUBLISH      ─▶ channels     ─┐
+//! a key change ─▶ tracked keys ─┼─▶ client's inbox ─▶ its connection
+//!              ─▶ key events   ─┤
+//! any command  ─▶ monitors     ─┘
 //! ```
 
 pub(crate) mod channels;
@@ -34,7 +35,7 @@ use self::{
     pause::Pause, tracked_keys::TrackedKeys,
 };
 
-/// What connections have to do with each other.
+/// The shared state through which connections notify and control each other.
 pub(crate) struct Hub {
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) channels: Arc<Channels>,
@@ -42,12 +43,12 @@ pub(crate) struct Hub {
     pub(crate) tracked_keys: Arc<TrackedKeys>,
     pub(crate) monitors: Monitors,
     pub(crate) pause: Pause,
-    /// Counts changes of users, settings and loaded scripts.
+    /// Number of changes to users, settings and loaded scripts.
     changes: AtomicU64,
 }
 
 impl Hub {
-    /// The hub tells clients of these changes of keys.
+    /// Creates a hub that notifies clients of the changes reported by `key_changes`.
     pub(crate) fn new(key_changes: KeyChanges) -> Self {
         let clients = Arc::<ClientRegistry>::default();
         let channels = Arc::<Channels>::default();
@@ -63,6 +64,7 @@ impl Hub {
     }
 
     /// Wakes every connection.
+    // RENAME call_all wake_connections
     pub(crate) fn call_all(&self) {
         for client in self.clients.all() {
             client.inbox.call();
@@ -80,7 +82,9 @@ impl Hub {
         self.changes.load(Acquire)
     }
 
-    /// Whether each command is to be looked at before it is run.
+    /// Returns whether monitors, a pause or keyspace notifications need to see each command, which
+    /// rules out the fast path.
+    // RENAME minds_commands intercepts_commands
     pub(crate) fn minds_commands(&self) -> bool {
         self.monitors.are_some() || self.pause.is_on() || self.key_events.are_wanted()
     }

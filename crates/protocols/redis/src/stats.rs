@@ -1,4 +1,5 @@
-//! TODO
+//! Statistics of the Redis port: Prometheus metrics, `INFO`, `SLOWLOG` and `LATENCY`, and the idle
+//! timer for hibernation.
 
 pub(crate) mod info;
 pub(crate) mod last_use;

@@ -1,9 +1,9 @@
-//! Channels: what is published on one goes to all who have subscribed to it, or to a pattern that
-//! fits its name.
+//! Pub/Sub: delivers a published message to the subscribers of its channel and of every matching
+//! pattern.
 //!
-//! The proxy keeps no message: a client that is not there misses it. Shard channels are names of their
-//! own. Names are those that others see of a [tenant](infinicache_cache::tenant); the tenant sees them without its
-//! prefix.
+//! Messages are not stored, so a disconnected client misses them. Shard channels have a separate
+//! namespace. Names here include the tenant's [`Prefix`](infinicache_cache::Prefix), which is
+//! stripped from the messages that the tenant receives.
 
 use std::{
     collections::BTreeMap,
@@ -22,24 +22,27 @@ use super::{
 };
 use crate::table::spec::Topic;
 
-/// Who has subscribed to a name.
+/// The subscribers of one channel or pattern, by client ID.
 type Subscribers = BTreeMap<u64, Subscriber>;
 
 #[derive(Debug)]
 struct Subscriber {
     client: Arc<ClientEntry>,
-    /// So many bytes of each name are not told, with which all begin that it can name.
+    /// Length of the client's tenant prefix, which is stripped from the names it receives.
+    // RENAME hidden prefix_len
     hidden: usize,
 }
 
-/// Who has subscribed to what.
+/// All subscriptions to channels, patterns and shard channels.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    /// By [`Topic`].
+    /// Indexed by [`Topic`].
     names: [RwLock<HashMap<Bytes, Subscribers>>; 3],
 }
 
 impl Channels {
+    /// Subscribes `client` to `name`, which it must not be subscribed to yet. The first `hidden`
+    /// bytes of `name` are the client's tenant prefix.
     pub(crate) fn subscribe(
         &self,
         topic: Topic,
@@ -58,7 +61,7 @@ impl Channels {
         client.subscriptions[topic as usize].fetch_add(1, Relaxed);
     }
 
-    /// The client gets nothing more by that subscription once this returns.
+    /// Removes an existing subscription. Once this returns, it delivers no more messages.
     pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, client: &ClientEntry) {
         let names = &self.names[topic as usize];
         let mut names = names.write();
@@ -71,7 +74,8 @@ impl Channels {
         client.subscriptions[topic as usize].fetch_sub(1, Relaxed);
     }
 
-    /// Sends `message` to the subscribers of a channel, and to those of patterns; how many times.
+    /// Sends `message` to the subscribers of `channel` and of matching patterns. Returns the number
+    /// of deliveries.
     pub(crate) fn publish(
         &self,
         clients: &ClientRegistry,
@@ -91,7 +95,7 @@ impl Channels {
         sent
     }
 
-    /// The same on a shard channel.
+    /// Sends `message` to the subscribers of a shard channel. Returns the number of deliveries.
     pub(crate) fn publish_to_shard(
         &self,
         clients: &ClientRegistry,
@@ -105,12 +109,12 @@ impl Channels {
         })
     }
 
-    /// The names of a topic that at least one client has subscribed to.
+    /// Returns the names of `topic` that have at least one subscriber.
     pub(crate) fn names(&self, topic: Topic) -> Vec<Bytes> {
         self.subscribed(topic).keys().cloned().collect()
     }
 
-    /// How many have subscribed to a name.
+    /// Returns the number of subscribers to `name`.
     pub(crate) fn count(&self, topic: Topic, name: &[u8]) -> usize {
         self.subscribed(topic).get(name).map_or(0, BTreeMap::len)
     }
@@ -121,7 +125,8 @@ impl Channels {
     }
 }
 
-/// Sends `subscribers` a push of a `kind`, with names as each of them knows them; to how many.
+/// Sends a push of type `kind` to `subscribers`, stripping each one's tenant prefix from `names`.
+/// Returns the number of subscribers.
 fn send(
     clients: &ClientRegistry,
     subscribers: &Subscribers,
@@ -129,17 +134,18 @@ fn send(
     names: &[&Bytes],
     message: &Bytes,
 ) -> usize {
-    // What is hidden from subscribers to one name is the same for most, and its length tells which.
+    // Most subscribers to a name have the same prefix, so encode once per prefix length.
     let mut pushes: Vec<(usize, Message)> = Vec::new();
     for Subscriber { client, hidden } in subscribers.values() {
-        let made = pushes.iter().find(|(length, _)| length == hidden);
-        let push = made.map(|(_, push)| push.clone()).unwrap_or_else(|| {
+        let cached = pushes.iter().find(|(length, _)| length == hidden);
+        let push = cached.map(|(_, push)| push.clone()).unwrap_or_else(|| {
             let names = names.iter().map(|name| name.slice(*hidden..));
             let parts = std::iter::once(Bytes::from(kind)).chain(names);
             let parts = parts.chain([message.clone()]);
             let push = encoded(&BytesFrame::Array(
                 parts.map(BytesFrame::BulkString).collect(),
             ));
+            // Drop the type byte, which depends on the receiver's protocol version.
             let push = Message::Push(clients.share(push.slice(1..)));
             pushes.push((*hidden, push.clone()));
             push
@@ -168,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_published_goes_to_those_who_subscribe_to_the_channel_or_a_pattern() {
+    fn publish_reaches_channel_and_pattern_subscribers() {
         let (clients, channels) = (ClientRegistry::default(), Channels::default());
         let [one, other] = [1, 2].map(|id| client(&clients, id));
         let (name, text) = (Bytes::from("news"), Bytes::from("hello"));

@@ -1,6 +1,7 @@
-//! All clients that are connected: what others may know of each, and do to it.
+//! The registry of connected clients, through which a connection inspects, notifies or closes
+//! another.
 //!
-//! A connection notes what it does in a few numbers, which `CLIENT LIST` reads.
+//! Each connection records its activity in its own entry, which `CLIENT LIST` reads.
 
 use std::{
     collections::BTreeMap,
@@ -24,66 +25,72 @@ use super::{
     tracking::Tracking,
 };
 
-/// Bytes that the messages of all clients may take.
+/// Memory limit for the queued messages of all clients together, in bytes.
+// RENAME MOST_MESSAGES MAX_TOTAL_MESSAGE_BYTES
 const MOST_MESSAGES: u64 = 128 << 20;
 
-/// All clients that are connected.
+/// All connected clients, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct ClientRegistry {
     entries: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     memory: MessageMemory,
 }
 
-/// What others know of a client.
+/// The part of a client's state that other connections can access.
 #[derive(Debug)]
 pub(crate) struct ClientEntry {
     pub(crate) id: u64,
-    /// The address it connected to.
+    /// The server address that the client connected to.
     pub(crate) local: String,
+    /// The time at which the client connected.
     pub(crate) since: Instant,
+    // RENAME about attributes
     about: Mutex<About>,
-    /// Milliseconds from `since` to its last command.
+    /// Time of the last command, in milliseconds after `since`.
     active_at: AtomicU64,
-    /// The place of its last command in the table, from 1 on.
+    /// Position of the last command in the command table, starting at 1; 0 if there was none.
     pub(crate) last_command: AtomicUsize,
-    /// Of channels, patterns and shard channels.
+    /// Number of subscriptions to channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
     pub(crate) is_monitor: AtomicBool,
-    /// The client that is to be told of keys instead is gone.
+    /// True if the target of `CLIENT TRACKING ... REDIRECT` has disconnected.
     pub(crate) is_redirect_broken: AtomicBool,
     pub(crate) inbox: Inbox,
-    /// Its connection is to be closed.
+    /// Canceled to close the connection.
     end: CancellationToken,
 }
 
-/// What a client has told of itself, and asked for.
+/// A client's identity and connection settings, as `CLIENT LIST` shows them.
 #[derive(Clone, Debug, Default)]
+// RENAME About ClientAttributes
 pub(crate) struct About {
-    /// The address it connected from: here, or to its front.
+    /// The client's remote address, as seen by this proxy or by the client's front.
     pub(crate) peer: String,
     pub(crate) name: Bytes,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
-    /// The user that it is.
+    /// The name of the client's ACL user.
     pub(crate) user: Bytes,
-    /// What all that it names is behind.
+    /// The tenant prefix of all keys and channels that the client uses.
     pub(crate) prefix: Prefix,
     pub(crate) protocol: Protocol,
     pub(crate) database: Database,
-    /// Commands that wait for `EXEC`, after `MULTI`.
+    /// Number of commands queued since `MULTI`, or `None` outside a transaction.
     pub(crate) queued: Option<usize>,
-    /// How many keys it watches.
+    /// Number of watched keys.
     pub(crate) watched: usize,
-    /// The second word of its last command that had two.
+    /// The most recent subcommand, such as `list` for `CLIENT LIST`.
     pub(crate) subcommand: String,
     pub(crate) tracking: Option<Arc<Tracking>>,
-    /// It asked not to be closed for want of memory, and for its reads not to count as use.
+    /// Set by `CLIENT NO-EVICT`. It is reported but has no effect.
     pub(crate) no_evict: bool,
+    /// Set by `CLIENT NO-TOUCH`. It is reported but has no effect.
     pub(crate) no_touch: bool,
 }
 
 impl ClientRegistry {
-    /// Enters a client, whose connection closes when `end` is cancelled.
+    /// Registers a client whose connection closes when `end` is canceled.
+    // RENAME enter register
     pub(crate) fn enter(
         &self,
         id: u64,
@@ -111,9 +118,11 @@ impl ClientRegistry {
         entry
     }
 
+    /// Removes a client and drops its queued messages.
+    // RENAME leave unregister
     pub(crate) fn leave(&self, client: u64) {
-        let left = self.entries().remove(&client);
-        if let Some(entry) = left {
+        let removed = self.entries().remove(&client);
+        if let Some(entry) = removed {
             entry.inbox.close();
         }
     }
@@ -122,25 +131,29 @@ impl ClientRegistry {
         self.entries().get(&client).cloned()
     }
 
-    /// One that may be told what one with this prefix sees.
+    /// Returns `client` if it exists and may receive the invalidations of a client with `prefix`.
+    /// A tenant can redirect only to its own clients.
+    // RENAME confidant redirect_target
     pub(crate) fn confidant(&self, client: u64, prefix: &Prefix) -> Option<Arc<ClientEntry>> {
-        let is_one = |it: &Arc<ClientEntry>| prefix.is_empty() || it.about().prefix == *prefix;
-        self.get(client).filter(is_one)
+        let is_allowed = |it: &Arc<ClientEntry>| prefix.is_empty() || it.about().prefix == *prefix;
+        self.get(client).filter(is_allowed)
     }
 
-    /// All of them, in the order in which they have come.
+    /// Returns all clients, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<ClientEntry>> {
         self.entries().values().cloned().collect()
     }
 
-    /// Bytes of a message that is to go to any number of clients. If all messages take too much,
-    /// those go for whom most is waiting, as `maxmemory-clients` has it.
+    /// Wraps the bytes of a message so that any number of inboxes can share them.
+    ///
+    /// While messages exceed [`MAX_TOTAL_MESSAGE_BYTES`], first disconnects the client with the
+    /// largest backlog, like `maxmemory-clients` in Redis.
     pub(crate) fn share(&self, bytes: Bytes) -> SharedBytes {
         while self.memory.taken() > MOST_MESSAGES {
             let all = self.all().into_iter();
             let waiting = all.map(|entry| (entry.inbox.bytes(), entry));
             match waiting.max_by_key(|(bytes, _)| *bytes) {
-                Some((1.., slowest)) => slowest.close("messages of all clients take too much"),
+                Some((1.., slowest)) => slowest.close("total output buffer limit exceeded"),
                 _ => break,
             }
         }
@@ -153,46 +166,53 @@ impl ClientRegistry {
 }
 
 impl ClientEntry {
-    /// Has the client sent a message, unless it has left too many unread: then it is let go.
+    /// Queues a message for the client, and disconnects it if its inbox is over the limit.
     pub(crate) fn send(&self, message: Message) {
         if !self.inbox.put(message) {
-            self.close("it does not read its messages");
+            self.close("client output buffer limit exceeded");
         }
     }
 
-    /// Closes the connection, whatever it is doing.
+    /// Closes the connection, even in the middle of a command.
     pub(crate) fn close(&self, why: &'static str) {
         debug!(client = self.id, why, "connection closed");
         self.inbox.close();
         self.end.cancel();
     }
 
-    /// It sends a command.
+    /// Records that the client sent a command at `now`.
+    // RENAME note_active record_activity
     pub(crate) fn note_active(&self, now: Instant) {
         let at = (now - self.since).as_millis() as u64;
         self.active_at.store(at, Relaxed);
     }
 
-    /// Seconds since it was connected, and since its last command.
+    /// Returns the seconds since the client connected, and the seconds since its last command.
+    // RENAME ages age_and_idle_secs
     pub(crate) fn ages(&self, now: Instant) -> (u64, u64) {
         let age = (now - self.since).as_millis() as u64;
         let idle = age.saturating_sub(self.active_at.load(Relaxed));
         (age / 1000, idle / 1000)
     }
 
+    // RENAME about attributes
     pub(crate) fn about(&self) -> MutexGuard<'_, About> {
         self.about.lock()
     }
 
-    /// Whether it has named keys or channels that are still of concern.
+    /// Returns whether the client has state that is tied to its tenant prefix: a transaction,
+    /// watched or tracked keys, or subscriptions.
+    // RENAME has_names depends_on_prefix
     pub(crate) fn has_names(&self) -> bool {
-        let about = self.about();
-        let has_keys = about.queued.is_some() || about.watched > 0 || about.tracking.is_some();
-        drop(about);
+        let attributes = self.about();
+        let has_keys =
+            attributes.queued.is_some() || attributes.watched > 0 || attributes.tracking.is_some();
+        drop(attributes);
         has_keys || self.subscribes()
     }
 
-    /// Whether it has subscribed to anything.
+    /// Returns whether the client has any subscription.
+    // RENAME subscribes has_subscriptions
     pub(crate) fn subscribes(&self) -> bool {
         let mut counts = self.subscriptions.iter();
         counts.any(|count| count.load(Relaxed) > 0)
@@ -205,7 +225,7 @@ pub(super) mod fixture {
 
     use super::*;
 
-    /// Enters a client.
+    /// Registers a client with the given ID.
     pub(crate) fn client(clients: &ClientRegistry, id: u64) -> Arc<ClientEntry> {
         let addresses = (format!("peer:{id}"), "local:1".to_owned());
         clients.enter(id, addresses, clock::now(), CancellationToken::new())
@@ -217,10 +237,10 @@ mod tests {
     use super::{fixture::client, *};
 
     #[test]
-    fn when_all_messages_take_too_much_those_go_who_read_least() {
+    fn total_limit_disconnects_slowest_clients() {
         let clients = ClientRegistry::default();
         let all: Vec<_> = (1..=10).map(|id| client(&clients, id)).collect();
-        // Each of them has messages of its own, and the last one most.
+        // Messages are not shared, and the last client gets twice as many as the others.
         for _ in 0..14 {
             for entry in all.iter().chain([&all[9]]) {
                 let message = clients.share(Bytes::from_static(&[0; 1 << 20]));

@@ -1,8 +1,8 @@
-//! What others have for a client: what was published, which keys have changed, which commands are run.
+//! A client's queue of Pub/Sub messages, invalidations and `MONITOR` lines.
 //!
-//! [Messages](super::message) wait here until the connection is between two replies. As Redis has it
-//! for subscribers, a client that does not read them is let go: at once beyond one bound, after a
-//! while beyond a lower one. All that wait in any inbox share a third.
+//! [Messages](super::message) wait here until the connection is between two replies. As in Redis, a
+//! client that does not read them is disconnected: immediately above a hard limit, or after a
+//! minute above a soft limit. A third limit applies to all inboxes together.
 
 use std::{
     collections::VecDeque,
@@ -17,26 +17,35 @@ use tokio::sync::Notify;
 
 use super::message::{Message, MessageMemory, TakenBytes};
 
-/// Bytes that may wait for a client, as `client-output-buffer-limit pubsub 32mb 8mb 60` has it.
+/// Queued bytes above which a client is disconnected immediately. The limits match
+/// `client-output-buffer-limit pubsub 32mb 8mb 60` in Redis.
+// RENAME MOST HARD_LIMIT
 const MOST: u64 = 32 << 20;
-/// Bytes that may wait for it for a while.
+/// Queued bytes that a client may exceed only for [`SOFT_LIMIT_PERIOD`].
+// RENAME MOST_FOR_LONG SOFT_LIMIT
 const MOST_FOR_LONG: u64 = 8 << 20;
+// RENAME LONG SOFT_LIMIT_PERIOD
 const LONG: Duration = Duration::from_secs(60);
 
-/// What a message takes besides its bytes, in each inbox.
+/// Bytes charged per message and inbox, in addition to the message's length.
 const OVERHEAD: u64 = 64;
 
-/// For so many messages the room stays taken when they are gone.
+/// An empty queue keeps its allocation only up to this many messages.
+// RENAME KEPT_ROOM MAX_IDLE_CAPACITY
 const KEPT_ROOM: usize = 64;
 
-/// Bytes that go to a connection at once: what it has taken is not counted here any more.
+/// Bytes handed to the connection in one batch. Batches are small because bytes that have left the
+/// inbox no longer count toward its limits.
+// RENAME AT_ONCE BATCH_BYTES
 const AT_ONCE: usize = 64 << 10;
 
-/// What waits to be sent to a client.
+/// The messages waiting to be sent to one client.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     queue: Mutex<MessageQueue>,
+    // RENAME has_some has_messages
     has_some: AtomicBool,
+    // RENAME call wakeup
     call: Notify,
     memory: MessageMemory,
 }
@@ -45,26 +54,28 @@ pub(crate) struct Inbox {
 struct MessageQueue {
     messages: VecDeque<(Message, TakenBytes)>,
     bytes: u64,
-    /// Since when it has been more than may wait for long.
+    /// The time since which the queue has been above [`SOFT_LIMIT`].
+    // RENAME long_since over_soft_limit_since
     long_since: Option<Instant>,
-    /// It takes no more.
+    /// True if new messages are dropped.
     is_closed: bool,
 }
 
 impl Inbox {
     pub(crate) fn new(memory: MessageMemory) -> Self {
-        let call = Notify::new();
-        // A connection looks once whether there has been something before it was known.
-        call.notify_one();
+        let notify = Notify::new();
+        // Start with a wakeup, so the connection sees changes made before it was registered.
+        notify.notify_one();
         Self {
             queue: Mutex::default(),
             has_some: AtomicBool::new(false),
-            call,
+            call: notify,
             memory,
         }
     }
 
-    /// Puts a message in, behind the others; `false` if the client has left too much unread.
+    /// Appends a message. Returns `false` if the inbox is over a limit, in which case the caller
+    /// must disconnect the client.
     pub(crate) fn put(&self, message: Message) -> bool {
         let mut queue = self.queue();
         if queue.is_closed {
@@ -75,38 +86,40 @@ impl Inbox {
             .messages
             .push_back((message, self.memory.take(OVERHEAD)));
         let is_first = !self.has_some.swap(true, Relaxed);
-        let is_too_much = queue.bytes > MOST || queue.is_much_for_long();
+        let is_over_limit = queue.bytes > MOST || queue.is_much_for_long();
         drop(queue);
         if is_first {
             self.call();
         }
-        !is_too_much
+        !is_over_limit
     }
 
-    /// Whether there is a message.
+    /// Returns whether any message is queued.
+    // RENAME has_some has_messages
     pub(crate) fn has_some(&self) -> bool {
         self.has_some.load(Relaxed)
     }
 
-    /// Bytes of all messages.
+    /// Returns the bytes queued, including the overhead per message.
     pub(crate) fn bytes(&self) -> u64 {
         self.queue().bytes
     }
 
-    /// Takes some messages, in their order, behind the replies that are queued.
+    /// Moves about [`BATCH_BYTES`] of messages to the end of `replies`, oldest first.
+    // RENAME take_some take_batch
     pub(crate) fn take_some(&self, replies: &mut Outbox, subscribes: bool) {
         self.take(replies, subscribes, AT_ONCE);
     }
 
-    /// The same with all there are.
+    /// Moves all messages to the end of `replies`, oldest first.
     pub(crate) fn take_all(&self, replies: &mut Outbox, subscribes: bool) {
         self.take(replies, subscribes, usize::MAX);
     }
 
-    fn take(&self, replies: &mut Outbox, subscribes: bool, most: usize) {
+    fn take(&self, replies: &mut Outbox, subscribes: bool, max_bytes: usize) {
         let mut queue = self.queue();
         let mut taken = 0;
-        while taken < most
+        while taken < max_bytes
             && let Some((message, _)) = queue.messages.pop_front()
         {
             let length = message.len();
@@ -123,7 +136,7 @@ impl Inbox {
         self.has_some.store(!queue.messages.is_empty(), Relaxed);
     }
 
-    /// Drops all messages, and those to come.
+    /// Drops all queued and future messages.
     pub(crate) fn close(&self) {
         let dropped = {
             let mut queue = self.queue();
@@ -137,12 +150,14 @@ impl Inbox {
         drop(dropped);
     }
 
-    /// Has the connection look what there is to do.
+    /// Wakes the connection so that it checks for messages and other changes.
+    // RENAME call wake
     pub(crate) fn call(&self) {
         self.call.notify_one();
     }
 
-    /// Completes once it is called.
+    /// Waits for a [`wake`](Self::wake). Returns immediately if one is pending.
+    // RENAME called woken
     pub(crate) async fn called(&self) {
         self.call.notified().await;
     }
@@ -153,6 +168,8 @@ impl Inbox {
 }
 
 impl MessageQueue {
+    /// Returns whether the queue has been above the soft limit for too long. Starts the timer.
+    // RENAME is_much_for_long exceeds_soft_limit
     fn is_much_for_long(&mut self) -> bool {
         if self.bytes <= MOST_FOR_LONG {
             return false;
@@ -179,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_are_taken_in_their_order_and_some_at_a_time() {
+    async fn messages_are_taken_in_order_and_in_batches() {
         let memory = MessageMemory::default();
         let inbox = Inbox::new(memory.clone());
         inbox.called().await;
@@ -199,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_held_once_for_all_who_get_it() {
+    fn shared_message_is_counted_once() {
         let memory = MessageMemory::default();
         let bytes = memory.share(vec![b'x'; 1_000].into());
         let inboxes: Vec<_> = (0..100).map(|_| Inbox::new(memory.clone())).collect();
@@ -212,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_read_may_be_much_or_wait_for_long_but_not_both() {
+    async fn hard_and_soft_limits_are_enforced() {
         let memory = MessageMemory::default();
         let mib = memory.share(vec![b'x'; 1 << 20].into());
         let put = |inbox: &Inbox| inbox.put(Message::Line(mib.clone()));

@@ -1,7 +1,7 @@
-//! Keyspace notifications: what happens to keys, on channels.
+//! Keyspace notifications: publishes changes to keys on Pub/Sub channels.
 //!
-//! As `notify-keyspace-events` has it, the proxy publishes the event on `__keyspace@0__:key`, and the
-//! key on `__keyevent@0__:event`. Clients that keep copies or sessions wait for `expired`.
+//! Depending on `notify-keyspace-events`, the proxy publishes the event on `__keyspace@0__:key` and
+//! the key on `__keyevent@0__:event`. Clients that keep copies or sessions rely on `expired`.
 
 use std::sync::{
     Arc,
@@ -17,22 +17,22 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{channels::Channels, clients::ClientRegistry};
 
-/// The letters of `notify-keyspace-events`, in the order in which Redis tells them. Those of what
-/// there is not, such as lists, are taken and never come true.
+/// The flags of `notify-keyspace-events`, in the order in which Redis prints them. Flags for
+/// unsupported features, such as lists, are accepted but never produce events.
 const LETTERS: &[u8; 14] = b"g$lshzxetdKEmn";
 
-/// `A` stands for the first so many.
+/// The classes that `A` stands for: the first ten of [`LETTERS`].
 const ALL: u32 = (1 << 10) - 1;
 
-/// Which events are published.
+/// The publisher of keyspace notifications.
 pub(crate) struct KeyEvents {
-    /// A bit for each of the [`LETTERS`].
+    /// The enabled flags, one bit for each of [`LETTERS`].
     classes: AtomicU32,
     interest: Mutex<Option<Interest>>,
     key_changes: KeyChanges,
     channels: Arc<Channels>,
     clients: Arc<ClientRegistry>,
-    /// They hear of their keys on channels of their own.
+    /// Each tenant also gets the events for its keys on channels under its own prefix.
     tenants: RwLock<PerTenant<Option<u64>>>,
 }
 
@@ -42,16 +42,17 @@ const EXPIRED: u32 = class(b'x');
 const EVICTED: u32 = class(b'e');
 const NEW: u32 = class(b'n');
 
-/// On which channels events are published.
+/// The flags that select the channels on which events are published.
 const KEYSPACE: u32 = class(b'K');
 const KEYEVENT: u32 = class(b'E');
 
+/// Returns the bit for `letter`, which must be in [`LETTERS`].
 const fn class(letter: u8) -> u32 {
-    let mut place = 0;
-    while LETTERS[place] != letter {
-        place += 1;
+    let mut index = 0;
+    while LETTERS[index] != letter {
+        index += 1;
     }
-    1 << place
+    1 << index
 }
 
 impl KeyEvents {
@@ -73,23 +74,24 @@ impl KeyEvents {
         events
     }
 
-    /// There are these tenants from now on.
+    /// Replaces the set of tenants.
     pub(crate) fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
         *self.tenants.write() = tenants;
     }
 
-    /// Whether any event may be published.
+    /// Returns whether any flag is set.
+    // RENAME are_wanted is_enabled
     pub(crate) fn are_wanted(&self) -> bool {
         self.classes.load(Relaxed) != 0
     }
 
-    /// The letters of those that are.
+    /// Returns the enabled flags, formatted as the value of `notify-keyspace-events`.
     pub(crate) fn letters(&self) -> String {
         let classes = self.classes.load(Relaxed);
         let is_all = classes & ALL == ALL;
         let letters = LETTERS.iter().enumerate();
-        let letters = letters.filter(|(place, _)| {
-            let class = 1 << place;
+        let letters = letters.filter(|(index, _)| {
+            let class = 1 << index;
             classes & class != 0 && !(is_all && class <= ALL)
         });
         let all = is_all.then_some('A').into_iter();
@@ -97,21 +99,20 @@ impl KeyEvents {
             .collect()
     }
 
-    /// Publishes the events of these letters from now on, unless it is only `asked` whether they
-    /// are letters.
-    pub(crate) fn set(&self, letters: &[u8], is_asked: bool) -> Result<(), String> {
+    /// Sets `notify-keyspace-events` to `letters`. With `validate_only`, changes nothing.
+    pub(crate) fn set(&self, letters: &[u8], validate_only: bool) -> Result<(), String> {
         let mut classes = 0;
         for letter in letters {
             classes |= match letter {
                 b'A' => ALL,
                 letter if LETTERS.contains(letter) => class(*letter),
                 _ => {
-                    let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
-                    return Err(why.into());
+                    let message = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+                    return Err(message.into());
                 }
             };
         }
-        if !is_asked {
+        if !validate_only {
             let mut interest = self.interest.lock();
             *interest = (classes != 0).then(|| self.key_changes.interest());
             self.classes.store(classes, Relaxed);
@@ -126,11 +127,11 @@ impl KeyEvents {
         }
         let (database, key) = (Database::of(stored).number(), Database::key(stored));
         let event = Bytes::from(event);
-        let publish = |prefix: &Prefix, kind: &str, about: &Bytes, told: &Bytes| {
+        let publish = |prefix: &Prefix, kind: &str, suffix: &Bytes, payload: &Bytes| {
             let channel = format!("__{kind}@{database}__:");
-            let channel = Bytes::from([channel.as_bytes(), about].concat());
+            let channel = Bytes::from([channel.as_bytes(), suffix].concat());
             let channel = prefix.kept(&channel);
-            self.channels.publish(&self.clients, &channel, told);
+            self.channels.publish(&self.clients, &channel, payload);
         };
         let tenants = self.tenants.read();
         let tenant = tenants.whose(key).map(|(prefix, _)| prefix.clone());
@@ -153,7 +154,7 @@ impl KeyListener for KeyEvents {
             (Change::Expired, _) => return self.publish(key, EXPIRED, "expired"),
             (Change::Evicted, _) => return self.publish(key, EVICTED, "evicted"),
             (_, Some(author)) => author.command,
-            // The proxy stores a value anew by itself, too.
+            // Without an author, the proxy rewrote the value itself, which clients do not see.
             (_, None) => return,
         };
         let (class, event) = match change {
@@ -177,11 +178,12 @@ impl KeyListener for KeyEvents {
         }
     }
 
-    /// Redis tells nothing then.
+    /// Does nothing: Redis publishes no event for a flush.
     fn flushed(&self, _: &Prefix) {}
 }
 
-/// The event of a value that a command has stored.
+/// Returns the class and name of the event for a value stored by `command`.
+// RENAME stored store_event
 fn stored(command: &str) -> (u32, &'static str) {
     match command {
         "incr" | "decr" | "incrby" | "decrby" => (STRING, "incrby"),

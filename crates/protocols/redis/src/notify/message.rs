@@ -1,6 +1,6 @@
-//! What a client is sent without having asked for it at that moment.
+//! Out-of-band messages: data sent to a client that is not the reply to a command.
 //!
-//! The bytes of a message are held once for all who are to get it.
+//! All recipients of a message share one copy of its bytes.
 
 use std::sync::{
     Arc,
@@ -11,50 +11,56 @@ use bytes::{Buf, Bytes};
 use infinicache_resp::{Outbox, Protocol};
 use redis_protocol::resp2::types::BytesFrame;
 
-/// Bytes that all messages take. Clones are handles to the same.
+/// A counter of the bytes used by all queued messages. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MessageMemory(Arc<AtomicU64>);
 
-/// Some of them, until dropped.
+/// Bytes charged to a [`MessageMemory`] until this guard is dropped.
 #[derive(Debug)]
+// RENAME TakenBytes MemoryCharge
 pub(crate) struct TakenBytes(MessageMemory, u64);
 
-/// Bytes that are held once for all who are to get them.
+/// The bytes of a message, shared by all recipients and charged once.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedBytes(Arc<(Bytes, TakenBytes)>);
 
-/// What is to be sent.
+/// An out-of-band message for a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    /// A push, without its first byte.
+    /// An encoded push without its type byte, which depends on the protocol version.
     Push(SharedBytes),
-    /// Keys that have changed.
+    /// An invalidation for client-side caching.
     Invalidated {
-        /// An array of them; without one, all have.
+        /// The encoded array of changed keys, or `None` to invalidate all keys.
         keys: Option<SharedBytes>,
-        /// Whether another client may have cached them, and has this one told.
+        /// True if the tracking client redirected the invalidation to this recipient.
+        // RENAME is_of_other is_redirected
         is_of_other: bool,
     },
-    /// The client that was to be told of keys is gone.
+    /// A notice that the redirect target with this ID has disconnected.
     RedirectBroken(u64),
-    /// A reply as it is.
+    /// An encoded reply that is sent unchanged, such as a `MONITOR` line.
     Line(SharedBytes),
 }
 
 impl MessageMemory {
+    /// Returns the bytes currently charged.
+    // RENAME taken used
     pub(crate) fn taken(&self) -> u64 {
         self.0.load(Relaxed)
     }
 
+    /// Charges `bytes` until the returned guard is dropped.
+    // RENAME take charge
     pub(crate) fn take(&self, bytes: u64) -> TakenBytes {
         self.0.fetch_add(bytes, Relaxed);
         TakenBytes(self.clone(), bytes)
     }
 
-    /// Bytes for any number of messages.
+    /// Charges `bytes` once and wraps them for use in any number of messages.
     pub(crate) fn share(&self, bytes: Bytes) -> SharedBytes {
-        let taken = self.take(bytes.len() as u64);
-        SharedBytes(Arc::new((bytes, taken)))
+        let charge = self.take(bytes.len() as u64);
+        SharedBytes(Arc::new((bytes, charge)))
     }
 }
 
@@ -74,7 +80,7 @@ impl SharedBytes {
     }
 }
 
-/// A frame as it is sent.
+/// Encodes a frame as RESP2.
 pub(crate) fn encoded(frame: &BytesFrame) -> Bytes {
     let mut outbox = Outbox::default();
     outbox.frame(frame);
@@ -82,7 +88,7 @@ pub(crate) fn encoded(frame: &BytesFrame) -> Bytes {
 }
 
 impl Message {
-    /// Bytes that wait with it.
+    /// Returns the length of the payload in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Push(bytes) | Self::Line(bytes) => bytes.len(),
@@ -91,17 +97,21 @@ impl Message {
         }
     }
 
-    /// Appends it to `replies`.
+    /// Appends the message to `replies`.
     ///
-    /// Where the protocol has no pushes, the proxy tells a client of keys that another has cached, if
-    /// it `subscribes` to channels: as if that was published.
+    /// RESP2 has no pushes. There, an invalidation is sent as a Pub/Sub message on
+    /// `__redis__:invalidate`, and only if it was redirected and the recipient `subscribes` to a
+    /// channel.
     pub(crate) fn send(self, replies: &mut Outbox, subscribes: bool) {
         let has_pushes = replies.protocol() == Protocol::Resp3;
         match self {
             Self::Push(bytes) => replies.encoded_push(bytes.bytes()),
             Self::Line(bytes) => replies.part(bytes.bytes()),
-            Self::Invalidated { keys, is_of_other } => {
-                let head: &[u8] = match (has_pushes, is_of_other && subscribes) {
+            Self::Invalidated {
+                keys,
+                is_of_other: redirected,
+            } => {
+                let head: &[u8] = match (has_pushes, redirected && subscribes) {
                     (true, _) => b"2\r\n$10\r\ninvalidate\r\n",
                     (false, true) => b"3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n",
                     (false, false) => return,
@@ -134,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn without_pushes_a_client_hears_of_what_others_cache_if_it_subscribes() {
+    fn resp2_invalidation_needs_redirect_and_subscription() {
         let keys = BytesFrame::Array(vec![BytesFrame::BulkString("k".into())]);
         let keys = MessageMemory::default().share(encoded(&keys));
-        let invalidated = |is_of_other| Message::Invalidated {
+        let invalidated = |redirected| Message::Invalidated {
             keys: Some(keys.clone()),
-            is_of_other,
+            is_of_other: redirected,
         };
         let expected = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$1\r\nk\r\n";
         assert_eq!(sent(invalidated(true), true), expected);

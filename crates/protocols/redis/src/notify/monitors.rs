@@ -2,13 +2,13 @@
 //! MONITOR
 //! ```
 //!
-//! The client is sent a line for each command that any client runs:
+//! Sends the client one line for each command that any client runs:
 //!
 //! ```text
 //! +1339518083.107412 [0 127.0.0.1:60866] "SET" "key" "value"
 //! ```
 //!
-//! Passwords are left out, and so are large values, and commands of those who run the server.
+//! Credentials are redacted. Large values and administrative commands are omitted.
 
 use std::{
     collections::BTreeMap,
@@ -30,19 +30,21 @@ use super::{
     message::Message,
 };
 
-/// Subcommands of `CLIENT` that are not told of.
+/// Administrative subcommands of `CLIENT`, which monitors do not see.
+// RENAME OF_OPERATORS ADMIN_CLIENT_SUBCOMMANDS
 const OF_OPERATORS: [&str; 6] = ["KILL", "LIST", "NO-EVICT", "PAUSE", "UNBLOCK", "UNPAUSE"];
 
-/// A command that was run.
+/// An executed command to report to monitors.
 #[derive(Debug)]
+// RENAME SeenCommand MonitoredCommand
 pub(crate) struct SeenCommand<'a> {
     pub(crate) database: Database,
-    /// The address of its client, or `lua` if a script has called it.
+    /// The client's address, or `lua` for a command called by a script.
     pub(crate) from: &'a str,
     pub(crate) args: &'a [Bytes],
 }
 
-/// Who is sent the commands that are run.
+/// The clients in `MONITOR` mode.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
     count: AtomicUsize,
@@ -64,16 +66,19 @@ impl Monitors {
         self.count.store(clients.len(), Relaxed);
     }
 
+    /// Returns whether any client is monitoring, without taking the lock.
+    // RENAME are_some is_active
     pub(crate) fn are_some(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
-    /// Tells of a command.
-    pub(crate) fn tell(&self, all: &ClientRegistry, command: &SeenCommand) {
+    /// Sends `command` to every monitor, unless it is administrative.
+    // RENAME tell feed
+    pub(crate) fn tell(&self, registry: &ClientRegistry, command: &SeenCommand) {
         if is_of_operators(command.args) {
             return;
         }
-        let line = all.share(command.line(clock::unix_ms()).into());
+        let line = registry.share(command.line(clock::unix_ms()).into());
         let clients = self.clients.read();
         for monitor in clients.values() {
             monitor.send(Message::Line(line.clone()));
@@ -81,6 +86,7 @@ impl Monitors {
     }
 }
 
+// RENAME is_of_operators is_admin_command
 fn is_of_operators(args: &[Bytes]) -> bool {
     let word = |at: usize| args.get(at).map(|arg| word(arg)).unwrap_or_default();
     match word(0).as_str() {
@@ -111,7 +117,7 @@ impl SeenCommand<'_> {
     }
 }
 
-/// The places of arguments that are names of users, or passwords.
+/// Returns the positions of the arguments that are user names or passwords.
 fn secrets(args: &[Bytes]) -> std::ops::Range<usize> {
     match args.first().map(|name| word(name)).as_deref() {
         Some("AUTH") => 1..args.len(),
@@ -142,6 +148,7 @@ fn push_escaped(line: &mut String, byte: u8) {
 mod tests {
     use super::*;
 
+    // RENAME shown formatted
     fn shown(words: &[&str]) -> String {
         let args: Vec<Bytes> = words.iter().map(|it| it.to_string().into()).collect();
         let command = SeenCommand {
@@ -155,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_sees_arguments_but_no_passwords() {
+    fn arguments_are_escaped_and_credentials_redacted() {
         assert_eq!(shown(&["GET", "a b\x01\"\n"]), r#""GET" "a b\x01\"\n""#);
         assert_eq!(
             shown(&["auth", "x", "y"]),

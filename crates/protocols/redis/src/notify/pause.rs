@@ -1,4 +1,4 @@
-//! `CLIENT PAUSE`: commands, or those that write, wait for a while.
+//! `CLIENT PAUSE`: suspends all commands, or only writes, for a given time.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -9,33 +9,36 @@ use infinicache_host::clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 
-/// The longest pause, which is for ever.
+/// The longest pause: effectively forever, but short enough not to overflow an `Instant`.
+// RENAME LONGEST MAX_PAUSE
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Which commands wait.
+/// The commands that a pause applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Paused PauseMode
 pub(crate) enum Paused {
     Writes,
     All,
 }
 
-/// Whether commands wait, and until when.
+/// The state of `CLIENT PAUSE`.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     is_on: AtomicBool,
+    /// The mode and deadline of the current pause.
+    // RENAME now current
     now: Mutex<Option<(Paused, Instant)>>,
     ended: Notify,
-    /// Commands that wait.
+    /// Number of commands blocked by the pause.
     waiting: AtomicUsize,
 }
 
 impl Pause {
-    /// Commands wait from now on. A pause that there is already gets no shorter, and holds up no
-    /// less.
+    /// Starts a pause. An existing pause is never shortened or made less restrictive.
     pub(crate) fn begin(&self, paused: Paused, length: Duration) {
-        let mut now = self.now();
+        let mut current = self.now();
         let until = clock::now() + length.min(LONGEST);
-        *now = Some(match *now {
+        *current = Some(match *current {
             Some((Paused::All, before)) => (Paused::All, until.max(before)),
             Some((_, before)) => (paused, until.max(before)),
             None => (paused, until),
@@ -43,23 +46,25 @@ impl Pause {
         self.is_on.store(true, Relaxed);
     }
 
+    /// Ends the pause and wakes the blocked commands.
     pub(crate) fn end(&self) {
         *self.now() = None;
         self.is_on.store(false, Relaxed);
         self.ended.notify_waiters();
     }
 
-    /// Whether commands may have to wait.
+    /// Returns whether a pause may be in effect. Stays true after expiry until a command checks it.
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
     }
 
-    /// How many clients have a command that waits.
+    /// Returns the number of clients blocked by the pause.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Relaxed)
     }
 
-    /// Waits until a command may be run.
+    /// Waits until a command may run. `writes` is true for a write command.
+    // RENAME pass wait
     pub(crate) async fn pass(&self, writes: bool) {
         if self.until(writes).is_none() {
             return;
@@ -67,6 +72,7 @@ impl Pause {
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = Waiting(&self.waiting);
         while self.is_on() {
+            // Register before checking, so that an `end` in between is not missed.
             let ended = self.ended.notified();
             let Some(until) = self.until(writes) else {
                 return;
@@ -75,24 +81,25 @@ impl Pause {
         }
     }
 
-    /// Until when such a command has to wait, if it does.
+    /// Returns the deadline of the pause, if it applies to the command. Clears an expired pause.
     fn until(&self, writes: bool) -> Option<Instant> {
-        let mut now = self.now();
-        let (paused, until) = (*now)?;
+        let mut current = self.now();
+        let (paused, until) = (*current)?;
         if until <= clock::now() {
-            *now = None;
+            *current = None;
             self.is_on.store(false, Relaxed);
             return None;
         }
         (writes || paused == Paused::All).then_some(until)
     }
 
+    // RENAME now current
     fn now(&self) -> MutexGuard<'_, Option<(Paused, Instant)>> {
         self.now.lock()
     }
 }
 
-/// A command that waits, until dropped.
+/// A guard that counts a command as blocked until it is dropped.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl Drop for Waiting<'_> {
@@ -108,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn writes_wait_or_all_commands_until_the_pause_is_over() {
+    async fn pause_blocks_commands_until_it_ends() {
         let pause = Pause::default();
         let second = Duration::from_secs(1);
         pause.begin(Paused::Writes, second);

@@ -1,10 +1,10 @@
-//! Which clients may have cached which keys, to tell them when these change.
+//! Client-side caching: tracks which clients may have cached which keys, and sends invalidations.
 //!
-//! A key is remembered before it is read, and forgotten with the first change: a client that reads
-//! it again hears of it again. Messages for clients wait in their [inboxes](super::inbox) until the
-//! proxy has queued the reply that it is making, so no value comes after the word that it is old.
+//! A key is tracked from before it is read until its next change, and again after the next read.
+//! Invalidations wait in the client's [inbox](super::inbox) until the reply in progress is queued,
+//! so a value never arrives after its own invalidation.
 //!
-//! As Redis has it, keys of one name are one key here, whichever their databases.
+//! As in Redis, keys are tracked by name only, regardless of their database.
 
 use std::{
     collections::BTreeMap,
@@ -26,14 +26,18 @@ use super::{
     tracking::{Tracking, TrackingMode},
 };
 
-/// Bytes that the keys may take. Beyond that, the proxy tells all clients to begin anew.
+/// Memory limit of the tracking table. Above it, the table is cleared and all keys invalidated.
+// RENAME MOST_BYTES MAX_TABLE_BYTES
 const MOST_BYTES: usize = 64 << 20;
 
-/// What a key takes besides its bytes, and a client with each of its keys.
+/// Bytes charged per key, in addition to its length.
+// RENAME OVERHEAD KEY_OVERHEAD
 const OVERHEAD: usize = 64;
+/// Bytes charged per reader of a key.
+// RENAME OF_CLIENT READER_OVERHEAD
 const OF_CLIENT: usize = 8;
 
-/// Which clients hear of which keys.
+/// The clients that have tracking enabled, and the keys they have read.
 pub(crate) struct TrackedKeys {
     key_changes: KeyChanges,
     clients: Arc<ClientRegistry>,
@@ -43,15 +47,15 @@ pub(crate) struct TrackedKeys {
 
 #[derive(Default)]
 struct Trackers {
-    /// These clients hear of the keys that they have read.
+    /// Clients that get invalidations for the keys they have read.
     readers: BTreeMap<u64, Tracker>,
-    /// These clients hear of all keys, or of those with some prefixes.
+    /// `BCAST` clients, which get invalidations for all keys that match their prefixes.
     broadcasts: BTreeMap<u64, Tracker>,
 }
 
 struct Tracker {
     client: Arc<ClientEntry>,
-    /// What all that it names is behind.
+    /// The client's tenant prefix.
     prefix: Prefix,
     tracking: Arc<Tracking>,
     _interest: Interest,
@@ -59,7 +63,7 @@ struct Tracker {
 
 #[derive(Default)]
 struct ReadKeys {
-    /// With the ids of those who have read them, in order. Some may be gone.
+    /// The sorted IDs of each key's readers. Some of them may have disconnected.
     readers: HashMap<Box<[u8]>, Vec<u64>>,
     bytes: usize,
 }
@@ -77,7 +81,7 @@ impl TrackedKeys {
         tracked_keys
     }
 
-    /// Tells a client of changes from now on, as it has asked to be told.
+    /// Starts sending invalidations to `client`, with the options in `tracking`.
     pub(crate) fn start(&self, client: &Arc<ClientEntry>, tracking: Arc<Tracking>, prefix: Prefix) {
         client.is_redirect_broken.store(false, Relaxed);
         let tracker = Tracker {
@@ -87,19 +91,20 @@ impl TrackedKeys {
             _interest: self.key_changes.interest(),
         };
         let mut trackers = self.trackers_mut();
-        let among = match tracking.mode {
+        let group = match tracking.mode {
             TrackingMode::Broadcast => &mut trackers.broadcasts,
             _ => &mut trackers.readers,
         };
-        among.insert(client.id, tracker);
+        group.insert(client.id, tracker);
     }
 
-    /// How many clients track keys.
+    /// Returns the number of clients that have tracking enabled.
     pub(crate) fn clients(&self) -> usize {
         let trackers = self.trackers();
         trackers.readers.len() + trackers.broadcasts.len()
     }
 
+    /// Stops tracking for `client`. The table is cleared when no reader is left.
     pub(crate) fn stop(&self, client: u64) {
         let mut trackers = self.trackers_mut();
         trackers.readers.remove(&client);
@@ -109,22 +114,23 @@ impl TrackedKeys {
         }
     }
 
-    /// A client is about to read these keys, which are named as others see them.
+    /// Records that `client` is about to read `keys`, which include the tenant prefix.
     pub(crate) fn remember(&self, client: u64, keys: impl Iterator<Item = impl AsRef<[u8]>>) {
-        let mut known = self.keys();
+        let mut table = self.keys();
         for key in keys {
-            known.remember(key.as_ref(), client);
+            table.remember(key.as_ref(), client);
         }
-        if known.bytes > MOST_BYTES {
-            *known = ReadKeys::default();
-            drop(known);
+        if table.bytes > MOST_BYTES {
+            *table = ReadKeys::default();
+            drop(table);
             for tracker in self.trackers().readers.values() {
                 self.tell(tracker, None);
             }
         }
     }
 
-    /// Tells a client, or the client that it redirects to, that some keys have changed, or all.
+    /// Sends an invalidation for `keys`, or all keys if `None`, to a client or its redirect target.
+    // RENAME tell invalidate
     fn tell(&self, tracker: &Tracker, keys: Option<SharedBytes>) {
         let Tracker {
             client,
@@ -132,8 +138,11 @@ impl TrackedKeys {
             tracking,
             ..
         } = tracker;
-        let is_of_other = tracking.redirect.is_some();
-        let invalidated = Message::Invalidated { keys, is_of_other };
+        let redirected = tracking.redirect.is_some();
+        let invalidated = Message::Invalidated {
+            keys,
+            is_of_other: redirected,
+        };
         let Some(redirect) = tracking.redirect else {
             return client.send(invalidated);
         };
@@ -170,8 +179,8 @@ impl KeyListener for TrackedKeys {
             let own = tracker.prefix.own(key);
             own.is_some_and(|key| tracker.tracking.broadcasts(key))
         });
-        // Each client gets the key as it knows it: the longer its prefix, the shorter the key.
-        let mut told: Vec<(usize, SharedBytes)> = Vec::new();
+        // Each client gets the key without its tenant prefix, so encode once per resulting length.
+        let mut by_length: Vec<(usize, SharedBytes)> = Vec::new();
         for tracker in readers.chain(broadcasts) {
             if tracker.tracking.skips_own && author.is_some_and(|it| it.client == tracker.client.id)
             {
@@ -180,11 +189,11 @@ impl KeyListener for TrackedKeys {
             let Some(own) = tracker.prefix.own(key) else {
                 continue;
             };
-            let made = told.iter().find(|(length, _)| *length == own.len());
-            let keys = made.map(|(_, keys)| keys.clone()).unwrap_or_else(|| {
+            let cached = by_length.iter().find(|(length, _)| *length == own.len());
+            let keys = cached.map(|(_, keys)| keys.clone()).unwrap_or_else(|| {
                 let key = BytesFrame::BulkString(Bytes::copy_from_slice(own));
                 let keys = self.clients.share(encoded(&BytesFrame::Array(vec![key])));
-                told.push((own.len(), keys.clone()));
+                by_length.push((own.len(), keys.clone()));
                 keys
             });
             self.tell(tracker, Some(keys));
@@ -213,13 +222,13 @@ impl ReadKeys {
                 self.readers.entry(key.into()).or_default()
             }
         };
-        if let Err(place) = readers.binary_search(&client) {
-            readers.insert(place, client);
+        if let Err(index) = readers.binary_search(&client) {
+            readers.insert(index, client);
             self.bytes += OF_CLIENT;
         }
     }
 
-    /// Forgets who has read the keys that begin with a prefix.
+    /// Removes all keys that start with `prefix`.
     fn forget_all(&mut self, prefix: &Prefix) {
         if prefix.is_empty() {
             *self = Self::default();
@@ -235,7 +244,7 @@ impl ReadKeys {
         });
     }
 
-    /// Who has read a key.
+    /// Removes `key` and returns the IDs of its readers.
     fn forget(&mut self, key: &[u8]) -> Vec<u64> {
         let Some(readers) = self.readers.remove(key) else {
             return Vec::new();
@@ -254,7 +263,7 @@ mod tests {
     use super::{super::clients::fixture::client, *};
 
     #[test]
-    fn keys_are_forgotten_with_their_first_change_and_with_the_last_client() {
+    fn keys_are_untracked_on_change_and_on_last_stop() {
         let clients = Arc::<ClientRegistry>::default();
         let tracked_keys = TrackedKeys::new(KeyChanges::default(), clients.clone());
         let reader = client(&clients, 1);
@@ -276,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn when_too_many_keys_are_cached_all_clients_begin_anew() {
+    fn full_table_is_cleared_and_invalidates_all_keys() {
         let clients = Arc::<ClientRegistry>::default();
         let tracked_keys = TrackedKeys::new(KeyChanges::default(), clients.clone());
         let reader = client(&clients, 1);

@@ -1,4 +1,4 @@
-//! How a client wants to be told of keys that have changed, so that it can cache their values:
+//! Parses the options of `CLIENT TRACKING`, which enables client-side caching:
 //!
 //! ```text
 //! CLIENT TRACKING ON [REDIRECT client-id] [OPTIN | OPTOUT] [NOLOOP]
@@ -12,36 +12,38 @@ use super::super::{
     error_reply::ErrorReply,
 };
 
-/// Prefixes that a client may name.
+/// Maximum number of `BCAST` prefixes per client.
+// RENAME MOST_PREFIXES MAX_PREFIXES
 const MOST_PREFIXES: usize = 1_000;
 
-/// How a client wants to hear of changed keys.
+/// A client's tracking options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Tracking {
     pub(crate) mode: TrackingMode,
-    /// The client that hears of them instead.
+    /// `REDIRECT`: the ID of the client that receives the invalidations instead.
     pub(crate) redirect: Option<u64>,
-    /// The client does not want to hear of what it has changed itself.
+    /// `NOLOOP`: no invalidations for the client's own writes.
     pub(crate) skips_own: bool,
-    /// In broadcast mode, the client hears of all keys that begin with one of these.
+    /// In broadcast mode, the client gets invalidations for keys that start with one of these.
     pub(crate) prefixes: Vec<Bytes>,
 }
 
-/// Of which keys the client hears.
+/// The set of keys for which a client gets invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrackingMode {
-    /// Those that it has read.
+    /// Keys that it has read.
     Read,
-    /// Those that it has read by commands that it announced.
+    /// Keys read by a command that follows `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it has read, but for commands that it announced.
+    /// Keys that it has read, except by a command that follows `CLIENT CACHING NO`.
     OptOut,
-    /// All that begin with its prefixes.
+    /// All keys that start with one of its prefixes.
     Broadcast,
 }
 
 impl Tracking {
-    /// `before` is what the client has asked for earlier. A client to redirect to has to exist.
+    /// Parses the options after `CLIENT TRACKING ON`. `before` holds the client's current options,
+    /// and `exists` checks the ID of a redirect target.
     pub(crate) fn parse(
         mut options: &[Bytes],
         before: Option<&Self>,
@@ -102,23 +104,25 @@ impl Tracking {
         })
     }
 
-    /// Whether the client hears of each change of this key, even if it has not read the key.
+    /// Returns whether `key` matches one of the broadcast prefixes.
     pub(crate) fn broadcasts(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Whether the keys of a read are to be remembered for it; `is_announced` if it has said
-    /// something of that command.
-    pub(crate) fn remembers(&self, is_announced: bool) -> bool {
+    /// Returns whether to track the keys of a read command. `follows_caching` is true if the
+    /// command follows `CLIENT CACHING`.
+    // RENAME remembers tracks_read
+    pub(crate) fn remembers(&self, follows_caching: bool) -> bool {
         match self.mode {
             TrackingMode::Read => true,
-            TrackingMode::OptIn => is_announced,
-            TrackingMode::OptOut => !is_announced,
+            TrackingMode::OptIn => follows_caching,
+            TrackingMode::OptOut => !follows_caching,
             TrackingMode::Broadcast => false,
         }
     }
 }
 
+/// Returns the mode that the options select, or the error that Redis gives for a conflict.
 fn mode(
     before: Option<&Tracking>,
     broadcast: bool,
@@ -133,7 +137,7 @@ fn mode(
         _ => TrackingMode::Read,
     };
     let before = before.map_or(mode, |before| before.mode);
-    let refused = if has_prefixes && !broadcast {
+    let error = if has_prefixes && !broadcast {
         "ERR PREFIX option requires BCAST mode to be enabled"
     } else if (before == TrackingMode::Broadcast) != broadcast {
         "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
@@ -150,13 +154,15 @@ fn mode(
     } else {
         return Ok(mode);
     };
-    Err(ErrorReply::text(refused))
+    Err(ErrorReply::text(error))
 }
 
-/// The prefixes that a client has named before, and now. Without any, all keys are meant.
+/// Merges the `new` prefixes with the `earlier` ones, and rejects overlaps. If `new` is empty, adds
+/// the empty prefix, which matches all keys.
+// RENAME all_prefixes merge_prefixes
 fn all_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorReply> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
-    let refused = |prefix: &Bytes, which: &str, other: &Bytes| {
+    let overlap_error = |prefix: &Bytes, which: &str, other: &Bytes| {
         let (prefix, other) = (excerpt(prefix, 128), excerpt(other, 128));
         ErrorReply::quoting(format!(
             "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single \
@@ -168,11 +174,11 @@ fn all_prefixes(earlier: &[Bytes], new: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorR
     }
     for (index, prefix) in new.iter().enumerate() {
         if let Some(other) = earlier.iter().find(|other| overlap(prefix, other)) {
-            return Err(refused(prefix, "an existing", other));
+            return Err(overlap_error(prefix, "an existing", other));
         }
         let mut others = new[index + 1..].iter();
         if let Some(other) = others.find(|other| overlap(prefix, other)) {
-            return Err(refused(prefix, "another provided", other));
+            return Err(overlap_error(prefix, "another provided", other));
         }
     }
     let mut all = earlier.to_vec();
@@ -196,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broadcast_covers_all_keys_unless_there_are_prefixes() {
+    fn broadcast_matches_prefixes_or_all_keys() {
         let all = parse("BCAST redirect 7", None).unwrap();
         assert!(all.broadcasts(b"any") && all.redirect == Some(7));
         let some = parse("bcast PREFIX a PREFIX b", None).unwrap();
@@ -207,16 +213,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_remembered_as_the_client_asked_for() {
-        for (options, by_itself, announced) in [
+    fn mode_decides_which_reads_are_tracked() {
+        for (options, plain, after_caching) in [
             ("", true, true),
             ("OPTIN", false, true),
             ("OPTOUT", true, false),
             ("BCAST", false, false),
         ] {
             let tracking = parse(options, None).unwrap();
-            let remembers = (tracking.remembers(false), tracking.remembers(true));
-            assert_eq!(remembers, (by_itself, announced), "{options}");
+            let tracked = (tracking.remembers(false), tracking.remembers(true));
+            assert_eq!(tracked, (plain, after_caching), "{options}");
         }
     }
 }

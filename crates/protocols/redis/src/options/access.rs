@@ -1,7 +1,8 @@
-//! Where users and their passwords come from, as it is configured.
+//! Loads users and passwords from `--password-file` or `--acl-file`.
 //!
-//! Both files are reloaded. An unusable or empty one stops the start, because a cache whose password
-//! is missing must not be open. After the start, the last valid content stays in effect.
+//! The file is reloaded when it changes. An invalid or empty file is an error at startup, because a
+//! cache whose password is missing must not be left open. After startup, the last valid content
+//! stays in effect.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,14 +16,16 @@ use infinicache_host::text::secret;
 
 use crate::acl::{accounts::Accounts, acl_file::AclFile, acl_text::AclText};
 
-/// The flags that name what users are kept in.
+/// Authentication options: the password file or the ACL file.
 #[derive(Args, Clone, Debug)]
 pub struct AccessOptions {
-    /// File with the password that Redis clients need, as of Redis's requirepass; read anew when it changes
+    /// File with the password for Redis clients, like requirepass in Redis; reloaded when it
+    /// changes
     #[arg(long, env = "INFINICACHE_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 
-    /// File with users, as of Redis's aclfile; read anew when it changes. Not with --password-file
+    /// File with users and their ACL rules, like aclfile in Redis; reloaded when it changes.
+    /// Cannot be used with --password-file
     #[arg(long, env = "INFINICACHE_ACL_FILE", value_name = "FILE")]
     pub acl_file: Option<PathBuf>,
 
@@ -33,18 +36,19 @@ pub struct AccessOptions {
     last_users: LastGood<AclText>,
 }
 
-/// The users, and where they come from.
+/// The loaded users, and the file to reload them from.
 #[derive(Clone, Debug)]
 pub struct Access {
+    /// The user accounts. A reload updates them in place.
     pub accounts: Accounts,
     source: UserSource,
 }
 
 #[derive(Clone, Debug)]
 enum UserSource {
-    /// There is one user, without a password.
+    /// Only the `default` user exists, and it has no password.
     None,
-    /// A file with the password of the one user.
+    /// A file with the password of the `default` user.
     Password {
         file: PathBuf,
         last_good: LastGood<Vec<u8>>,
@@ -54,7 +58,7 @@ enum UserSource {
 }
 
 impl AccessOptions {
-    /// Creates the options for these files.
+    /// Creates options with the given files.
     pub fn new(password_file: Option<PathBuf>, acl_file: Option<PathBuf>) -> Self {
         Self {
             password_file,
@@ -64,21 +68,21 @@ impl AccessOptions {
         }
     }
 
-    /// Checks the file as it is now. Every check after the first is that of a reload.
+    /// Validates the file as it is now. Calls after the first apply the rules of a reload.
     ///
     /// # Errors
     ///
-    /// If the file is unusable, or both files are set.
+    /// Fails if the file is unreadable or invalid, or if both files are set.
     pub fn check(&self) -> anyhow::Result<()> {
         self.load()?.refresh().map(drop)
     }
 
-    /// Reads the users. If the file has become unusable since an earlier call, returns the last
+    /// Loads the users. If the file has become invalid since an earlier call, returns the last
     /// valid users.
     ///
     /// # Errors
     ///
-    /// If the file is unusable and has never been valid, or both files are set.
+    /// Fails if no valid content has ever been read from the file, or if both files are set.
     pub fn load(&self) -> anyhow::Result<Access> {
         let accounts = Accounts::default();
         let source = match (&self.password_file, &self.acl_file) {
@@ -99,8 +103,8 @@ impl AccessOptions {
                 UserSource::AclFile(AclFile::open(path.clone(), last_good, &accounts)?)
             }
             (Some(_), Some(_)) => anyhow::bail!(
-                "both a password file and an ACL file are set: the latter has the passwords of all \
-                 users"
+                "--password-file and --acl-file cannot both be set: put the password of the \
+                 default user in the ACL file"
             ),
         };
         Ok(Access { accounts, source })
@@ -108,7 +112,7 @@ impl AccessOptions {
 }
 
 impl Access {
-    /// The file of the users, if they have one.
+    /// Returns the ACL file, if the users come from one.
     pub fn acl_file(&self) -> Option<AclFile> {
         match &self.source {
             UserSource::AclFile(file) => Some(file.clone()),
@@ -116,15 +120,17 @@ impl Access {
         }
     }
 
-    /// Keeps the users as their file is, for ever. `told` hears each time whether they are.
-    pub async fn follow(mut self, told: impl Fn(bool)) {
+    /// Keeps the users in sync with their file. Never returns.
+    ///
+    /// `on_result` is called after each reload attempt with whether it succeeded.
+    pub async fn follow(mut self, on_result: impl Fn(bool)) {
         if matches!(self.source, UserSource::None) {
             return std::future::pending().await;
         }
-        follow("users", move || self.refresh(), told).await;
+        follow("users", move || self.refresh(), on_result).await;
     }
 
-    /// Takes over what is in the file; whether that is anything new.
+    /// Reloads the file and applies it. Returns whether it has changed.
     fn refresh(&mut self) -> anyhow::Result<bool> {
         match &mut self.source {
             UserSource::None => Ok(false),
@@ -134,12 +140,12 @@ impl Access {
                 applied,
             } => {
                 let password = read_password(file, last_good)?;
-                let is_other = password != *applied;
-                if is_other {
+                let has_changed = password != *applied;
+                if has_changed {
                     self.accounts.set_default_password(&password);
                     *applied = password;
                 }
-                Ok(is_other)
+                Ok(has_changed)
             }
             UserSource::AclFile(file) => file.refresh(&self.accounts),
         }
@@ -162,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_followed_and_one_that_is_named_has_to_be_there() {
+    fn password_file_is_required_and_reloaded() {
         let name = format!("infinicache-password-{}", std::process::id());
         let file = std::env::temp_dir().join(name);
         let options = AccessOptions::new(Some(file.clone()), None);
@@ -173,32 +179,32 @@ mod tests {
         std::fs::write(&file, "hunter2\n").unwrap();
         let mut access = options.load().unwrap();
         let accounts = access.accounts.clone();
-        let fits = |password: &[u8]| accounts.authenticate(b"default", password).is_some();
-        assert!(fits(b"hunter2") && !fits(b"") && !fits(b"hunter3"));
+        let accepts = |password: &[u8]| accounts.authenticate(b"default", password).is_some();
+        assert!(accepts(b"hunter2") && !accepts(b"") && !accepts(b"hunter3"));
         assert!(!access.refresh().unwrap());
-        for unusable in ["", "\u{FEFF}\r\n", "\0\0\0\0", "hunt"] {
-            std::fs::write(&file, unusable).unwrap();
+        for invalid in ["", "\u{FEFF}\r\n", "\0\0\0\0", "hunt"] {
+            std::fs::write(&file, invalid).unwrap();
             assert!(access.refresh().is_err() && options.check().is_err());
             let next_term = options.load().unwrap().accounts;
             assert_eq!(next_term.users(), accounts.users());
-            assert!(fits(b"hunter2"));
+            assert!(accepts(b"hunter2"));
         }
         std::fs::write(&file, "\u{FEFF}hunter3\r\n").unwrap();
-        assert!(access.refresh().unwrap() && fits(b"hunter3") && !fits(b"hunter2"));
+        assert!(access.refresh().unwrap() && accepts(b"hunter3") && !accepts(b"hunter2"));
         std::fs::remove_file(&file).unwrap();
-        assert!(access.refresh().is_err() && fits(b"hunter3") && !fits(b""));
+        assert!(access.refresh().is_err() && accepts(b"hunter3") && !accepts(b""));
     }
 
     #[test]
-    fn a_file_of_users_that_is_named_has_to_be_there_and_alone() {
+    fn acl_file_must_exist_and_excludes_password_file() {
         let acl_file = Some(PathBuf::from("/nonexistent"));
         let options = |password_file| AccessOptions::new(password_file, acl_file.clone());
         let missing = options(None).load().unwrap_err().to_string();
         assert!(missing.starts_with("cannot read /nonexistent"), "{missing}");
-        let two = options(Some("/dev/null".into()))
+        let conflict = options(Some("/dev/null".into()))
             .load()
             .unwrap_err()
             .to_string();
-        assert!(two.contains("both"), "{two}");
+        assert!(conflict.contains("both"), "{conflict}");
     }
 }

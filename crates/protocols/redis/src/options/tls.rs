@@ -1,4 +1,4 @@
-//! TLS on the Redis port, as it is configured.
+//! TLS options of the Redis port.
 
 use std::{ffi::OsString, path::PathBuf, sync::Arc};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum, builder::PossibleValue};
 use infinicache_socket::tls::{ClientAuthorities, ServerIdentity, TlsServer};
 
-/// The flags about TLS, which are named as Redis's.
+/// TLS options, named after the corresponding Redis settings.
 #[derive(Args, Clone, Debug)]
 pub struct TlsOptions {
     /// Port for TLS clients, on the same address as the plain port
@@ -29,11 +29,11 @@ pub struct TlsOptions {
     #[arg(long, env = "INFINICACHE_TLS_CA_CERT_FILE", value_name = "FILE")]
     pub tls_ca_cert_file: Option<PathBuf>,
 
-    /// Whether clients need a certificate; by default they do if --tls-ca-cert-file is set
+    /// Require client certificates; defaults to yes if --tls-ca-cert-file is set, otherwise no
     #[arg(long, env = "INFINICACHE_TLS_AUTH_CLIENTS")]
     pub tls_auth_clients: Option<AuthClients>,
 
-    /// Field of a client certificate that names its user, who then needs no password
+    /// Authenticate clients as the user named in this certificate field, without a password
     #[arg(
         long,
         env = "INFINICACHE_TLS_AUTH_CLIENTS_USER",
@@ -43,17 +43,17 @@ pub struct TlsOptions {
     pub tls_auth_clients_user: AuthClientsUser,
 }
 
-/// What of a client's certificate names its user.
+/// The field of a client certificate that contains the user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AuthClientsUser {
-    /// Certificates do not name users.
+    /// Do not take the user from the certificate.
     Off,
-    /// The common name of the subject.
+    /// Use the subject's common name.
     #[value(name = "CN")]
     CommonName,
 }
 
-/// Whether clients need a certificate.
+/// The policy for client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AuthClients {
     /// Require a certificate.
@@ -65,16 +65,17 @@ pub enum AuthClients {
 }
 
 impl TlsOptions {
-    /// Checks that the options are consistent and the files usable.
+    /// Checks that the options are consistent and the files are valid.
     ///
     /// # Errors
     ///
-    /// If they are not.
+    /// Fails in the same cases as [`load`](Self::load).
     pub fn check(&self) -> anyhow::Result<()> {
         self.load().map(drop)
     }
 
-    /// Returns the variables that pass these options to another process, except for the port.
+    /// Returns the environment variables that pass these options, except the port, to another
+    /// process.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let path = |file: &Option<PathBuf>| file.clone().map(OsString::from);
         let name = |value: Option<PossibleValue>| Some(value?.get_name().into());
@@ -96,43 +97,49 @@ impl TlsOptions {
             .filter_map(|(name, value)| Some((name, value?)))
     }
 
-    /// Reads the files; `None` if there is to be no TLS.
+    /// Loads the certificates and the key. Returns `None` if TLS is disabled.
     ///
     /// # Errors
     ///
-    /// If a file is missing or cannot be used.
+    /// Fails if the options are inconsistent, or a file is unreadable or invalid.
     pub fn load(&self) -> anyhow::Result<Option<Arc<TlsServer>>> {
         let server = self.identity()?.map(TlsServer::new).transpose()?;
         Ok(server.map(Arc::new))
     }
 
-    /// Returns the files that the options name, or `None` without TLS.
+    /// Returns the paths of the TLS files without reading them, or `None` if TLS is disabled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option is set without another one that it requires.
     pub fn identity(&self) -> anyhow::Result<Option<ServerIdentity>> {
         if self.tls_port.is_none() {
-            ensure!(!self.tls_only, "--tls-only needs --tls-port");
+            ensure!(!self.tls_only, "--tls-only requires --tls-port");
             return Ok(None);
         }
         let identity = ServerIdentity {
             certificates: self
                 .tls_cert_file
                 .clone()
-                .context("--tls-cert-file is missing")?,
+                .context("--tls-port requires --tls-cert-file")?,
             key: self
                 .tls_key_file
                 .clone()
-                .context("--tls-key-file is missing")?,
+                .context("--tls-port requires --tls-key-file")?,
             clients: self.clients()?,
         };
         Ok(Some(identity))
     }
 
+    // RENAME clients client_authorities
     fn clients(&self) -> anyhow::Result<Option<ClientAuthorities>> {
         let names_users = self.tls_auth_clients_user == AuthClientsUser::CommonName;
         let is_required = match (self.tls_auth_clients, &self.tls_ca_cert_file) {
             (Some(AuthClients::No), _) | (None, None) => {
                 ensure!(
                     !names_users,
-                    "--tls-auth-clients-user needs certificates of clients"
+                    "--tls-auth-clients-user requires client certificates: set \
+                     --tls-ca-cert-file, and do not set --tls-auth-clients to no"
                 );
                 return Ok(None);
             }
@@ -140,7 +147,7 @@ impl TlsOptions {
             (Some(AuthClients::Optional), _) => false,
         };
         let file = self.tls_ca_cert_file.clone();
-        let file = file.context("--tls-auth-clients needs --tls-ca-cert-file")?;
+        let file = file.context("--tls-auth-clients requires --tls-ca-cert-file")?;
         Ok(Some(ClientAuthorities {
             file,
             is_required,

@@ -1,8 +1,8 @@
-//! What `INFO` tells.
+//! Renders the reply to `INFO`.
 //!
-//! The fields are those of Redis that monitoring and clients read. The proxy reports what only Redis
-//! has, such as replicas or files, like a Redis that makes no use of it. It leaves out ratios of the
-//! memory of one process, which a pool of nodes has not.
+//! It has the Redis fields that clients and monitoring tools read. Features that only Redis has,
+//! such as replication and persistence files, are reported as by a Redis server that does not use
+//! them. Memory ratios of a single process are omitted, because they do not apply to a pool.
 
 mod activity;
 mod figures;
@@ -19,17 +19,18 @@ pub(crate) use self::{
     report::{REDIS_VERSION, Told},
 };
 
-/// A section's name, when the proxy reports it, and what writes its lines.
+/// A section's name, the group it belongs to, and the function that writes its lines.
 type Section = (&'static str, Occasion, fn(&Told<'_>, &mut Lines));
 
-/// When the proxy reports a section that the client does not name.
+/// The smallest group, `INFO default` or `INFO all`, that includes a section.
 #[derive(Clone, Copy, PartialEq, Eq)]
+// RENAME Occasion Group
 enum Occasion {
     Default,
     All,
 }
 
-/// The sections, in their order.
+/// The sections, in output order.
 const SECTIONS: [Section; 16] = [
     ("Server", Occasion::Default, state::server),
     ("Clients", Occasion::Default, state::clients),
@@ -49,22 +50,21 @@ const SECTIONS: [Section; 16] = [
     ("Tenants", Occasion::Default, state::tenants),
 ];
 
-/// Renders the sections of these upper-case names; those that Redis tells by default if none is
-/// named.
-pub(crate) fn render(wanted: &[String], told: &Told<'_>) -> String {
-    let is_wanted = |section: &str, occasion| {
-        let is_meant = |name: &String| match name.as_str() {
+/// Renders the sections named in `wanted` (in uppercase), or the default sections if it is empty.
+pub(crate) fn render(wanted: &[String], report: &Told<'_>) -> String {
+    let is_wanted = |section: &str, group| {
+        let selects = |name: &String| match name.as_str() {
             "ALL" | "EVERYTHING" => true,
-            "DEFAULT" => occasion == Occasion::Default,
+            "DEFAULT" => group == Occasion::Default,
             name => section.eq_ignore_ascii_case(name),
         };
-        wanted.iter().any(is_meant) || (wanted.is_empty() && occasion == Occasion::Default)
+        wanted.iter().any(selects) || (wanted.is_empty() && group == Occasion::Default)
     };
     let mut lines = Lines::default();
     let sections = SECTIONS.iter();
-    for (name, _, render) in sections.filter(|(name, occasion, _)| is_wanted(name, *occasion)) {
+    for (name, _, render) in sections.filter(|(name, group, _)| is_wanted(name, *group)) {
         lines.section(name);
-        render(told, &mut lines);
+        render(report, &mut lines);
     }
     lines.0
 }
@@ -75,26 +75,26 @@ mod tests {
 
     use super::{meter::Reading, *};
 
-    fn rendered(wanted: &[&str], figures: Figures) -> String {
+    fn rendered(wanted: &[&str], snapshot: Figures) -> String {
         let wanted: Vec<String> = wanted.iter().map(|name| String::from(*name)).collect();
-        let told = Told {
+        let report = Told {
             reading: Reading {
-                figures,
+                figures: snapshot,
                 ..Reading::default()
             },
             ..Told::default()
         };
-        render(&wanted, &told)
+        render(&wanted, &report)
     }
 
     #[test]
-    fn the_proxy_reports_only_the_sections_that_a_client_names() {
-        let mut figures = Figures::default();
-        figures.databases[2] = KeyCount {
+    fn only_requested_sections_are_rendered() {
+        let mut stats = Figures::default();
+        stats.databases[2] = KeyCount {
             keys: 3,
             expiring: 1,
         };
-        let text = rendered(&["KEYSPACE", "CLUSTER"], figures);
+        let text = rendered(&["KEYSPACE", "CLUSTER"], stats);
         let expected = "# Cluster\r\ncluster_enabled:0\r\n\
             \r\n# Keyspace\r\ndb2:keys=3,expires=1,avg_ttl=0\r\n";
         assert_eq!(text, expected);
@@ -112,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_wait_for_the_server_see_that_it_is_ready() {
+    fn default_sections_include_loading() {
         assert!(rendered(&[], Figures::default()).contains("\r\nloading:0\r\n"));
     }
 
     #[test]
-    fn a_tenant_sees_what_it_has_itself_and_others_what_all_have() {
+    fn tenant_sees_only_its_own_usage() {
         let usage = |(prefix, keys): (&str, u64)| {
             let mut tally = Tally::default();
             tally.databases[1].keys = keys;
@@ -128,25 +128,25 @@ mod tests {
                 quota: Some(99),
             }
         };
-        let mut figures = Figures {
+        let mut stats = Figures {
             tenants: [("acme:", 1), ("beta:", 2)].map(usage).to_vec(),
             ..Figures::default()
         };
-        figures.databases[1].keys = 7;
-        let told = |prefix: &str| {
+        stats.databases[1].keys = 7;
+        let info_for = |prefix: &str| {
             let prefix = Prefix::new(prefix.as_bytes()).unwrap();
-            let figures = figures.clone().seen_by(&prefix);
-            rendered(&["KEYSPACE", "TENANTS"], figures)
+            let stats = stats.clone().seen_by(&prefix);
+            rendered(&["KEYSPACE", "TENANTS"], stats)
         };
         let beta = "prefix=beta:,keys=2,bytes=20,quota=99,evicted=4\r\n";
         let all = format!(
             "# Keyspace\r\ndb1:keys=7,expires=0,avg_ttl=0\r\n\r\n# Tenants\r\n\
              tenant0:prefix=acme:,keys=1,bytes=10,quota=99,evicted=4\r\ntenant1:{beta}"
         );
-        assert_eq!(told(""), all);
+        assert_eq!(info_for(""), all);
         let own = format!(
             "# Keyspace\r\ndb1:keys=2,expires=0,avg_ttl=0\r\n\r\n# Tenants\r\ntenant0:{beta}"
         );
-        assert_eq!(told("beta:"), own);
+        assert_eq!(info_for("beta:"), own);
     }
 }

@@ -1,4 +1,4 @@
-//! Measures for how long no client has used the cache, which decides when it may hibernate.
+//! Measures how long the cache has been idle, which determines when it may hibernate.
 
 use std::{
     sync::{
@@ -42,7 +42,8 @@ impl Default for LastUse {
 }
 
 impl LastUse {
-    /// Records that commands with these names were answered. Probes do not count.
+    /// Records that commands with these names completed. Probes do not count.
+    // RENAME answered record_commands
     pub(crate) fn answered<'a>(&self, commands: impl IntoIterator<Item = &'a str>) {
         if commands.into_iter().any(is_use) {
             self.touch();
@@ -54,13 +55,13 @@ impl LastUse {
         is_use(command).then(|| self.hold())
     }
 
-    /// Returns a guard for a use that lasts, such as a subscription.
+    /// Returns a guard for a long-lived use, such as a subscription.
     pub(crate) fn hold(&self) -> InUse {
         self.0.ongoing.fetch_add(1, Relaxed);
         InUse(self.clone())
     }
 
-    /// Returns for how long the cache has been idle.
+    /// Returns how long the cache has been idle.
     pub(crate) fn ago(&self) -> Duration {
         if self.0.ongoing.load(Acquire) > 0 {
             return Duration::ZERO;
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_probe_is_no_use() {
+    async fn probes_do_not_count_as_use() {
         let used = LastUse::default();
         time::advance(Duration::from_secs(60)).await;
         used.answered(["ping", "info", "client|setinfo"]);

@@ -6,9 +6,9 @@
 //! LATENCY HISTOGRAM [command ...]
 //! ```
 //!
-//! When commands on values took longer than `latency-monitor-threshold`: the longest of each second
-//! that had some, and how long commands take at all. Redis has two events for them: `fast-command`
-//! for those that its table calls fast, and `command`.
+//! Reports latency spikes and per-command latency histograms. A spike is a data command that took
+//! at least `latency-monitor-threshold`; the slowest one of each second is kept. As in Redis, the
+//! event is `fast-command` for commands with the `fast` flag, and `command` for all others.
 
 mod monitor;
 
@@ -39,6 +39,7 @@ enum LatencySubcommand {
     Help,
 }
 
+/// Runs `LATENCY`.
 pub(crate) fn run(
     monitor: &LatencyMonitor,
     statistics: &CommandStatistics,
@@ -74,12 +75,12 @@ fn numbers(numbers: impl IntoIterator<Item = i64>) -> impl Iterator<Item = Bytes
 fn latest(monitor: &LatencyMonitor) -> BytesFrame {
     monitor.with(|events| {
         let events = EVENTS.iter().zip(events);
-        let known = events.filter_map(|(name, event)| {
+        let rows = events.filter_map(|(name, event)| {
             let (at, elapsed) = *event.samples.back()?;
             let name = std::iter::once(bulk(name));
             Some(name.chain(numbers([at, elapsed, event.most])).collect())
         });
-        BytesFrame::Array(known.map(BytesFrame::Array).collect())
+        BytesFrame::Array(rows.map(BytesFrame::Array).collect())
     })
 }
 
@@ -92,33 +93,34 @@ fn history(monitor: &LatencyMonitor, name: &[u8]) -> BytesFrame {
     BytesFrame::Array(samples.unwrap_or_default())
 }
 
-/// Whether a command or an event is among these names, of itself or what it is a subcommand of, or
-/// there are none.
+/// Returns whether `names` selects the command or event `name`. A command also selects its
+/// subcommands, and an empty list selects everything.
+// RENAME is_meant is_selected
 fn is_meant(names: &[Bytes], name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or_default();
-    let is_it = |it: &Bytes| {
+    let is_match = |it: &Bytes| {
         [name, parent]
             .iter()
             .any(|name| it.eq_ignore_ascii_case(name.as_bytes()))
     };
-    names.is_empty() || names.iter().any(is_it)
+    names.is_empty() || names.iter().any(is_match)
 }
 
-/// Forgets the events of these names, or all; tells how many have happened.
+/// Clears the named events, or all if `names` is empty. Returns how many of them had samples.
 fn reset(monitor: &LatencyMonitor, names: &[Bytes]) -> BytesFrame {
     monitor.with(|events| {
         let events = EVENTS.iter().zip(events);
-        let meant =
+        let selected =
             events.filter(|(name, event)| is_meant(names, name) && !event.samples.is_empty());
-        let forgotten = meant.map(|(_, event)| *event = LatencyEvent::default());
-        BytesFrame::Integer(forgotten.count() as i64)
+        let cleared = selected.map(|(_, event)| *event = LatencyEvent::default());
+        BytesFrame::Integer(cleared.count() as i64)
     })
 }
 
 fn doctor(monitor: &LatencyMonitor) -> String {
     if monitor.threshold.load(Relaxed) == 0 {
-        return "Latency monitoring is off: CONFIG SET latency-monitor-threshold <milliseconds> \
-                turns it on.\n"
+        return "Latency monitoring is disabled. Enable it with CONFIG SET \
+                latency-monitor-threshold <milliseconds>.\n"
             .into();
     }
     let mut report = String::new();
@@ -128,27 +130,27 @@ fn doctor(monitor: &LatencyMonitor) -> String {
             let sum: i64 = event.samples.iter().map(|(_, elapsed)| elapsed).sum();
             let _ = writeln!(
                 report,
-                "{name}: {samples} latency spikes (average {} ms, worst of all {} ms). SLOWLOG GET \
-                 tells which commands took long.",
+                "{name}: {samples} latency spikes (average {} ms, all-time worst {} ms). Use \
+                 SLOWLOG GET to find the slow commands.",
                 sum / samples as i64,
                 event.most
             );
         });
     }
     if report.is_empty() {
-        report.push_str("No command has taken as long as latency-monitor-threshold.\n");
+        report.push_str("No latency spikes: no command has reached latency-monitor-threshold.\n");
     }
     report
 }
 
-/// A line for each second, the latest last.
+/// Draws a bar chart of an event, with one line per sample, oldest first.
 fn graph(monitor: &LatencyMonitor, name: &Bytes) -> Answer {
     let now = (clock::unix_ms() / 1_000) as i64;
     let drawn = monitor.event(name, |event| {
         let mut lines = String::new();
-        let most = event.samples.iter().map(|(_, elapsed)| *elapsed).max();
+        let max = event.samples.iter().map(|(_, elapsed)| *elapsed).max();
         for (at, elapsed) in &event.samples {
-            let width = elapsed * 50 / most.unwrap_or(1).max(1);
+            let width = elapsed * 50 / max.unwrap_or(1).max(1);
             let bar = "#".repeat(width as usize);
             let _ = writeln!(lines, "{:>7}s ago {bar} {elapsed} ms", now - at);
         }
@@ -160,14 +162,14 @@ fn graph(monitor: &LatencyMonitor, name: &Bytes) -> Answer {
     })
 }
 
-/// How many commands took no longer than so many microseconds.
+/// Returns the cumulative latency histogram of each selected command, in microseconds.
 fn histogram(statistics: &CommandStatistics, names: &[Bytes]) -> BytesFrame {
     let commands = statistics
         .commands()
         .filter(|(name, _)| is_meant(names, name));
     let entries = commands.flat_map(|(name, command)| {
         let buckets = command.cumulative_by_magnitude().into_iter();
-        let buckets = buckets.flat_map(|(most, count)| numbers([most as i64, count as i64]));
+        let buckets = buckets.flat_map(|(bound, count)| numbers([bound as i64, count as i64]));
         let histogram = BytesFrame::Array(vec![
             bulk("calls"),
             BytesFrame::Integer(command.calls() as i64),

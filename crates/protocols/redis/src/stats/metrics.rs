@@ -18,7 +18,7 @@ use super::{
     record::{CommandRecord, CommandResult},
 };
 
-/// By command and by the magnitude of the value.
+/// Labels for the command name and the size class of the value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByCommand {
     command: &'static str,
@@ -36,7 +36,7 @@ struct ByCommandResult {
 pub struct Metrics {
     commands: Family<ByCommandResult, Counter>,
     seconds: Family<ByCommand, Histogram>,
-    /// The series of both families by command, success and size. A family hashes its labels slowly.
+    /// The series of both families by command, success and size, cached as label hashing is slow.
     series: IdDashMap<(&'static str, bool, usize), (Counter, Histogram)>,
     pub(crate) connections: Gauge,
     pub(crate) links: Gauge,
@@ -93,18 +93,19 @@ impl Metrics {
         &self.last_use
     }
 
-    /// Commands were answered.
-    pub(crate) fn commands(&self, answered: &[CommandRecord]) {
-        self.last_use.answered(answered.iter().map(|it| it.name));
+    /// Records the results and durations of completed commands.
+    // RENAME commands record_commands
+    pub(crate) fn commands(&self, records: &[CommandRecord]) {
+        self.last_use.answered(records.iter().map(|it| it.name));
         let kind = |it: &CommandRecord| {
             let is_ok = it.result == CommandResult::Ok;
             (it.name, is_ok, magnitude(it.bytes))
         };
-        for alike in answered.chunk_by(|one, other| kind(one) == kind(other)) {
-            let labels @ (command, is_ok, magnitude) = kind(&alike[0]);
+        for group in records.chunk_by(|one, other| kind(one) == kind(other)) {
+            let labels @ (command, is_ok, class) = kind(&group[0]);
             let series = self.series.get(&labels).unwrap_or_else(|| {
                 let result = if is_ok { "ok" } else { "error" };
-                let size = MAGNITUDES[magnitude].0;
+                let size = MAGNITUDES[class].0;
                 let counter = ByCommandResult { command, result };
                 let counter = self.commands.get_or_create_owned(&counter);
                 let seconds = ByCommand { command, size };
@@ -113,30 +114,34 @@ impl Metrics {
                 entry.or_insert((counter, seconds)).downgrade()
             });
             let (counter, seconds) = series.value();
-            counter.inc_by(alike.len() as u64);
-            for it in alike {
+            counter.inc_by(group.len() as u64);
+            for it in group {
                 seconds.observe(it.elapsed.as_secs_f64());
             }
         }
     }
 
-    /// The proxy closed a connection: `stalled`, `aborted_reply`, `protocol`, ...
+    /// Counts a connection that the proxy closed for `reason`, such as `stalled` or `idle`.
+    // RENAME closed record_closed
     pub(crate) fn closed(&self, reason: &'static str) {
         self.closed.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// A user was refused a `command`, a `key` or a `channel`, or to authenticate.
+    /// Counts an access control denial. `reason` is `command`, `key`, `channel` or `auth`.
+    // RENAME denied record_denied
     pub(crate) fn denied(&self, reason: &'static str) {
         self.denied.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// Whether the users are those of their file.
-    pub fn users_followed(&self, is_followed: bool) {
-        self.users_stale.set(i64::from(!is_followed));
+    /// Records whether the last reload of the ACL or password file succeeded.
+    // RENAME users_followed record_users_reload
+    pub fn users_followed(&self, succeeded: bool) {
+        self.users_stale.set(i64::from(!succeeded));
     }
 }
 
-/// The label of each magnitude of values, and the longest value of it.
+/// The label of each size class, and its inclusive upper bound in bytes.
+// RENAME MAGNITUDES SIZE_CLASSES
 const MAGNITUDES: [(&str, u64); 6] = [
     ("1KiB", 1 << 10),
     ("32KiB", 32 << 10),
@@ -146,9 +151,10 @@ const MAGNITUDES: [(&str, u64); 6] = [
     ("more", u64::MAX),
 ];
 
-/// Which of [`MAGNITUDES`] a value is of.
+/// Returns the index into [`SIZE_CLASSES`] for a value of `bytes`.
+// RENAME magnitude size_class
 fn magnitude(bytes: u64) -> usize {
-    let smaller = MAGNITUDES.iter().take_while(|(_, most)| *most < bytes);
+    let smaller = MAGNITUDES.iter().take_while(|(_, max)| *max < bytes);
     smaller.count()
 }
 
@@ -159,8 +165,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_count_the_same_whether_a_caller_reports_them_together_or_one_by_one() {
-        let answered = |name, result, bytes| CommandRecord {
+    fn batched_and_single_records_count_equally() {
+        let record = |name, result, bytes| CommandRecord {
             name,
             result,
             hit: (name == "get").then_some(bytes > 0),
@@ -168,19 +174,19 @@ mod tests {
             elapsed: Duration::from_millis(1),
         };
         let all = [
-            answered("get", CommandResult::Ok, 10),
-            answered("get", CommandResult::Ok, 1_024),
-            answered("get", CommandResult::Ok, 1_025),
-            answered("set", CommandResult::Ok, 0),
-            answered("get", CommandResult::Ok, 0),
-            answered("get", CommandResult::Error, 0),
+            record("get", CommandResult::Ok, 10),
+            record("get", CommandResult::Ok, 1_024),
+            record("get", CommandResult::Ok, 1_025),
+            record("set", CommandResult::Ok, 0),
+            record("get", CommandResult::Ok, 0),
+            record("get", CommandResult::Error, 0),
         ];
-        let rendered = |served: &Metrics| {
+        let rendered = |metrics: &Metrics| {
             let mut registry = Registry::default();
-            served.register(&mut registry);
+            metrics.register(&mut registry);
             let text = exposition::text(&registry);
             let mut lines: Vec<String> = text.lines().map(String::from).collect();
-            // The order within a family is not told.
+            // The order of series within a family is unspecified.
             lines.sort();
             lines
         };

@@ -1,26 +1,26 @@
-//! What is reported of a command that was answered.
+//! The record of a completed command, from which metrics and statistics are computed.
 
 use std::time::Duration;
 
-/// A command that was answered.
+/// The outcome of one completed command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandRecord {
-    /// Its name, or `unknown`.
+    /// The command's name, or `unknown`.
     pub(crate) name: &'static str,
     pub(crate) result: CommandResult,
-    /// Whether it found a value, if it was to read one.
+    /// For a read, true on a hit and false on a miss. `None` for other commands.
     pub(crate) hit: Option<bool>,
-    /// Bytes of values that went in and out with it.
+    /// Bytes of values received and sent.
     pub(crate) bytes: u64,
-    /// How long that took.
+    /// The duration of the command.
     pub(crate) elapsed: Duration,
 }
 
-/// How a command was answered.
+/// The kind of reply that a command got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommandResult {
     Ok,
     Error,
-    /// With an error, and without being run.
+    /// The command got an error reply without being executed.
     Rejected,
 }

@@ -3,8 +3,9 @@
 //! SLOWLOG LEN | RESET | HELP
 //! ```
 //!
-//! The last commands that took long: since when they were run until their answer was known, not
-//! until it was sent. Those that may carry passwords are not in it.
+//! Keeps the most recent slow commands. A command is timed from the start of its execution until
+//! its reply is ready, excluding the time to send it. Commands that may contain passwords are not
+//! logged.
 
 use std::{
     collections::VecDeque,
@@ -25,19 +26,24 @@ use crate::{
     table::subcommand,
 };
 
-/// What is kept of a command, as in Redis: so many arguments, and so many bytes of each.
+/// Maximum number of arguments kept per entry, as in Redis.
+// RENAME ARGUMENTS MAX_ARGS
 const ARGUMENTS: usize = 32;
+/// Maximum number of bytes kept per argument, as in Redis.
+// RENAME BYTES MAX_ARG_BYTES
 const BYTES: usize = 128;
 
-/// The most commands that there may be in it.
+/// The largest allowed value of `slowlog-max-len`.
+// RENAME LONGEST MAX_ENTRIES
 pub(crate) const LONGEST: i64 = 4_096;
 
-/// The slow log.
+/// The log of recent slow commands, which `SLOWLOG` reads.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// Microseconds that a command in it takes at least; negative if there is to be none.
+    /// `slowlog-log-slower-than` in microseconds; a negative value disables the log.
     pub(crate) slower_than: AtomicI64,
-    /// How many commands there may be in it.
+    /// `slowlog-max-len`: the number of entries to keep.
+    // RENAME longest max_len
     pub(crate) longest: AtomicI64,
     commands: Mutex<SlowCommands>,
 }
@@ -45,14 +51,14 @@ pub struct SlowLog {
 #[derive(Debug, Default)]
 struct SlowCommands {
     next_id: i64,
-    /// The latest first.
+    /// Newest first.
     latest: VecDeque<SlowCommand>,
 }
 
 #[derive(Debug)]
 struct SlowCommand {
     id: i64,
-    /// In seconds since 1970.
+    /// Unix time in seconds.
     at: i64,
     elapsed: Duration,
     args: Vec<Bytes>,
@@ -60,7 +66,7 @@ struct SlowCommand {
     client: Bytes,
 }
 
-/// Who has sent a command: an address, and the name that the client has given itself.
+/// The client that sent a command: its address and the name from `CLIENT SETNAME`.
 pub(crate) struct Sender<'a> {
     pub(crate) peer: &'a str,
     pub(crate) name: &'a Bytes,
@@ -77,13 +83,15 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// A command was run, of whose `count` arguments these are here.
+    /// Logs a command if it took at least the threshold. `count` is its total number of arguments,
+    /// of which `args` may hold only the first ones.
+    // RENAME ran record
     pub(crate) fn ran(&self, args: &[Bytes], count: usize, elapsed: Duration, sender: Sender<'_>) {
-        let least = self.slower_than.load(Relaxed);
-        if least < 0 || elapsed.as_micros() < least as u128 {
+        let threshold = self.slower_than.load(Relaxed);
+        if threshold < 0 || elapsed.as_micros() < threshold as u128 {
             return;
         }
-        let longest = usize::try_from(self.longest.load(Relaxed)).unwrap_or(0);
+        let max_len = usize::try_from(self.longest.load(Relaxed)).unwrap_or(0);
         let mut commands = self.commands();
         let id = commands.next_id;
         commands.next_id += 1;
@@ -95,10 +103,10 @@ impl SlowLog {
             peer: Bytes::copy_from_slice(sender.peer.as_bytes()),
             client: sender.name.clone(),
         });
-        commands.latest.truncate(longest);
+        commands.latest.truncate(max_len);
     }
 
-    /// The last `count` of them, as all may see them.
+    /// Returns the newest `count` entries, without arguments or client details, which are private.
     pub fn report(&self, count: usize) -> Vec<SlowCommandReport> {
         let now = clock::unix_ms() / 1_000;
         let report = |it: &SlowCommand| SlowCommandReport {
@@ -120,14 +128,16 @@ impl SlowLog {
     }
 }
 
-/// What is kept of arguments: copies, as the buffer is large that they are parts of.
+/// Truncates the arguments as Redis does. Copies them, so that an entry does not keep the large
+/// read buffer alive.
+// RENAME excerpt truncate_args
 fn excerpt(args: &[Bytes], count: usize) -> Vec<Bytes> {
     let kept = if count > ARGUMENTS {
         ARGUMENTS - 1
     } else {
         count
     };
-    let shown = args
+    let truncated = args
         .iter()
         .take(kept)
         .map(|arg| match arg.len().checked_sub(BYTES) {
@@ -136,12 +146,12 @@ fn excerpt(args: &[Bytes], count: usize) -> Vec<Bytes> {
                 .concat()
                 .into(),
         });
-    let mut shown: Vec<Bytes> = shown.collect();
-    if shown.len() < count {
-        let more = count - shown.len();
-        shown.push(format!("... ({more} more arguments)").into());
+    let mut truncated: Vec<Bytes> = truncated.collect();
+    if truncated.len() < count {
+        let more = count - truncated.len();
+        truncated.push(format!("... ({more} more arguments)").into());
     }
-    shown
+    truncated
 }
 
 #[derive(Clone, Copy)]
@@ -152,6 +162,7 @@ enum SlowLogSubcommand {
     Help,
 }
 
+/// Runs `SLOWLOG`.
 pub(crate) fn run(log: &SlowLog, args: &[Bytes]) -> Answer {
     const ACTIONS: [subcommand::Subcommand<SlowLogSubcommand>; 4] = [
         ("GET", -2, SlowLogSubcommand::Get),
@@ -175,13 +186,13 @@ pub(crate) fn run(log: &SlowLog, args: &[Bytes]) -> Answer {
 }
 
 fn count(args: &[Bytes]) -> Result<usize, ErrorReply> {
-    let refused = ErrorReply::text("ERR count should be greater than or equal to -1");
+    let invalid = ErrorReply::text("ERR count should be greater than or equal to -1");
     match &args[2..] {
         [] => Ok(10),
         [count] => match integer(count) {
             Ok(-1) => Ok(usize::MAX),
-            Ok(count) => usize::try_from(count).map_err(|_| refused),
-            Err(_) => Err(refused),
+            Ok(count) => usize::try_from(count).map_err(|_| invalid),
+            Err(_) => Err(invalid),
         },
         _ => Err(subcommand::too_many("SLOWLOG", args)),
     }
@@ -216,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_cut_as_redis_cuts_them() {
+    fn arguments_are_truncated_as_in_redis() {
         let long = Bytes::from(vec![b'x'; 130]);
         let cut = [&[b'x'; 128][..], b"... (2 more bytes)"].concat();
         assert_eq!(
@@ -233,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_the_latest_commands_that_took_long_enough() {
+    fn log_keeps_newest_commands_above_threshold() {
         let log = SlowLog::default();
         log.longest.store(2, Relaxed);
         for milliseconds in [11, 9, 12, 13] {

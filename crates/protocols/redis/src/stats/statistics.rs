@@ -1,7 +1,7 @@
-//! What `INFO` tells of the commands that were run: how often, how long they took, how they failed.
+//! Per-command call counts, latencies and errors, for `INFO` and `LATENCY HISTOGRAM`.
 //!
-//! Counting takes a look-up for commands of one name that follow each other, and an addition for each
-//! of them.
+//! Recording costs one lookup per run of commands with the same name, and an atomic addition per
+//! command.
 
 use std::{
     collections::BTreeMap,
@@ -18,76 +18,79 @@ use super::{
 };
 use crate::acl;
 
-/// The proxy tells times apart by their highest bit, and two more.
+/// Histogram buckets per power of two: durations are bucketed by their three highest bits.
+// RENAME PARTS SUB_BUCKETS
 const PARTS: usize = 4;
 
-/// Different words that are counted, and how long they may be: scripts make some up.
+/// Limits on the number and length of distinct error codes, because scripts can invent codes.
+// RENAME WORDS MAX_ERROR_CODES
 const WORDS: usize = 128;
+// RENAME LONGEST_WORD MAX_ERROR_CODE_LEN
 const LONGEST_WORD: usize = 64;
 
-/// Longer times than 2^31 microseconds, which are 35 minutes, count as that.
+/// Powers of two in the histogram. The last bucket also takes durations above 2^32 µs (71 minutes).
 const MAGNITUDES: usize = 32;
 
-/// The figures of all commands.
+/// The counters of all commands and error codes.
 #[derive(Debug)]
 pub struct CommandStatistics {
     commands: IdMap<&'static str, CommandCounters>,
-    /// By the first word of their text.
+    /// Number of error replies by error code, which is their first word.
     errors: Mutex<BTreeMap<Box<str>, u64>>,
 }
 
-/// What is counted of a command.
+/// The counters of one command.
 #[derive(Debug)]
 pub(crate) struct CommandCounters {
-    /// Calls that were run, by how long they took.
+    /// Latency histogram of the executed calls; see [`bucket`].
     calls: [AtomicU64; MAGNITUDES * PARTS],
     microseconds: AtomicU64,
-    /// Calls that were refused before they were run.
+    /// Calls that were rejected before execution.
     rejected: AtomicU64,
     failed: AtomicU64,
 }
 
 impl Default for CommandStatistics {
     fn default() -> Self {
-        let figures = || CommandCounters {
+        let counters = || CommandCounters {
             calls: std::array::from_fn(|_| AtomicU64::new(0)),
             microseconds: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         };
         Self {
-            commands: acl::served().map(|name| (name, figures())).collect(),
+            commands: acl::served().map(|name| (name, counters())).collect(),
             errors: Mutex::default(),
         }
     }
 }
 
 impl CommandStatistics {
-    /// Commands were answered.
-    pub(crate) fn count(&self, answered: &[CommandRecord]) {
-        for alike in answered.chunk_by(|one, other| one.name == other.name) {
-            if let Some(command) = self.commands.get(alike[0].name) {
-                command.count(alike);
+    /// Counts completed commands. Unknown commands are ignored.
+    pub(crate) fn count(&self, records: &[CommandRecord]) {
+        for group in records.chunk_by(|one, other| one.name == other.name) {
+            if let Some(command) = self.commands.get(group[0].name) {
+                command.count(group);
             }
         }
     }
 
-    /// An error was replied.
+    /// Counts an error reply under its error code.
     pub(crate) fn count_error(&self, text: &[u8]) {
-        let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let word = str::from_utf8(word).ok();
-        let Some(word) = word.filter(|word| word.len() <= LONGEST_WORD) else {
+        let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+        let code = str::from_utf8(code).ok();
+        let Some(code) = code.filter(|code| code.len() <= LONGEST_WORD) else {
             return;
         };
         let mut errors = self.errors.lock();
-        if let Some(count) = errors.get_mut(word) {
+        if let Some(count) = errors.get_mut(code) {
             *count += 1;
         } else if errors.len() < WORDS {
-            errors.insert(word.into(), 1);
+            errors.insert(code.into(), 1);
         }
     }
 
-    /// Forgets everything.
+    /// Resets all counters.
     pub(crate) fn reset(&self) {
         for command in self.commands.values() {
             let others = [&command.microseconds, &command.rejected, &command.failed];
@@ -98,17 +101,18 @@ impl CommandStatistics {
         errors.clear();
     }
 
-    /// The commands that were called, by name.
+    /// Returns the name and counters of each command that has been executed or rejected.
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static str, &CommandCounters)> {
         let commands = acl::served();
         let commands = commands.filter_map(|name| Some((name, self.commands.get(name)?)));
         commands.filter(|(_, command)| command.calls() + command.rejected.load(Relaxed) > 0)
     }
 
-    /// The same as numbers.
+    /// Returns a summary of each command that has been executed or rejected.
+    // RENAME figures summaries
     pub(crate) fn figures(&self) -> Vec<CommandFigures> {
         let commands = self.commands();
-        let figures = commands.map(|(name, command)| CommandFigures {
+        let summaries = commands.map(|(name, command)| CommandFigures {
             name,
             calls: command.calls(),
             microseconds: command.microseconds.load(Relaxed),
@@ -116,21 +120,21 @@ impl CommandStatistics {
             failed: command.failed.load(Relaxed),
             percentiles: [50.0, 99.0, 99.9].map(|percent| command.percentile(percent)),
         });
-        figures.collect()
+        summaries.collect()
     }
 
-    /// The first words of errors, and how often there were such.
+    /// Returns each error code with its number of replies.
     pub(crate) fn errors(&self) -> Vec<(Box<str>, u64)> {
         let errors = self.errors.lock();
         let errors = errors.iter();
-        errors.map(|(word, count)| (word.clone(), *count)).collect()
+        errors.map(|(code, count)| (code.clone(), *count)).collect()
     }
 }
 
 impl CommandCounters {
-    fn count(&self, alike: &[CommandRecord]) {
+    fn count(&self, records: &[CommandRecord]) {
         let mut microseconds = 0;
-        for it in alike {
+        for it in records {
             if it.result == CommandResult::Rejected {
                 self.rejected.fetch_add(1, Relaxed);
                 continue;
@@ -144,13 +148,12 @@ impl CommandCounters {
         self.microseconds.fetch_add(microseconds, Relaxed);
     }
 
-    /// How often it was run.
+    /// Returns the number of executed calls.
     pub(crate) fn calls(&self) -> u64 {
         self.calls.iter().map(|calls| calls.load(Relaxed)).sum()
     }
 
-    /// A time in microseconds in which this share of its calls were done; no more than a quarter
-    /// longer than the least such time.
+    /// Returns the latency at percentile `percent` in microseconds, overestimated by at most 25%.
     fn percentile(&self, percent: f64) -> u64 {
         let wanted = (self.calls() as f64 * percent / 100.0).ceil() as u64;
         let mut seen = 0;
@@ -162,7 +165,8 @@ impl CommandCounters {
         reached.position(|it| it).map_or(0, most)
     }
 
-    /// Powers of two in microseconds, and how many calls took no longer, as far as that changes.
+    /// Returns the cumulative histogram as pairs of a power of two in microseconds and the number
+    /// of calls below it. Bounds that add no calls are skipped.
     pub(crate) fn cumulative_by_magnitude(&self) -> Vec<(u64, u64)> {
         let (mut cumulative, mut seen) = (Vec::new(), 0);
         for (magnitude, calls) in self.calls.chunks(PARTS).enumerate() {
@@ -176,7 +180,7 @@ impl CommandCounters {
     }
 }
 
-/// Where a time counts.
+/// Returns the index of the histogram bucket for `elapsed`.
 fn bucket(elapsed: Duration) -> usize {
     let microseconds = (elapsed.as_micros() as u64).max(1);
     let magnitude = microseconds.ilog2() as usize;
@@ -184,7 +188,8 @@ fn bucket(elapsed: Duration) -> usize {
     (magnitude * PARTS + part).min(MAGNITUDES * PARTS - 1)
 }
 
-/// The longest time that counts there, in microseconds.
+/// Returns the inclusive upper bound of `bucket`, in microseconds.
+// RENAME most upper_bound
 fn most(bucket: usize) -> u64 {
     let (magnitude, part) = (bucket / PARTS, bucket % PARTS);
     let end = ((PARTS + part + 1) << magnitude).div_ceil(PARTS);
@@ -206,16 +211,16 @@ mod tests {
     }
 
     #[test]
-    fn a_time_counts_where_it_is_no_more_than_a_quarter_shorter_than_the_longest() {
+    fn bucket_bound_is_within_25_percent() {
         for microseconds in (1..2_000).chain([65_535, 65_536, 1_000_000, 1 << 30]) {
-            let longest = most(bucket(Duration::from_micros(microseconds)));
+            let bound = most(bucket(Duration::from_micros(microseconds)));
             assert!(
-                (microseconds..=microseconds * 5 / 4).contains(&longest),
-                "{microseconds} {longest}"
+                (microseconds..=microseconds * 5 / 4).contains(&bound),
+                "{microseconds} {bound}"
             );
         }
-        let ages = Duration::from_secs(1 << 40);
-        assert_eq!(bucket(ages), MAGNITUDES * PARTS - 1);
+        let huge = Duration::from_secs(1 << 40);
+        assert_eq!(bucket(huge), MAGNITUDES * PARTS - 1);
     }
 
     #[test]
@@ -228,9 +233,9 @@ mod tests {
             record("set", CommandResult::Rejected, 5),
             record("unknown", CommandResult::Rejected, 5),
         ]);
-        let figures = statistics.figures();
-        let [get, set] = &figures[..] else {
-            panic!("{figures:?}");
+        let summaries = statistics.figures();
+        let [get, set] = &summaries[..] else {
+            panic!("{summaries:?}");
         };
         assert_eq!(
             (get.name, get.calls, get.failed, get.rejected),

@@ -1,28 +1,28 @@
-//! What `INFO` tells of what was done.
+//! The `INFO` sections that count activity: commands, errors, latency and CPU time.
 
 use std::time::Duration;
 
 use infinicache_daemon::processor;
 
-use super::{figures::CommandFigures, lines::Lines, meter::Reading, report::Told};
+use super::{figures::CommandFigures, lines::Lines, report::Told};
 
-pub(super) fn stats(told: &Told<'_>, lines: &mut Lines) {
-    let Reading { figures, rates, .. } = &told.reading;
+pub(super) fn stats(report: &Told<'_>, lines: &mut Lines) {
+    let (stats, rates) = (&report.reading.figures, &report.reading.rates);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
-    lines.put("total_connections_received", figures.connections_total);
-    lines.put("total_commands_processed", figures.commands_total);
+    lines.put("total_connections_received", stats.connections_total);
+    lines.put("total_commands_processed", stats.commands_total);
     lines.put("instantaneous_ops_per_sec", rates.commands.round());
-    lines.put("total_net_input_bytes", figures.input_bytes_total);
-    lines.put("total_net_output_bytes", figures.output_bytes_total);
+    lines.put("total_net_input_bytes", stats.input_bytes_total);
+    lines.put("total_net_output_bytes", stats.output_bytes_total);
     lines.put("instantaneous_input_kbps", kilobytes(rates.input_bytes));
     lines.put("instantaneous_output_kbps", kilobytes(rates.output_bytes));
-    lines.put("rejected_connections", figures.connections_refused_total);
-    lines.put("expired_keys", figures.expired_total);
-    lines.put("evicted_keys", figures.evicted_total);
-    lines.put("lost_keys", figures.lost_total);
-    lines.put("keyspace_hits", figures.hits_total);
-    lines.put("keyspace_misses", figures.misses_total);
-    lines.put("total_error_replies", figures.errors_total);
+    lines.put("rejected_connections", stats.connections_refused_total);
+    lines.put("expired_keys", stats.expired_total);
+    lines.put("evicted_keys", stats.evicted_total);
+    lines.put("lost_keys", stats.lost_total);
+    lines.put("keyspace_hits", stats.hits_total);
+    lines.put("keyspace_misses", stats.misses_total);
+    lines.put("total_error_replies", stats.errors_total);
     lines.zeros(&[
         "total_net_repl_input_bytes",
         "total_net_repl_output_bytes",
@@ -67,8 +67,8 @@ pub(super) fn cpu(_: &Told<'_>, lines: &mut Lines) {
     lines.put("used_cpu_user_children", "0.000000");
 }
 
-pub(super) fn command_stats(told: &Told<'_>, lines: &mut Lines) {
-    for command in &told.commands {
+pub(super) fn command_stats(report: &Told<'_>, lines: &mut Lines) {
+    for command in &report.commands {
         let CommandFigures {
             name,
             calls,
@@ -77,33 +77,34 @@ pub(super) fn command_stats(told: &Told<'_>, lines: &mut Lines) {
             failed,
             ..
         } = command;
-        let each = *microseconds as f64 / (*calls).max(1) as f64;
-        let figures = format_args!(
-            "calls={calls},usec={microseconds},usec_per_call={each:.2},\
+        let per_call = *microseconds as f64 / (*calls).max(1) as f64;
+        let fields = format_args!(
+            "calls={calls},usec={microseconds},usec_per_call={per_call:.2},\
              rejected_calls={rejected},failed_calls={failed}"
         );
-        lines.put(format_args!("cmdstat_{name}"), figures);
+        lines.put(format_args!("cmdstat_{name}"), fields);
     }
 }
 
-pub(super) fn error_stats(told: &Told<'_>, lines: &mut Lines) {
-    for (word, count) in &told.errors {
-        // Scripts choose the word. As in Redis, it must not end the field's name or start a section.
-        let word = word.replace([':', '#', '\r', '\n'], "_");
+pub(super) fn error_stats(report: &Told<'_>, lines: &mut Lines) {
+    for (code, count) in &report.errors {
+        // Scripts can choose the error code. As in Redis, it must not be able to end the field name
+        // or start a section.
+        let code = code.replace([':', '#', '\r', '\n'], "_");
         lines.put(
-            format_args!("errorstat_{word}"),
+            format_args!("errorstat_{code}"),
             format_args!("count={count}"),
         );
     }
 }
 
-pub(super) fn latency_stats(told: &Told<'_>, lines: &mut Lines) {
-    for command in told.commands.iter().filter(|command| command.calls > 0) {
-        let [half, most, all] = command.percentiles;
-        let figures = format_args!("p50={half}.000,p99={most}.000,p99.9={all}.000");
+pub(super) fn latency_stats(report: &Told<'_>, lines: &mut Lines) {
+    for command in report.commands.iter().filter(|command| command.calls > 0) {
+        let [p50, p99, p999] = command.percentiles;
+        let fields = format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
         lines.put(
             format_args!("latency_percentiles_usec_{}", command.name),
-            figures,
+            fields,
         );
     }
 }

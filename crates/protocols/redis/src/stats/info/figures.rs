@@ -1,4 +1,4 @@
-//! The figures of `INFO`, as the proxy has them.
+//! The statistics that `INFO` is rendered from.
 
 use std::time::Duration;
 
@@ -6,8 +6,9 @@ use infinicache_cache::{Database, KeyCount, Prefix, TenantUsage};
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{cache_report::StoreReport, control::ClassUsage};
 
-/// The figures of `INFO`.
+/// A snapshot of the counters and gauges of the server and the cache.
 #[derive(Clone, Debug, Default)]
+// RENAME Figures ServerStats
 pub struct Figures {
     pub(crate) uptime: Duration,
     /// The Redis port.
@@ -18,7 +19,7 @@ pub struct Figures {
     pub(crate) connections_refused_total: u64,
     pub(crate) commands_total: u64,
     pub(crate) errors_total: u64,
-    /// Bytes of values that came in, and that went out.
+    /// Bytes of values received. `output_bytes_total` counts those sent.
     pub(crate) input_bytes_total: u64,
     pub(crate) output_bytes_total: u64,
     pub(crate) hits_total: u64,
@@ -26,65 +27,67 @@ pub struct Figures {
     pub(crate) lost_total: u64,
     pub(crate) expired_total: u64,
     pub(crate) evicted_total: u64,
-    /// By the number of the database.
+    /// Indexed by database number.
     pub(crate) databases: [KeyCount; Database::COUNT],
     pub(crate) tenants: Vec<TenantUsage>,
-    /// Bytes that clients let values have, if they set a limit.
+    /// The limit set with `CONFIG SET maxmemory`, in bytes.
     pub(crate) memory_limit: Option<u64>,
-    /// Bytes that values and their parity take on the nodes, and that they may take.
+    /// Bytes that values and their parity occupy on the nodes, out of `capacity_bytes`.
     pub(crate) used_bytes: u64,
     pub(crate) capacity_bytes: u64,
-    /// Bytes of this process that are in memory.
+    /// Resident set size of this process.
     pub(crate) resident_bytes: u64,
-    /// Nodes by state, in the words of the pool.
+    /// Number of nodes in each state, by the pool's name for the state.
     pub(crate) nodes: Vec<(&'static str, u64)>,
-    /// Whether the proxy is still finding out what the nodes hold.
+    /// True while the proxy is recovering its catalog from the nodes.
     pub(crate) loading: bool,
     pub(crate) classes: Vec<ClassUsage>,
     pub(crate) store: Option<StoreReport>,
-    /// Objects that are on no node.
+    /// Number of objects that are only in the backing store.
     pub(crate) parked: u64,
     pub(crate) policies: Vec<KeyPolicy>,
 }
 
 impl Figures {
-    /// Redis's `maxmemory`.
+    /// Returns the value of `maxmemory`: the configured limit, or else the capacity of the pool.
     pub(crate) fn max_memory(&self) -> u64 {
         self.memory_limit.unwrap_or(self.capacity_bytes)
     }
 }
 
-/// How often a command was called, and how that went.
+/// The call counts and latency of one command.
 #[derive(Clone, Debug)]
+// RENAME CommandFigures CommandSummary
 pub(crate) struct CommandFigures {
     pub(crate) name: &'static str,
-    /// Calls that were run.
+    /// Calls that were executed.
     pub(crate) calls: u64,
-    /// How long they took together.
+    /// Total execution time.
     pub(crate) microseconds: u64,
-    /// Calls that were refused without being run.
+    /// Calls that were rejected before execution.
     pub(crate) rejected: u64,
-    /// Calls that were answered with an error.
+    /// Calls that were executed and returned an error.
     pub(crate) failed: u64,
-    /// Microseconds in which 50 %, 99 % and 99.9 % of them were done.
+    /// The p50, p99 and p99.9 latencies, in microseconds.
     pub(crate) percentiles: [u64; 3],
 }
 
-/// What clients may take.
+/// Limits that apply to Redis clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientLimits {
-    /// How many may be connected.
+    /// Maximum number of connected clients.
     pub max_clients: u64,
-    /// How long they may ask for nothing; zero is for ever.
+    /// Idle time after which a connection is closed; zero disables the timeout.
     pub idle_timeout: Duration,
-    /// After how long a silence the system asks whether they are still there; zero is never.
+    /// Idle time before TCP keepalive probes are sent; zero disables them.
     pub keepalive: Duration,
-    /// The longest value, in bytes.
+    /// Maximum size of a value, in bytes.
     pub max_object_bytes: u64,
 }
 
 impl Figures {
-    /// The same as far as a client may know, whose names are behind this prefix.
+    /// Restricts the snapshot to what a client with this tenant `prefix` may see: its own keys and
+    /// usage, and no policies. An empty prefix sees everything.
     pub(crate) fn seen_by(mut self, prefix: &Prefix) -> Self {
         if !prefix.is_empty() {
             self.tenants.retain(|tenant| tenant.prefix == *prefix);
@@ -95,7 +98,7 @@ impl Figures {
         self
     }
 
-    /// The same with what was counted since an earlier time.
+    /// Subtracts the counters of the earlier snapshot `before`. Gauges are unchanged.
     pub(crate) fn since(mut self, before: &Self) -> Self {
         for (total, before) in self.totals().into_iter().zip(before.clone().totals()) {
             *total = total.saturating_sub(*before);
@@ -103,7 +106,7 @@ impl Figures {
         self
     }
 
-    /// What only grows.
+    /// Returns the monotonic counters.
     fn totals(&mut self) -> [&mut u64; 11] {
         [
             &mut self.connections_total,

@@ -1,8 +1,8 @@
-//! The lines of `INFO`.
+//! The text format of `INFO`.
 
 use std::fmt::{Display, Write};
 
-/// Lines of `name:value`, in sections.
+/// A buffer of `name:value` lines, grouped in sections.
 #[derive(Debug, Default)]
 pub(super) struct Lines(pub(super) String);
 
@@ -16,19 +16,19 @@ impl Lines {
         let _ = write!(self.0, "{name}:{value}\r\n");
     }
 
-    /// Bytes, also as people read them.
+    /// Writes a size both in bytes and as a human-readable `{name}_human` field.
     pub(super) fn bytes(&mut self, name: &str, bytes: u64) {
         self.put(name, bytes);
         self.put(format_args!("{name}_human"), human(bytes));
     }
 
-    /// What there is nothing of.
+    /// Writes each field with the value 0.
     pub(super) fn zeros(&mut self, names: &[&str]) {
         names.iter().for_each(|name| self.put(name, 0));
     }
 }
 
-/// Bytes as Redis shows them to people.
+/// Formats a size as Redis does in its `_human` fields, such as `1.00K`.
 fn human(bytes: u64) -> String {
     let units = ["K", "M", "G", "T", "P", "E"];
     let magnitude = bytes.max(1).ilog2() / 10;
@@ -46,15 +46,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_as_by_redis() {
-        for (bytes, shown) in [
+    fn human_sizes_match_redis() {
+        for (bytes, expected) in [
             (0, "0B"),
             (1_023, "1023B"),
             (1_024, "1.00K"),
             (990_544, "967.33K"),
             (25_276_178_432, "23.54G"),
         ] {
-            assert_eq!(human(bytes), shown);
+            assert_eq!(human(bytes), expected);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What `INFO` tells that takes more than one look at the figures: what was counted since
-//! `CONFIG RESETSTAT`, the pace of it, and the most that was used.
+//! Derives the `INFO` fields that need more than one snapshot: totals since `CONFIG RESETSTAT`,
+//! rates, and peak memory usage.
 
 use std::time::{Duration, Instant};
 
@@ -8,24 +8,26 @@ use parking_lot::Mutex;
 
 use super::figures::Figures;
 
-/// Rates are those of at least so long a time.
+/// The shortest interval over which rates are computed.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Looks at the figures whenever they are asked for.
+/// A tracker of rates and peaks. It samples only when it is read, not on a timer.
 #[derive(Debug)]
 pub(crate) struct Meter(Mutex<Looks>);
 
 #[derive(Debug)]
+// RENAME Looks MeterState
 struct Looks {
-    /// Those at the last reset.
+    /// The snapshot at the last reset.
     reset: Figures,
-    /// Those from which rates are counted.
+    /// The snapshot at the start of the current rate interval.
     last: (Instant, Figures),
     rates: Rates,
+    // RENAME most_used peak_used_bytes
     most_used: u64,
 }
 
-/// What happens in a second.
+/// Rates per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Rates {
     pub(crate) commands: f64,
@@ -33,13 +35,15 @@ pub(crate) struct Rates {
     pub(crate) output_bytes: f64,
 }
 
-/// What a look at the figures has shown.
+/// A snapshot with the values that a [`Meter`] derives from it.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
-    /// Totals are those since the last reset.
+    /// The snapshot, with its counters relative to the last reset.
+    // RENAME figures stats
     pub(crate) figures: Figures,
     pub(crate) rates: Rates,
-    /// The most bytes in use that the meter has seen at any reading.
+    /// The highest memory usage seen at any reading since the last reset.
+    // RENAME most_used peak_used_bytes
     pub(crate) most_used: u64,
 }
 
@@ -55,34 +59,34 @@ impl Default for Meter {
 }
 
 impl Meter {
-    /// These are the figures now.
-    pub(crate) fn read(&self, figures: Figures) -> Reading {
-        let mut looks = self.0.lock();
+    /// Updates the rates and the peak from the `current` snapshot, and returns them with it.
+    pub(crate) fn read(&self, current: Figures) -> Reading {
+        let mut state = self.0.lock();
         let now = clock::now();
-        let elapsed = now - looks.last.0;
+        let elapsed = now - state.last.0;
         if elapsed >= PERIOD {
-            let passed = figures.clone().since(&looks.last.1);
+            let delta = current.clone().since(&state.last.1);
             let rate = |count: u64| count as f64 / elapsed.as_secs_f64();
-            looks.rates = Rates {
-                commands: rate(passed.commands_total),
-                input_bytes: rate(passed.input_bytes_total),
-                output_bytes: rate(passed.output_bytes_total),
+            state.rates = Rates {
+                commands: rate(delta.commands_total),
+                input_bytes: rate(delta.input_bytes_total),
+                output_bytes: rate(delta.output_bytes_total),
             };
-            looks.last = (now, figures.clone());
+            state.last = (now, current.clone());
         }
-        looks.most_used = looks.most_used.max(figures.used_bytes);
+        state.most_used = state.most_used.max(current.used_bytes);
         Reading {
-            figures: figures.since(&looks.reset),
-            rates: looks.rates,
-            most_used: looks.most_used,
+            figures: current.since(&state.reset),
+            rates: state.rates,
+            most_used: state.most_used,
         }
     }
 
-    /// Totals are counted from these on.
-    pub(crate) fn reset(&self, figures: Figures) {
-        let mut looks = self.0.lock();
-        looks.most_used = figures.used_bytes;
-        looks.reset = figures;
+    /// Restarts the totals and the peak from the `current` snapshot.
+    pub(crate) fn reset(&self, current: Figures) {
+        let mut state = self.0.lock();
+        state.most_used = current.used_bytes;
+        state.reset = current;
     }
 }
 
@@ -90,6 +94,7 @@ impl Meter {
 mod tests {
     use super::*;
 
+    // RENAME figures snapshot
     fn figures(commands_total: u64, used_bytes: u64) -> Figures {
         Figures {
             commands_total,
@@ -99,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn totals_begin_anew_and_rates_are_those_of_the_last_seconds() {
+    async fn reset_restarts_totals_but_not_rates() {
         let meter = Meter::default();
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!(meter.read(figures(100, 7)).rates.commands, 50.0);

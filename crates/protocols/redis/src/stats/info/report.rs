@@ -1,23 +1,25 @@
-//! What there is to be told.
+//! The input from which the `INFO` sections are rendered.
 
 pub(crate) use infinicache_script::REDIS_VERSION;
 
 use super::{figures::CommandFigures, meter::Reading};
 
-/// What `INFO` tells.
+/// All the data for one `INFO` reply.
 #[derive(Default)]
+// RENAME Told InfoReport
 pub(crate) struct Told<'a> {
     pub(crate) reading: Reading,
     pub(crate) commands: Vec<CommandFigures>,
-    /// By their first word.
+    /// Number of error replies by error code, which is their first word.
     pub(crate) errors: Vec<(Box<str>, u64)>,
-    /// Clients whose command waits for a pause to end, and those that track keys.
+    /// Number of clients blocked by `CLIENT PAUSE`.
     pub(crate) blocked_clients: usize,
+    /// Number of clients that have tracking enabled.
     pub(crate) tracking_clients: usize,
-    /// How many scripts are kept, and the bytes that they take.
+    /// The number of cached scripts and their size in bytes.
     pub(crate) scripts: (usize, u64),
-    /// 40 hexadecimal digits that no other run of the proxy has.
+    /// 40 hexadecimal digits that are unique to this leader's term.
     pub(crate) run_id: &'a str,
-    /// In milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub(crate) now: u64,
 }

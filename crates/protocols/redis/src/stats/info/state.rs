@@ -1,4 +1,4 @@
-//! What `INFO` tells of how things are.
+//! The `INFO` sections that describe current state: server, clients, memory, nodes and keyspace.
 
 use infinicache_cache::{KeyCount, TenantUsage};
 use infinicache_daemon::memory as machine;
@@ -6,12 +6,11 @@ use infinicache_daemon::memory as machine;
 use super::{
     figures::Figures,
     lines::Lines,
-    meter::Reading,
     report::{REDIS_VERSION, Told},
 };
 
-pub(super) fn server(told: &Told<'_>, lines: &mut Lines) {
-    let Figures { uptime, port, .. } = told.reading.figures;
+pub(super) fn server(report: &Told<'_>, lines: &mut Lines) {
+    let Figures { uptime, port, .. } = report.reading.figures;
     lines.put("redis_version", REDIS_VERSION);
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
@@ -22,22 +21,22 @@ pub(super) fn server(told: &Told<'_>, lines: &mut Lines) {
     lines.put("arch_bits", usize::BITS);
     lines.put("process_id", std::process::id());
     lines.put("process_supervised", "no");
-    lines.put("run_id", told.run_id);
+    lines.put("run_id", report.run_id);
     lines.put("tcp_port", port);
-    lines.put("server_time_usec", told.now * 1_000);
+    lines.put("server_time_usec", report.now * 1_000);
     lines.put("uptime_in_seconds", uptime.as_secs());
     lines.put("uptime_in_days", uptime.as_secs() / (24 * 60 * 60));
     lines.put("config_file", "");
     lines.put("io_threads_active", 0);
 }
 
-pub(super) fn clients(told: &Told<'_>, lines: &mut Lines) {
-    let figures = &told.reading.figures;
-    lines.put("connected_clients", figures.clients);
+pub(super) fn clients(report: &Told<'_>, lines: &mut Lines) {
+    let stats = &report.reading.figures;
+    lines.put("connected_clients", stats.clients);
     lines.put("cluster_connections", 0);
-    lines.put("maxclients", figures.limits.max_clients);
-    lines.put("blocked_clients", told.blocked_clients);
-    lines.put("tracking_clients", told.tracking_clients);
+    lines.put("maxclients", stats.limits.max_clients);
+    lines.put("blocked_clients", report.blocked_clients);
+    lines.put("tracking_clients", report.tracking_clients);
     lines.zeros(&[
         "client_recent_max_input_buffer",
         "client_recent_max_output_buffer",
@@ -47,19 +46,17 @@ pub(super) fn clients(told: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn memory(told: &Told<'_>, lines: &mut Lines) {
-    let Reading {
-        figures, most_used, ..
-    } = &told.reading;
-    lines.bytes("used_memory", figures.used_bytes);
-    lines.bytes("used_memory_rss", figures.resident_bytes);
-    lines.bytes("used_memory_peak", *most_used);
-    lines.put("used_memory_dataset", figures.used_bytes);
+pub(super) fn memory(report: &Told<'_>, lines: &mut Lines) {
+    let stats = &report.reading.figures;
+    lines.bytes("used_memory", stats.used_bytes);
+    lines.bytes("used_memory_rss", stats.resident_bytes);
+    lines.bytes("used_memory_peak", report.reading.most_used);
+    lines.put("used_memory_dataset", stats.used_bytes);
     lines.bytes("total_system_memory", machine::machine_bytes());
-    lines.bytes("maxmemory", figures.max_memory());
+    lines.bytes("maxmemory", stats.max_memory());
     lines.put("maxmemory_policy", "allkeys-lru");
     lines.put("mem_allocator", "jemalloc");
-    let (scripts, bytes) = told.scripts;
+    let (scripts, bytes) = report.scripts;
     lines.put("number_of_cached_scripts", scripts);
     lines.put("used_memory_scripts_eval", bytes);
     lines.bytes("used_memory_lua", 0);
@@ -86,10 +83,10 @@ pub(super) fn memory(told: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn persistence(told: &Told<'_>, lines: &mut Lines) {
-    let started = (told.now / 1_000).saturating_sub(told.reading.figures.uptime.as_secs());
-    lines.put("loading", u8::from(told.reading.figures.loading));
-    // As `LASTSAVE` has it.
+pub(super) fn persistence(report: &Told<'_>, lines: &mut Lines) {
+    let started = (report.now / 1_000).saturating_sub(report.reading.figures.uptime.as_secs());
+    lines.put("loading", u8::from(report.reading.figures.loading));
+    // Matches the reply to `LASTSAVE`.
     lines.put("rdb_last_save_time", started);
     for (name, value) in [
         ("rdb_last_bgsave_status", "ok"),
@@ -127,11 +124,11 @@ pub(super) fn persistence(told: &Told<'_>, lines: &mut Lines) {
     ]);
 }
 
-pub(super) fn replication(told: &Told<'_>, lines: &mut Lines) {
+pub(super) fn replication(report: &Told<'_>, lines: &mut Lines) {
     lines.put("role", "master");
     lines.put("connected_slaves", 0);
     lines.put("master_failover_state", "no-failover");
-    lines.put("master_replid", told.run_id);
+    lines.put("master_replid", report.run_id);
     lines.put("master_replid2", "0".repeat(40));
     lines.put("master_repl_offset", 0);
     lines.put("second_repl_offset", -1);
@@ -147,22 +144,22 @@ pub(super) fn cluster(_: &Told<'_>, lines: &mut Lines) {
     lines.put("cluster_enabled", 0);
 }
 
-pub(super) fn nodes(told: &Told<'_>, lines: &mut Lines) {
-    for (state, count) in &told.reading.figures.nodes {
+pub(super) fn nodes(report: &Told<'_>, lines: &mut Lines) {
+    for (state, count) in &report.reading.figures.nodes {
         lines.put(format_args!("nodes_{state}"), count);
     }
 }
 
-pub(super) fn keyspace(told: &Told<'_>, lines: &mut Lines) {
-    let databases = told.reading.figures.databases.iter().enumerate();
+pub(super) fn keyspace(report: &Told<'_>, lines: &mut Lines) {
+    let databases = report.reading.figures.databases.iter().enumerate();
     for (number, KeyCount { keys, expiring }) in databases.filter(|(_, count)| count.keys > 0) {
-        let figures = format_args!("keys={keys},expires={expiring},avg_ttl=0");
-        lines.put(format_args!("db{number}"), figures);
+        let fields = format_args!("keys={keys},expires={expiring},avg_ttl=0");
+        lines.put(format_args!("db{number}"), fields);
     }
 }
 
-pub(super) fn tenants(told: &Told<'_>, lines: &mut Lines) {
-    let tenants = told.reading.figures.tenants.iter().enumerate();
+pub(super) fn tenants(report: &Told<'_>, lines: &mut Lines) {
+    let tenants = report.reading.figures.tenants.iter().enumerate();
     for (
         number,
         TenantUsage {
@@ -174,17 +171,17 @@ pub(super) fn tenants(told: &Told<'_>, lines: &mut Lines) {
     {
         let (prefix, quota) = (prefix.as_str(), quota.unwrap_or(0));
         let (keys, bytes, evicted) = (tally.keys(), tally.bytes, tally.evicted);
-        let figures = format_args!(
+        let fields = format_args!(
             "prefix={prefix},keys={keys},bytes={bytes},quota={quota},evicted={evicted}"
         );
-        lines.put(format_args!("tenant{number}"), figures);
+        lines.put(format_args!("tenant{number}"), fields);
     }
 }
 
-pub(super) fn tiers(told: &Told<'_>, lines: &mut Lines) {
-    let figures = &told.reading.figures;
-    lines.put("store_enabled", u8::from(figures.store.is_some()));
-    if let Some(store) = &figures.store {
+pub(super) fn tiers(report: &Told<'_>, lines: &mut Lines) {
+    let stats = &report.reading.figures;
+    lines.put("store_enabled", u8::from(stats.store.is_some()));
+    if let Some(store) = &stats.store {
         lines.put(
             "store_status",
             if store.failure.is_none() { "ok" } else { "err" },
@@ -193,8 +190,8 @@ pub(super) fn tiers(told: &Told<'_>, lines: &mut Lines) {
         lines.bytes("backed_up_bytes", store.bytes);
         lines.put("backup_lag_seconds", store.lag_seconds);
     }
-    lines.put("parked_keys", figures.parked);
-    for it in &figures.classes {
+    lines.put("parked_keys", stats.parked);
+    for it in &stats.classes {
         lines.put(
             format_args!("class_{}", it.class),
             format_args!(
@@ -203,8 +200,8 @@ pub(super) fn tiers(told: &Told<'_>, lines: &mut Lines) {
             ),
         );
     }
-    for (number, policy) in figures.policies.iter().enumerate() {
-        // As clients parse it: `name=value,name=value`.
+    for (number, policy) in stats.policies.iter().enumerate() {
+        // Clients expect the format `name=value,name=value`.
         let fields = policy.to_string().replace(',', "%2C").replace(' ', ",");
         lines.put(
             format_args!("policy{number}"),

@@ -1,4 +1,4 @@
-//! When commands on values took long: the longest of each second that had some.
+//! Records latency spikes of data commands, keeping the worst one of each second.
 
 use std::{
     collections::VecDeque,
@@ -11,31 +11,33 @@ use parking_lot::Mutex;
 
 use crate::table::spec::Spec;
 
-/// Seconds that are remembered of an event.
+/// Maximum number of samples kept per event.
 const SAMPLES: usize = 160;
 
 pub(super) const EVENTS: [&str; 2] = ["command", "fast-command"];
 
-/// When commands took long.
+/// The recent latency spikes, by event.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyMonitor {
-    /// Milliseconds that a command takes at least; 0 if it is not to be known.
+    /// `latency-monitor-threshold` in milliseconds; 0 disables the monitor.
     pub(crate) threshold: AtomicI64,
-    /// In the order of [`EVENTS`].
+    /// Indexed like [`EVENTS`].
     events: Mutex<[LatencyEvent; 2]>,
 }
 
-/// What is remembered of one of them.
+/// The history of one event.
 #[derive(Debug, Default)]
 pub(super) struct LatencyEvent {
-    /// The second and the milliseconds; the latest last.
+    /// Pairs of Unix time in seconds and latency in milliseconds, oldest first.
     pub(super) samples: VecDeque<(i64, i64)>,
-    /// The most milliseconds of all times.
+    /// The all-time maximum latency, in milliseconds.
+    // RENAME most max_ms
     pub(super) most: i64,
 }
 
 impl LatencyMonitor {
-    /// A command on values was run.
+    /// Records a data command if it took at least the threshold.
+    // RENAME ran record
     pub(crate) fn ran(&self, spec: &Spec, elapsed: Duration) {
         let threshold = self.threshold.load(Relaxed);
         let elapsed = elapsed.as_millis() as i64;
@@ -46,17 +48,17 @@ impl LatencyMonitor {
         }
     }
 
-    pub(super) fn with<T>(&self, see: impl FnOnce(&mut [LatencyEvent; 2]) -> T) -> T {
-        see(&mut self.events.lock())
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut [LatencyEvent; 2]) -> T) -> T {
+        f(&mut self.events.lock())
     }
 
-    /// Shows the event of a name, if it has happened.
-    pub(super) fn event<T>(&self, name: &[u8], see: impl FnOnce(&LatencyEvent) -> T) -> Option<T> {
-        let is_it = |event: &&str| event.as_bytes().eq_ignore_ascii_case(name);
-        let place = EVENTS.iter().position(is_it)?;
+    /// Calls `f` with the event called `name`. Returns `None` if it is unknown or has no samples.
+    pub(super) fn event<T>(&self, name: &[u8], f: impl FnOnce(&LatencyEvent) -> T) -> Option<T> {
+        let is_match = |event: &&str| event.as_bytes().eq_ignore_ascii_case(name);
+        let index = EVENTS.iter().position(is_match)?;
         self.with(|events| {
-            let event = &events[place];
-            (!event.samples.is_empty()).then(|| see(event))
+            let event = &events[index];
+            (!event.samples.is_empty()).then(|| f(event))
         })
     }
 }
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_each_second_the_longest_is_remembered() {
+    fn worst_sample_of_each_second_is_kept() {
         let mut event = LatencyEvent::default();
         for (now, elapsed) in [(1, 5), (1, 9), (1, 7), (3, 6)] {
             event.add(now, elapsed);
