@@ -1,28 +1,38 @@
-//! The cache: what commands, relayed links and repair are built on.
+//! The [`Cache`] type, on which client operations, relayed links and maintenance are built.
 //!
-//! It owns the metadata, plans the nodes' memory and decides commits. The bytes
-//! of values it leaves to the algorithms of the crate `engine`, for which it is
-//! the [`Pool`].
+//! It owns the metadata, accounts for the nodes' memory and decides commits. Value bytes are moved
+//! by the algorithms of the `engine` crate, for which it implements [`Pool`].
 //!
-//! It is made of parts, each of which owns what it decides:
+//! Writing:
 //!
-//! - `open`: a write gets members, and room on them; `placement`: which members; `reservation`:
-//!   what goes for it; `room`: when it waits for the pool to grow instead;
-//! - `small`: a small value is stored in one exchange; `placement_group`: on the members of a
-//!   placement group;
-//! - `commit`: members complete their chunks, then the metadata changes;
-//! - `delete`: what was replaced or removed dies on the nodes; `metadata::tombstones`: until it
-//!   has;
-//! - `quorum_call`: how both ask members, and what becomes of those that do not answer;
-//! - `reconcile`: a member that may have missed something fits the metadata again;
-//! - `metered_source`, `object_reader`, `value_reader`: a value on its way in, and on its way out;
-//! - `pieces`: a value is changed without being rewritten;
-//! - `flush`: all values of a database or a tenant are removed;
-//! - `duplicate`: a value becomes that of another key too, by the members that hold it;
-//! - `handover`: a value that a front has sent to the nodes is committed here;
-//! - `migration`: a value is written anew, on nodes of another class or with another code;
-//! - `chunk_holders`: what becomes of objects when members come and go; `recovered`,
-//!   `recovered_internal`: when a new run finds them.
+//! - `open`: opens and aborts writes;
+//! - `placement`, `placement_group`: choose the members for a write;
+//! - `reservation`: reserves space on them, evicting if necessary;
+//! - `room`: waits for the pool to grow instead of evicting;
+//! - `commit`: completes the chunks on the members, then updates the metadata;
+//! - `small`: stores a small value in one round trip;
+//! - `metered_source`: counts incoming bytes.
+//!
+//! Deleting:
+//!
+//! - `delete`: deletes replaced and removed objects on the nodes;
+//! - `quorum_call`: sends commits and deletes to members, and removes unresponsive ones;
+//! - `flush`: removes all values of a database or a tenant.
+//!
+//! Reading: `value_reader` and `object_reader`.
+//!
+//! Special writes:
+//!
+//! - `pieces`: changes part of a value without rewriting it;
+//! - `duplicate`: copies a value to another key, on the members that hold it;
+//! - `handover`: commits a value that a front has sent to the nodes;
+//! - `migration`: rewrites a value on another class of nodes or with another code.
+//!
+//! Membership changes and recovery:
+//!
+//! - `chunk_holders`: updates objects when members drain, are lost or get rebuilt chunks;
+//! - `reconcile`: brings a member that missed changes in line with the metadata;
+//! - `recovered`, `recovered_internal`: adopt the objects that a new leader finds.
 
 mod chunk_holders;
 mod commit;
@@ -101,31 +111,37 @@ use crate::{
     repair_queue::RepairQueue,
 };
 
-/// Objects that are removed in one go when there are many.
+/// The number of objects that expiration or a flush handles in one batch.
+// RENAME BATCH BATCH_SIZE
 const BATCH: usize = 1_000;
 
-/// How the cache is set up.
+/// The configuration of a [`Cache`].
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The pool's full erasure code.
     pub code: Code,
+    /// The maximum size of a value.
     pub max_object_bytes: u64,
+    /// The epoch of this leader.
     pub epoch: Epoch,
-    /// What a node is thought to hold before one has told.
+    /// Node capacity in bytes to assume until a node reports its own.
     pub presumed_capacity: u64,
-    /// The fewest nodes that values are kept on. `None` means the full width of the code.
+    /// The minimum number of nodes that hold values. `None` means the full width of the code.
     pub min_nodes: Option<usize>,
     /// How long a write may wait for the pool to grow before it evicts.
     pub scale_up_wait: Duration,
-    /// How long placing a write may take, wakes and all.
+    /// The time limit for placing a write, including waking nodes.
     pub place_deadline: Duration,
-    /// The longest value that is stored in one exchange, and kept in the hot cache.
+    /// The maximum size of a value that is stored in one round trip and kept in the hot cache.
+    // RENAME small_value small_value_bytes
     pub small_value: u64,
-    /// Bytes of the hot cache.
+    /// The capacity of the hot cache.
     pub hot_cache_bytes: u64,
-    /// The proxies of the pool, if there are several.
+    /// The status of the pool's proxies, if there are several.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
+    /// The storage policies, by key prefix.
     pub policies: Arc<Policies>,
-    /// That of the backing store.
+    /// The log of the backing store, if there is one.
     pub log: Option<Arc<Log>>,
     /// The metrics that `log` and the origins of `policies` count their requests in.
     pub tier_metrics: TierMetrics,
@@ -137,7 +153,7 @@ pub struct Settings {
 #[derive(Clone)]
 pub struct Cache {
     shared: Arc<Shared>,
-    /// The key locks that this handle [holds](Self::hold).
+    /// The key locks that this handle [holds](Self::lock).
     held: HeldKeys,
     /// Set if the writes of this handle rewrite an existing value.
     migration: Option<Migration>,
@@ -274,14 +290,15 @@ impl Cache {
         }
     }
 
-    /// The same cache, in which no other caller changes `keys` until the answer and its clones are
-    /// dropped.
+    /// Locks `keys` and returns a handle that holds the locks. No other caller can change the keys
+    /// until that handle and its clones are dropped.
+    // RENAME hold lock
     pub(crate) async fn hold(&self, keys: &[Bytes]) -> Self {
         let held = self.shared.metadata.key_locks.hold(keys, &self.held).await;
         self.with_locks(held)
     }
 
-    /// Like [`Self::hold`], for a sequence of commands whose intermediate values no reader may see.
+    /// Locks `keys` like [`Self::lock`], and also hides their intermediate values from readers.
     pub(crate) async fn isolate(&self, keys: &[Bytes]) -> Self {
         let held = self
             .shared
@@ -354,13 +371,16 @@ impl Cache {
         &self.shared.metrics
     }
 
-    /// The keys that this handle holds.
+    /// Returns the key locks that this handle holds.
+    // RENAME held held_locks
     pub(crate) fn held(&self) -> &HeldKeys {
         &self.held
     }
 
-    /// Sends a value to the nodes; it becomes the one of its key at [`Upload::commit`]. The terms of
-    /// that ask nothing of the value before if it is `blind`.
+    /// Sends a value to the nodes. It becomes the value of `key` at [`Upload::commit`].
+    ///
+    /// With `blind`, the caller promises that the commit will not depend on the previous value, so
+    /// that value may be evicted to make space.
     pub(crate) async fn upload(
         &self,
         key: &[u8],
@@ -377,19 +397,20 @@ impl Cache {
         }
     }
 
-    /// Whether the cache may answer.
+    /// Checks that the cache may serve requests.
     ///
     /// # Errors
     ///
-    /// [`Closed`] while it does not know what there is, or whether it is still leading.
+    /// [`Closed`] during recovery, and while the leader has no lease.
+    // RENAME is_open check_open
     pub fn is_open(&self) -> Result<(), Closed> {
-        let is_unread = self
+        let is_log_loading = self
             .shared
             .metadata
             .log
             .as_ref()
             .is_some_and(|log| !log.is_open());
-        if is_unread || self.shared.nodes.prepare_phase().is_recovering() {
+        if is_log_loading || self.shared.nodes.prepare_phase().is_recovering() {
             return Err(Closed::Loading);
         }
         if self.shared.nodes.lease().may_answer() {
@@ -399,15 +420,16 @@ impl Cache {
         }
     }
 
-    /// Removes the value of a key; whether there was one.
+    /// Deletes the value of `key`. Returns whether there was one.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether it is gone for good.
+    /// [`Error::TimedOut`] if the delete is not known to be durable.
     pub(crate) async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
-        // They would be found when this one is gone.
+        // The current value hides earlier versions that are still being deleted. Wait for those
+        // first, or a new leader could recover one of them.
         if !fail_point("tombstones_stay_covered") {
             self.shared.deletes.until_done(key).await?;
         }
@@ -424,7 +446,8 @@ impl Cache {
                 true
             }
             _ => {
-                // The store may outlive all that know the time: what has expired goes there too.
+                // The backing store may outlive every process that knows the pool's clock, so an
+                // expired value has to be removed from it too.
                 let (catalog, deletes) = (&self.shared.metadata.catalog, &self.shared.deletes);
                 if let Some(expired) = catalog
                     .peek(key)
@@ -436,17 +459,18 @@ impl Cache {
                 false
             }
         };
+        // Without the lease, a newer leader may be serving the key, so success cannot be reported.
         self.shared.quorum.confirm_lease().await?;
         Ok(removed)
     }
 
-    /// Sets when the value of a key expires, in milliseconds since 1970, or that it never does.
+    /// Sets when the value of `key` expires, in Unix milliseconds. `None` makes it persistent.
     ///
-    /// A time that has passed deletes it. Whether there was a value.
+    /// A time in the past deletes the value. Returns whether there was one.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether members have it for good.
+    /// [`Error::TimedOut`] if the change is not known to be durable.
     pub(crate) async fn set_expiry(&self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Error> {
         if at_ms.is_some_and(|at| at <= self.shared.metadata.now_ms()) {
             return self.delete(key).await;
@@ -454,11 +478,11 @@ impl Cache {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
         let Some(ObjectRef(object)) = self.shared.metadata.find(key) else {
-            // A later run may know of one: it took a while until this command had the key's lock.
+            // The lease may have expired during the wait, and a newer leader may have a value.
             self.shared.quorum.confirm_lease().await?;
             return Ok(false);
         };
-        // They would be found when this one has expired.
+        // Earlier versions must be deleted first, or they could be recovered once this one expires.
         if !fail_point("tombstones_stay_covered") {
             self.shared.deletes.until_done(key).await?;
         }
@@ -476,15 +500,15 @@ impl Cache {
         Ok(true)
     }
 
-    /// Removes what has expired; whether there may be more.
+    /// Removes one batch of expired objects. Returns whether there may be more.
     pub(crate) fn expire(&self) -> bool {
         let metadata = &self.shared.metadata;
-        // Earlier values would be found in its place until they are gone.
-        let may_go = |object: &Object| {
+        // A value that hides earlier versions must stay until those are deleted.
+        let may_remove = |object: &Object| {
             !metadata.may_cover(object.key()) || fail_point("tombstones_stay_covered")
         };
         let now_ms = metadata.now_ms();
-        let expired = metadata.catalog.expire(now_ms, BATCH, may_go);
+        let expired = metadata.catalog.expire(now_ms, BATCH, may_remove);
         for object in &expired {
             self.shared.deletes.delete_in_background(object, "expired");
         }
@@ -492,12 +516,13 @@ impl Cache {
     }
 }
 
-/// Why the cache does not answer.
+/// The reason why the cache does not serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closed {
-    /// It asks its nodes what they hold, or reads the log of its backing store.
+    /// It is recovering the metadata from its nodes, or reading the log of its backing store.
     Loading,
-    /// Too few of its nodes answer: there may be another run of the proxy by now.
+    /// Too few members respond to renew the lease, so there may be a newer leader.
+    // RENAME OutOfTouch NoLease
     OutOfTouch,
 }
 
@@ -574,11 +599,11 @@ impl Pool for Cache {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         self.shared
             .commits
-            .commit(write, size, terms, &self.held)
+            .commit(write, size, options, &self.held)
             .await
     }
 

@@ -1,14 +1,12 @@
-//! Capacity: what is placed on each member, and eviction when it is too much.
+//! Capacity planning: accounts for the space on each member, and decides when to evict.
 //!
-//! The proxy plans each member's memory to the byte. Room is made before bytes
-//! are sent, a stripe at a time and once that is there, so that a value that is
-//! announced but never comes evicts nothing. All members of a write are looked at before anything
-//! is evicted: a write that has to be refused because of one of them costs
-//! nothing on the others.
+//! The leader accounts for each member's memory exactly. Space is reserved one stripe at a time,
+//! after the stripe has arrived and before it is sent, so a value that is declared but never sent
+//! evicts nothing. All members of a write are checked before anything is evicted, so a write that
+//! one member cannot take evicts nothing on the others.
 //!
-//! A removed value that is still read keeps its room until its readers end. What
-//! is on its way out like that is waited for, and not evicted for once more; what
-//! was waited for in vain counts as pinned.
+//! A removed value keeps its space until its readers finish. Writes wait for that space instead of
+//! evicting more. If the wait times out, the space counts as pinned.
 
 pub(crate) mod backup_requests;
 pub(crate) mod growth;
@@ -27,26 +25,28 @@ use crate::metadata::catalog::{
     victims::{EvictionClass, NotEnough, Wanted},
 };
 
-/// Bytes on a member from which on it is worth waiting for what is being freed. Below, a value more
-/// that goes is a small one, and leaves room for the next write.
+/// The minimum bytes per member for which a write waits for space that is being freed. A smaller
+/// write evicts instead, which costs little and leaves space for the next one.
+// RENAME WORTH_WAITING MIN_BYTES_TO_WAIT
 const WORTH_WAITING: u64 = 64 << 10;
 
-/// Plans capacity, one request at a time.
+/// Serializes reservations, so that checking and reserving space is atomic.
 #[derive(Debug, Default)]
 pub(crate) struct CapacityPlanner(Mutex<()>);
 
-/// Room that is wanted on one member.
+/// The space that a write needs on one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Share {
     pub(crate) member: Arc<Member>,
-    /// Bytes that are to be taken now.
+    /// Bytes to reserve now.
     pub(crate) bytes: u64,
-    /// Those and what is to be taken later: nothing is evicted unless it all can fit.
+    /// Bytes to reserve now and later. Nothing is evicted unless all of them can fit.
+    // RENAME in_all total
     pub(crate) in_all: u64,
 }
 
 impl Share {
-    /// Room of which nothing is left for later.
+    /// Returns a share that is reserved in a single step.
     pub(crate) fn whole(member: Arc<Member>, bytes: u64) -> Self {
         Self {
             member,
@@ -60,11 +60,11 @@ impl Share {
     }
 }
 
-/// A member has no room.
+/// The error for a member without enough space.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{needed} bytes needed on a node with {free} free of {capacity}, {retired} held by reads of \
-     removed values, {kept} by the value before, and too little to evict"
+    "{needed} bytes needed on a node with {free} of {capacity} free, and too little to evict: \
+     {retired} are held by reads of removed values, {previous} by the previous value"
 )]
 pub(crate) struct InsufficientCapacity {
     pub(crate) member: Arc<Member>,
@@ -72,23 +72,23 @@ pub(crate) struct InsufficientCapacity {
     free: u64,
     capacity: u64,
     retired: u64,
-    /// What the value takes that is to be replaced, and stays until it is.
-    pub(crate) kept: u64,
+    /// Bytes of the key's previous value, which must stay until the write commits.
+    pub(crate) previous: u64,
     pub(crate) outlook: Outlook,
 }
 
-/// Whether there is going to be room.
+/// The prospect that space will become available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outlook {
-    /// There will be once what is being freed is.
+    /// It will, once removed values are freed.
     BeingFreed,
-    /// There will be once the victims are backed up, and can be parked.
+    /// It will, once the victims are backed up and can be parked.
     BeingBackedUp,
-    /// There may be once the pool has grown, or its chunks are rebalanced.
+    /// It may, once the pool has grown or its chunks are rebalanced.
     Growing,
-    /// There will be if what may not go at this moment may later.
+    /// It may, if values that are not evictable now become so.
     Uncertain,
-    /// What may ever go is too little.
+    /// It will not, even if everything evictable is evicted.
     None,
 }
 
@@ -100,31 +100,34 @@ impl InsufficientCapacity {
             free: member.memory.free(),
             capacity: member.memory.capacity(),
             retired: member.memory.retired(),
-            kept: 0,
+            previous: 0,
             outlook,
             member,
         }
     }
 
-    /// Bytes that are lacking.
+    /// Returns how many more bytes would have to be free.
+    // RENAME lacking missing_bytes
     pub(crate) fn lacking(&self) -> u64 {
         self.needed.saturating_sub(self.free)
     }
 
-    /// Whether it is enough to wait, on `member`.
+    /// Returns whether the write only has to wait for space to be freed on `member`.
     pub(crate) fn is_being_freed_on(&self, member: &Member) -> bool {
         self.outlook == Outlook::BeingFreed && self.member.id == member.id
     }
 
-    /// A write needs `bytes` beyond what its tenant, or unfinished writes, may have at this moment.
+    /// Returns the error for `bytes` that exceed a quota, or the limit on open writes.
+    // RENAME in_quota over_quota
     pub(crate) fn in_quota(member: &Arc<Member>, bytes: u64, outlook: Outlook) -> Self {
         let share = Share::whole(member.clone(), bytes);
         Self::on(&share, bytes, outlook)
     }
 
+    // RENAME too_little too_little_evictable
     fn too_little(shares: &[Share], found: NotEnough) -> Self {
-        let is_it = |share: &&Share| share.member.id == found.on;
-        let share = shares.iter().find(is_it).unwrap_or(&shares[0]);
+        let is_short = |share: &&Share| share.member.id == found.on;
+        let share = shares.iter().find(is_short).unwrap_or(&shares[0]);
         let outlook = if !found.soon {
             Outlook::None
         } else if share.member.memory.being_freed() > 0 {
@@ -137,7 +140,7 @@ impl InsufficientCapacity {
 }
 
 impl CapacityPlanner {
-    /// Takes `bytes` on each member if they are free on all; whether they were.
+    /// Reserves `bytes` on each member if all have that much free. Returns whether it did.
     pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         let _one_at_a_time = self.0.lock();
         let is_free = members.iter().all(|member| member.memory.free() >= bytes);
@@ -147,33 +150,33 @@ impl CapacityPlanner {
         is_free
     }
 
-    /// Takes the bytes of each share if all that it needs later is free too, with `headroom` to spare.
+    /// Reserves the bytes of each share if its total is free, with `headroom` to spare.
     ///
     /// # Errors
     ///
-    /// The first share that lacks room. Nothing is taken then.
+    /// The first share that does not fit. Nothing is reserved in that case.
     pub(crate) fn reserve_leaving<'a>(
         &self,
         shares: &'a [Share],
         headroom: impl Fn(&Share) -> u64,
     ) -> Result<(), &'a Share> {
         let _one_at_a_time = self.0.lock();
-        let lacks_room = |it: &&Share| it.member.memory.free() < it.in_all + headroom(it);
-        if let Some(share) = shares.iter().find(lacks_room) {
+        let does_not_fit = |it: &&Share| it.member.memory.free() < it.in_all + headroom(it);
+        if let Some(share) = shares.iter().find(does_not_fit) {
             return Err(share);
         }
         shares.iter().for_each(|it| it.member.memory.take(it.bytes));
         Ok(())
     }
 
-    /// Takes the bytes of each share, evicting what must go of what may.
+    /// Reserves the bytes of each share, evicting if necessary.
     ///
-    /// Those are given to `evict`, which takes them off the members.
+    /// Each victim is passed to `evict`, which removes it from its members.
     ///
     /// # Errors
     ///
-    /// [`InsufficientCapacity`]; nothing is taken then. Something may have been evicted, but only
-    /// if its memory is [being freed](Outlook::BeingFreed).
+    /// [`InsufficientCapacity`], and nothing is reserved. Values were evicted only if the outlook
+    /// is [`Outlook::BeingFreed`].
     pub(crate) fn reserve(
         &self,
         catalog: &Catalog,
@@ -185,7 +188,7 @@ impl CapacityPlanner {
         if shares.iter().any(|it| it.member.memory.free() < it.in_all) {
             match catalog.victims(&wanted(shares), eviction_class) {
                 Ok(victims) => victims.into_iter().for_each(evict),
-                // What is needed later may not go at this moment, but nothing has to go yet.
+                // The space needed later cannot be freed right now, but this step already fits.
                 Err(found) if found.soon && shares.iter().all(Share::is_free) => {}
                 Err(found) => return Err(InsufficientCapacity::too_little(shares, found)),
             }
@@ -204,13 +207,13 @@ impl CapacityPlanner {
     }
 }
 
-/// What is lacking. Nothing goes for what is being freed; but if that turned out to be pinned, the
-/// rest would have to do without it.
+/// Returns the shortfall that eviction has to cover. Space that is being freed reduces what is
+/// evicted now, but not the total, because it may turn out to be pinned.
 fn wanted(shares: &[Share]) -> Wanted {
-    let lacking = |needed: fn(&Share) -> u64, coming: fn(&Share) -> u64| {
+    let shortfall = |needed: fn(&Share) -> u64, coming: fn(&Share) -> u64| {
         let on_member = |share: &Share| {
-            let there = share.member.memory.free() + coming(share);
-            (share.member.id, needed(share).saturating_sub(there))
+            let available = share.member.memory.free() + coming(share);
+            (share.member.id, needed(share).saturating_sub(available))
         };
         Shortfall::new(shares.iter().map(on_member))
     };
@@ -223,9 +226,9 @@ fn wanted(shares: &[Share]) -> Wanted {
     };
     Wanted {
         level: shares.first().map_or(0, |it| it.member.class.level()),
-        now: lacking(|share| share.bytes, worth_waiting),
-        in_all: lacking(|share| share.in_all, |_| 0),
-        at_best: lacking(|share| share.in_all, |share| share.member.memory.retired()),
+        now: shortfall(|share| share.bytes, worth_waiting),
+        in_all: shortfall(|share| share.in_all, |_| 0),
+        at_best: shortfall(|share| share.in_all, |share| share.member.memory.retired()),
     }
 }
 
@@ -239,27 +242,27 @@ mod tests {
         key_changes::Change,
     };
 
-    /// Sizes are in units of so many bytes, so that most are worth waiting for.
+    /// Sizes are multiples of `K`, so that most are large enough to wait for freed space.
     const CAPACITY: u64 = 100 * K;
     const K: u64 = 10_000;
 
-    /// Three members, and the values that are on the first of them or on all.
+    /// Three members and a catalog of the values on them.
     struct Pool {
         members: Vec<Arc<Member>>,
         catalog: Catalog,
         capacity: CapacityPlanner,
     }
 
-    /// Keeps the books of members.
-    struct Books(Vec<Arc<Member>>);
+    /// A reclaimer that only updates the members' memory accounting.
+    struct Accounting(Vec<Arc<Member>>);
 
-    impl Books {
+    impl Accounting {
         fn of(&self, member: MemberId) -> &Member {
             &self.0[member.0 as usize]
         }
     }
 
-    impl ChunkReclaimer for Books {
+    impl ChunkReclaimer for Accounting {
         fn retired(&self, member: MemberId, bytes: u64) {
             self.of(member).memory.retire(bytes);
         }
@@ -291,10 +294,10 @@ mod tests {
             }
         }
 
-        /// Stores a value of which each of the first `width` members has all bytes.
+        /// Stores a value with a full copy on each of the first `width` members.
         fn store(&self, name: &str, size: u64, width: usize) -> Arc<Object> {
-            let books = Arc::new(Books(self.members.clone()));
-            let object = fixture::kept(name, size, (1, width - 1), None, books);
+            let accounting = Arc::new(Accounting(self.members.clone()));
+            let object = fixture::kept(name, size, (1, width - 1), None, accounting);
             object.each_holder(|index, member| {
                 self.members[member.0 as usize]
                     .memory
@@ -341,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_one_member_has_no_room_for_costs_nothing_on_the_others() {
+    fn refused_write_evicts_nothing_on_other_members() {
         let pool = Pool::new();
         drop(pool.store("other", 60 * K, 2));
         let before = pool.free();
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_freed_is_waited_for_and_nothing_else_goes_for_it() {
+    fn space_being_freed_is_awaited_instead_of_evicting() {
         let pool = Pool::new();
         drop(pool.store("other", 40 * K, 1));
         let read = pool.store("read", 40 * K, 1);
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_waited_for_in_vain_is_made_up_for_by_others_until_it_is_freed() {
+    fn pinned_space_causes_eviction_until_it_is_freed() {
         let pool = Pool::new();
         drop(pool.store("other", 40 * K, 1));
         let read = pool.store("read", 40 * K, 1);
@@ -387,12 +390,12 @@ mod tests {
         pool.remove(&read);
         assert!(
             pool.members[0].memory.being_freed() > 40 * K,
-            "it is another one"
+            "a newly removed value is not pinned"
         );
     }
 
     #[test]
-    fn a_value_that_cannot_fit_beside_what_is_pinned_evicts_nothing() {
+    fn write_blocked_by_pinned_space_evicts_nothing() {
         let pool = Pool::new();
         drop(pool.store("other", 30 * K, 1));
         let removed = pool.store("removed", 30 * K, 1);
@@ -410,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_for_a_step_of_a_value_that_cannot_fit_in_the_end() {
+    fn step_evicts_nothing_if_the_total_cannot_fit() {
         let pool = Pool::new();
         drop(pool.store("other", 50 * K, 1));
         let read = pool.store("read", 40 * K, 1);
@@ -422,7 +425,7 @@ mod tests {
         let insufficient = pool.reserve_shares(vec![step(10 * K, 70 * K)]).unwrap_err();
         assert_eq!(insufficient.outlook, Outlook::Uncertain);
         assert!(pool.has("other"));
-        // There is room for this step: whether there is for the next will be seen then.
+        // This step fits. The next one is checked when it comes.
         pool.reserve_shares(vec![step(K, 70 * K)]).unwrap();
         assert!(pool.has("other"));
         let insufficient = pool.reserve_shares(vec![step(1, 97 * K)]).unwrap_err();
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn the_books_are_even_whatever_becomes_of_a_retired_objects_chunks() {
+    fn accounting_balances_for_retired_chunks() {
         let pool = Pool::new();
         let free = pool.free();
         let object = pool.store("key", 10 * K, 2);
@@ -441,7 +444,7 @@ mod tests {
         object.retire();
         assert_eq!(pool.members[0].memory.retired(), bytes);
         assert_eq!(pool.members[1].memory.retired(), bytes);
-        // One moves, the other is freed before its object.
+        // One chunk moves, and the other is freed before the object is dropped.
         pool.members[2].memory.take(bytes);
         assert_eq!(object.move_to(0, MemberId(2)), Some(MemberId(0)));
         pool.members[0].memory.give_back(bytes);

@@ -1,9 +1,8 @@
-//! What objects leave behind to be done.
+//! The queue of deferred work on objects: freeing chunks, repair and evacuation.
 //!
-//! Chunks that are to go wait by member, objects to be repaired or moved by their write. A task
-//! that waits already is not queued again. There are at most as many objects as the metadata has, but
-//! a member that is slow to let go of chunks could be owed any number: beyond a bound the proxy
-//! forgets them, and reconciles the member instead, which finds them.
+//! Chunks are queued by member and objects by write ID, without duplicates. The number of objects
+//! is bounded by the catalog, but a slow member could accumulate any number of chunks to free.
+//! Beyond a limit, the queue drops them and reconciles the member instead, which finds them again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,25 +20,26 @@ use crate::metadata::{
     tombstones::Tombstones,
 };
 
-/// Chunks of a member that may wait.
+/// The maximum number of queued chunks per member.
+// RENAME MOST_CHUNKS MAX_CHUNKS
 const MOST_CHUNKS: usize = 1 << 16;
 
-/// Work that can wait a moment.
+/// A unit of deferred work.
 #[derive(Debug)]
 pub(crate) enum GcTask {
-    /// Tell a member to let go of a chunk.
+    /// Frees a chunk on a member.
     Free(ChunkId, MemberId),
-    /// Tell a member that a chunk is dead, though a client still reads it.
+    /// Makes a chunk unrecoverable, but keeps it for a client that is still reading it.
     Delete(ChunkId, MemberId),
-    /// Compare what a member holds with the metadata: too much of it was to go.
+    /// Reconciles a member whose queue of chunks overflowed.
     Reconcile(MemberId),
-    /// Rebuild what an object lacks.
+    /// Rebuilds the missing chunks or parity of an object.
     Repair(Arc<Object>),
-    /// Move what an object has on members that are about to go.
+    /// Moves the chunks of an object off draining members.
     Evacuate(Arc<Object>),
 }
 
-/// Keeps the books at once, and queues the rest as tasks.
+/// A reclaimer that updates the memory accounting immediately, and queues the remaining work.
 pub(crate) struct GcQueue {
     members: Arc<Members>,
     tombstones: Arc<Tombstones>,
@@ -57,13 +57,13 @@ impl GcQueue {
         }
     }
 
-    /// Never waits, as objects are dropped anywhere.
+    /// Queues a task. It never waits, because objects can be dropped anywhere.
     pub(crate) fn push(&self, task: GcTask) {
         self.waiting().push(task);
         self.pushed.notify_one();
     }
 
-    /// Waits for a task, and takes it. Chunks of a member that `is_busy` stay.
+    /// Waits for the next task. Skips the chunks of members that match `is_busy`.
     pub(crate) async fn next(&self, is_busy: impl Fn(MemberId) -> bool) -> GcTask {
         loop {
             if let Some(task) = self.waiting().take_unless(&is_busy) {
@@ -73,7 +73,7 @@ impl GcQueue {
         }
     }
 
-    /// The task for a chunk that was taken is over.
+    /// Records that a task for `chunk` on `member` has finished.
     pub(crate) fn done(&self, chunk: ChunkId, member: MemberId) {
         let taken = &mut self.waiting().taken;
         if let Some(count @ 2..) = taken.remove(&(member, chunk)) {
@@ -81,7 +81,8 @@ impl GcQueue {
         }
     }
 
-    /// Whether a member may yet be asked to let go of a chunk.
+    /// Returns whether a task to free or delete `chunk` on `member` is queued or in progress.
+    // RENAME has is_pending
     pub(crate) fn has(&self, chunk: ChunkId, member: MemberId) -> bool {
         let waiting = self.waiting();
         waiting
@@ -101,7 +102,7 @@ impl GcQueue {
     }
 }
 
-/// How a chunk goes: the second has all that the first has.
+/// The way to release a chunk. `Free` implies `Delete`, so the greater one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ChunkRelease {
     Delete,
@@ -110,11 +111,12 @@ enum ChunkRelease {
 
 #[derive(Default)]
 struct WaitingTasks {
-    /// None is empty.
+    /// The queued chunks by member. No inner map is empty.
     chunks: BTreeMap<MemberId, BTreeMap<ChunkId, ChunkRelease>>,
-    /// How many tasks for a chunk are under way.
+    /// The number of tasks in progress for each chunk.
+    // RENAME taken in_progress
     taken: BTreeMap<(MemberId, ChunkId), usize>,
-    /// Of which member a chunk was taken last: they take turns.
+    /// The member that was served last, for round-robin order.
     last: Option<MemberId>,
     overrun: BTreeSet<MemberId>,
     to_repair: BTreeMap<WriteId, Arc<Object>>,
@@ -231,7 +233,7 @@ mod tests {
         ChunkId { write, index: 0 }
     }
 
-    /// All that waits, in words.
+    /// Drains the queue, and describes each task.
     fn all(tasks: &mut WaitingTasks) -> Vec<String> {
         let name = |task| match task {
             GcTask::Free(chunk, member) => format!("free {} {}", chunk.write.sequence, member.0),
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_already_is_not_done_twice_and_members_take_turns() {
+    fn tasks_are_deduplicated_and_members_alternate() {
         let mut tasks = WaitingTasks::default();
         let object = fixture::object("key", 2048, (2, 2), None);
         for _ in 0..3 {
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_owed_too_much_is_asked_what_it_holds_and_others_are_not() {
+    fn overflow_reconciles_only_that_member() {
         let mut tasks = WaitingTasks::default();
         tasks.push(GcTask::Free(chunk(0), OTHER));
         for sequence in 0..=MOST_CHUNKS as u64 {

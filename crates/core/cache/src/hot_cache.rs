@@ -1,10 +1,9 @@
-//! Hot cache: copies of small values in the proxy's own memory, besides those on the nodes.
+//! The hot cache: copies of frequently read small values in the proxy's own memory.
 //!
-//! A small value costs a node as much trouble as a unit of a large one, so those that are asked for
-//! often are answered from here. Nothing depends on it. A value is kept under the id of its write,
-//! and a caller has just looked up which write is current: so a copy is of the value that it is
-//! taken for, or is not found. Which ones are kept is left to `quick_cache` (S3-FIFO, whose ghosts
-//! tell what is asked for again from what is only passing through).
+//! A small value costs a node as much work as a unit of a large one, so popular ones are served
+//! from here. Correctness does not depend on it. Entries are keyed by write ID, and the caller has
+//! just looked up the current write, so a hit is never stale. Eviction is left to `quick_cache`
+//! (S3-FIFO, whose ghost entries distinguish repeated reads from one-time reads).
 
 use bytes::Bytes;
 use infinicache_wire::WriteId;
@@ -12,18 +11,18 @@ use quick_cache::{Weighter, sync::Cache};
 
 use crate::per_thread_counter::PerThreadCounter;
 
-/// Bytes that an entry takes besides its value.
+/// The bytes that an entry uses in addition to its value.
 const OVERHEAD: u64 = 128;
 
-/// Small values, in bounded memory.
+/// A cache of small values with bounded memory.
 #[derive(Debug)]
 pub(crate) struct HotCache {
     values: Cache<WriteId, Bytes, Weight>,
-    longest: u64,
+    max_size: u64,
     lookups: Lookups,
 }
 
-/// How often a small value was here, and how often it was not.
+/// The hit and miss counters of the hot cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lookups {
     pub(crate) hits: PerThreadCounter,
@@ -40,40 +39,42 @@ impl Weighter<WriteId, Bytes> for Weight {
 }
 
 impl HotCache {
-    /// A hot cache for values of up to `longest` bytes each and `capacity` together; 0 of either is
-    /// none.
-    pub(crate) fn new(longest: u64, capacity: u64, lookups: Lookups) -> Self {
-        let (longest, capacity) = match longest.min(capacity) {
+    /// Creates a cache of `capacity` bytes for values of up to `max_size` bytes. If either is 0,
+    /// the cache is disabled.
+    pub(crate) fn new(max_size: u64, capacity: u64, lookups: Lookups) -> Self {
+        let (max_size, capacity) = match max_size.min(capacity) {
             0 => (0, 0),
-            _ => (longest, capacity),
+            _ => (max_size, capacity),
         };
-        let likely = capacity / (OVERHEAD + longest.min(1024));
+        let estimated_entries = capacity / (OVERHEAD + max_size.min(1024));
         Self {
             values: Cache::with_weighter(
-                usize::try_from(likely).unwrap_or(usize::MAX),
+                usize::try_from(estimated_entries).unwrap_or(usize::MAX),
                 capacity,
                 Weight,
             ),
-            longest,
+            max_size,
             lookups,
         }
     }
 
-    /// Whether values of this length belong here.
+    /// Returns whether values of this length are cached.
+    // RENAME takes accepts
     pub(crate) fn takes(&self, length: u64) -> bool {
-        (1..=self.longest).contains(&length)
+        (1..=self.max_size).contains(&length)
     }
 
-    /// Keeps a value that was written by `write`.
+    /// Inserts the value that `write` stored.
     ///
-    /// `value` should not be a part of something larger, which would be kept with it.
+    /// `value` should not be a slice of a larger buffer, which it would keep alive.
+    // RENAME keep insert
     pub(crate) fn keep(&self, write: WriteId, value: Bytes) {
         if self.takes(value.len() as u64) {
             self.values.insert(write, value);
         }
     }
 
-    /// The value that was written by `write`, of `length` bytes, if it is here.
+    /// Returns the value of `length` bytes that `write` stored, if it is cached.
     pub(crate) fn get(&self, write: WriteId, length: u64) -> Option<Bytes> {
         if !self.takes(length) {
             return None;
@@ -86,12 +87,13 @@ impl HotCache {
         value
     }
 
-    /// Drops a value that was deleted.
+    /// Removes the value that `write` stored.
+    // RENAME drop_value remove
     pub(crate) fn drop_value(&self, write: WriteId) {
         self.values.remove(&write);
     }
 
-    /// Bytes that are kept.
+    /// Returns the size of all entries in bytes, including overhead.
     pub(crate) fn bytes(&self) -> u64 {
         self.values.weight()
     }
@@ -101,8 +103,8 @@ impl HotCache {
 mod tests {
     use super::*;
 
-    fn hot_cache(longest: u64, capacity: u64) -> HotCache {
-        HotCache::new(longest, capacity, Lookups::default())
+    fn hot_cache(max_size: u64, capacity: u64) -> HotCache {
+        HotCache::new(max_size, capacity, Lookups::default())
     }
 
     impl HotCache {
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_found_by_its_write_until_it_is_dropped() {
+    fn value_is_found_by_write_until_removed() {
         let hot_cache = hot_cache(16, 4096);
         hot_cache.keep(write(1), Bytes::from_static(b"value"));
         assert_eq!(hot_cache.get(write(1), 5).as_deref(), Some(&b"value"[..]));
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_empty_is_not_kept_nor_counted() {
+    fn empty_and_large_values_are_ignored() {
         let hot_cache = hot_cache(4, 4096);
         for value in [&b"12345"[..], b""] {
             hot_cache.keep(write(1), Bytes::copy_from_slice(value));
@@ -138,18 +140,18 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_than_there_is_room_for() {
-        let (hot_cache, room) = (hot_cache(1000, 100_000), 100_000);
+    fn size_stays_within_capacity() {
+        let (hot_cache, capacity) = (hot_cache(1000, 100_000), 100_000);
         for sequence in 0..1000 {
             hot_cache.keep(write(sequence), vec![0; 1000].into());
-            assert!(hot_cache.bytes() <= room);
+            assert!(hot_cache.bytes() <= capacity);
         }
         let kept = (0..1000).filter(|&it| hot_cache.get(write(it), 1000).is_some());
         assert!(kept.count() > 50);
     }
 
     #[test]
-    fn a_hot_cache_of_no_bytes_keeps_nothing() {
+    fn zero_size_disables_the_cache() {
         for hot_cache in [hot_cache(0, 4096), hot_cache(16, 0)] {
             hot_cache.keep(write(1), Bytes::from_static(b"value"));
             assert_eq!(hot_cache.get(write(1), 5), None);

@@ -35,60 +35,67 @@ use crate::{
 /// The result of a write. The cache replies only once the commit is decided.
 pub type SetOutcome = CommitOutcome<ObjectRef, Infallible>;
 
-/// What has become of a key since a commit.
+/// The change of a key since a given commit, as far as a new leader can determine it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyHistory {
-    /// Nothing: it has the same value.
+    /// It has the same value and expiry.
+    // RENAME Untouched Unchanged
     Untouched,
-    /// It has the same value, which may expire at another time.
+    /// It has the same value, but its expiry may have changed.
+    // RENAME Dated ExpiryChanged
     Dated,
-    /// It has none; it may have lost the one of then, and has got no other meanwhile.
+    /// It has no value. It may have lost the one it had, but has not been written since.
     Absent,
-    /// It may have got another value.
+    /// It may have been written.
     Changed,
-    /// It has got another value, and a command has then changed when that value expires.
+    /// It was written, and the expiry of the new value was changed afterwards.
+    // RENAME ChangedAndDated ValueAndExpiryChanged
     ChangedAndDated,
 }
 
-/// Whether a script runs concurrently with other scripts of its tenant.
+/// The way in which a script is scheduled relative to other scripts of its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptTurn {
     /// It uses only the keys that it declares.
     Concurrent,
-    /// It may lock more keys while it runs. Such scripts take turns, so they cannot deadlock.
+    /// It may lock more keys while it runs. Such scripts run one at a time to avoid deadlocks.
     Exclusive,
 }
 
-/// Whose keys are removed.
+/// The keys that [`Keyspace::clear`] removes. Other tenants are never affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClearScope {
-    /// Those of the database that is selected.
+    /// The keys of the selected database.
     Database,
-    /// Those of all databases.
+    /// The keys of all databases.
     All,
 }
 
-/// What is known of a value without reading it.
+/// The metadata of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueInfo {
-    /// Its length.
+    /// The size in bytes.
     pub size: u64,
-    /// When it expires, in milliseconds since 1970.
+    /// The expiry time in Unix milliseconds, if there is one.
     pub expires_at: Option<u64>,
 }
 
-/// The cache as a client sees it. Clones are handles to the same.
+/// A client's handle to the cache, scoped to one [`Namespace`]: a tenant and a database.
+///
+/// Keys are given as the client names them. A handle may also hold key locks, which its operations
+/// reuse. Clones share the cache and the locks.
 #[derive(Clone)]
 pub struct Keyspace {
     cache: Cache,
     tiers: Arc<Tiers>,
     keys: KeySpace,
-    /// What the client's front has been lent, if it comes through one.
+    /// The read leases granted to the client's front, if it is connected through one.
+    // RENAME lent front_resources
     lent: Option<Arc<Mutex<ConnectionResources>>>,
 }
 
 impl Keyspace {
-    /// Database 0, of no tenant.
+    /// Returns a handle to database 0, without a tenant.
     pub fn new(cache: Cache) -> Self {
         Self {
             cache,
@@ -98,7 +105,7 @@ impl Keyspace {
         }
     }
 
-    /// Keeps fetches from origins that began before a flush from being stored, and returns its scope.
+    /// Prevents origin fills that began before a flush from being stored. Returns its scope.
     async fn revoke_fills(&self, scope: ClearScope) -> FlushScope {
         let scope = FlushScope {
             prefix: self.keys.prefix.clone(),
@@ -110,6 +117,7 @@ impl Keyspace {
     }
 
     /// Returns the stored form of each key.
+    // RENAME stored encode_keys
     fn stored(&self, keys: &[(Database, Bytes)]) -> Vec<Bytes> {
         let stored = |(database, key): &(Database, Bytes)| self.keys.of(*database).kept(key);
         keys.iter().map(stored).collect()
@@ -129,12 +137,12 @@ impl Keyspace {
         upload.through(self.cache.clone())
     }
 
-    /// Milliseconds since 1970, by the clock that expires its keys.
+    /// Returns the time in Unix milliseconds, by the clock that expires keys.
     pub fn now(&self) -> u64 {
         self.cache.metadata().now_ms()
     }
 
-    /// What is known of a value without reading it. To ask is no use.
+    /// Returns the size and expiry of a value. Does not count as an access for eviction.
     pub async fn stat(&self, key: &[u8]) -> Result<Option<ValueInfo>, Error> {
         let info = |ObjectRef(object): ObjectRef| ValueInfo {
             size: object.size(),
@@ -147,17 +155,17 @@ impl Keyspace {
         Ok(found)
     }
 
-    /// For how long the value of a key has not been used. To ask is no use.
+    /// Returns the time since a value was last accessed. Does not count as an access itself.
     pub async fn idle(&self, key: &[u8]) -> Result<Option<Duration>, Error> {
         let found = self.cache.metadata().peek(&self.keys.stored(key));
         Ok(found.map(|ObjectRef(object)| object.reference_bit().idle()))
     }
 
-    /// The current value of a key, to be read.
+    /// Looks up the current value of `key` for reading, and counts an access.
     ///
     /// # Cancellation
     ///
-    /// Safe: nothing has changed.
+    /// Cancelling this call is safe.
     pub async fn find(&self, key: &[u8]) -> Result<Option<ObjectRef>, Error> {
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
         let key = self.keys.stored(key);
@@ -167,7 +175,7 @@ impl Keyspace {
             .await
     }
 
-    /// The values of keys as they are at one moment.
+    /// Looks up the values of `keys` atomically, in the same order.
     pub async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<ObjectRef>>, Error> {
         let keys: Vec<Bytes> = keys.iter().map(|key| self.keys.kept(key)).collect();
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
@@ -178,7 +186,9 @@ impl Keyspace {
         Ok(values)
     }
 
-    /// The same for keys of several databases.
+    /// Locks `keys`, which may be in different databases, and returns a handle that holds the
+    /// locks. No other client can change the keys until that handle and its clones are dropped.
+    // RENAME hold_all lock_all
     pub async fn hold_all(&self, keys: &[(Database, Bytes)]) -> Self {
         Self {
             cache: self.cache.hold(&self.stored(keys)).await,
@@ -186,8 +196,8 @@ impl Keyspace {
         }
     }
 
-    /// Locks `keys` for a transaction or a script: other clients see none of its changes before the
-    /// result and its clones are dropped.
+    /// Locks `keys` for a transaction or a script. Other clients see none of its changes until the
+    /// returned handle and its clones are dropped.
     pub async fn isolate(&self, keys: &[(Database, Bytes)], turn: ScriptTurn) -> Self {
         let mut stored = self.stored(keys);
         if turn == ScriptTurn::Exclusive {
@@ -199,29 +209,30 @@ impl Keyspace {
         }
     }
 
-    /// Adds `keys` to the locks of a store that [`Self::isolate`] returned, and of its clones.
+    /// Adds `keys` to the locks of a handle that [`Self::isolate`] returned, and of its clones.
     pub async fn isolate_more(&self, keys: &[(Database, Bytes)]) {
         let (locks, stored) = (&self.cache.metadata().key_locks, self.stored(keys));
         locks.extend(&stored, self.cache.held()).await;
     }
 
-    /// Looks from now on whether a key is changed.
+    /// Starts to watch `key` for changes.
     pub async fn watch(&self, key: &[u8]) -> KeyWatch {
         KeyWatch::new(&self.cache, &self.keys.stored(key))
     }
 
-    /// A part of a value that was found, if its bytes are here: it came with them, or they are in
-    /// memory. What is given counts as given out.
+    /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
+    // RENAME at_hand cached_bytes
     pub fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         self.cache.at_hand(found, range)
     }
 
-    /// Whether a value of `size` bytes may be held as a whole, of many that are read at once.
+    /// Returns whether a value of `size` bytes is small, so that many can be buffered in full.
     pub fn is_small(&self, size: u64) -> bool {
         self.cache.is_small(size)
     }
 
-    /// The same store for a client that comes through a front, which reads long values itself.
+    /// Returns a handle for a client whose front reads large values from the nodes itself. See
+    /// [`Self::reference`].
     pub fn through_front(&self) -> Self {
         let owned = ConnectionResources::nothing(self.cache.clone());
         Self {
@@ -230,7 +241,7 @@ impl Keyspace {
         }
     }
 
-    /// Begins to read a part of a value, once; `None` if the value is lost.
+    /// Starts to read `range` of a value, without retrying. Returns `None` if the value is lost.
     pub async fn read(
         &self,
         found: &ObjectRef,
@@ -239,20 +250,22 @@ impl Keyspace {
         self.tiers.read(&self.cache, found, range).await
     }
 
-    /// Makes `value` the one of a key, under these terms.
+    /// Stores `value` under `key`, subject to `options`.
     pub async fn put(
         &self,
         key: &[u8],
         value: Bytes,
-        terms: WriteOptions,
+        options: WriteOptions,
     ) -> Result<SetOutcome, Error> {
         let key = self.keys.stored(key);
         check_writable(&self.cache, &key)?;
-        self.cache.put(&key, value, &terms).await
+        self.cache.put(&key, value, &options).await
     }
 
-    /// Takes all of a value in. The terms of its commit ask nothing of the value before if it is
-    /// `blind`. After an error a part of the source may be unread.
+    /// Streams a value of `size` bytes to the nodes. It becomes visible when the caller commits it.
+    ///
+    /// With `blind`, the caller promises that the commit will not depend on the previous value, so
+    /// that value may be evicted to make space. After an error, part of `source` may be unread.
     pub async fn upload(
         &self,
         key: &[u8],
@@ -271,8 +284,8 @@ impl Keyspace {
         }
     }
 
-    /// Has a value that was found become that of another key too, by those who hold it and without
-    /// its bytes; `None` if that needs them.
+    /// Copies a value to `key` on the nodes that hold it, and returns the upload to commit. Returns
+    /// `None` if the caller has to read and upload the value instead.
     pub async fn duplicate(
         &self,
         found: &ObjectRef,
@@ -283,8 +296,8 @@ impl Keyspace {
         Ok(duplicate_value(&self.cache, found, &key).await)
     }
 
-    /// Writes `bytes` at `offset` of the value of `key`, which the caller holds, without rewriting it.
-    /// Returns `false` if nothing has changed and the caller has to rewrite it.
+    /// Writes `bytes` at `offset` of the value of `key` without rewriting it. The caller must have
+    /// locked the key. Returns `false` if nothing changed and the caller has to rewrite the value.
     pub async fn write_piece(
         &self,
         key: &[u8],
@@ -296,31 +309,33 @@ impl Keyspace {
         Box::pin(self.cache.write_piece(value, offset, bytes)).await
     }
 
-    /// Finds out whether a change of a key would be refused, before a command changes several.
+    /// Checks that `key` can be changed now, so that a multi-key operation can fail up front.
     pub async fn admit(&self, key: &[u8]) -> Result<(), Error> {
         let key = self.keys.stored(key);
         check_writable(&self.cache, &key)?;
         self.cache.metadata().admit_change(&key).await
     }
 
-    /// Removes a key; `false` if there was none.
+    /// Deletes `key`. Returns whether it existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let key = self.keys.stored(key);
         self.tiers.fills.revoke(&key);
         self.cache.delete(&key).await
     }
 
-    /// Sets or clears the time when a key expires; `false` if there is no such key.
+    /// Sets when `key` expires, in Unix milliseconds, or makes it persistent. A time in the past
+    /// deletes it. Returns whether it existed.
     pub async fn set_expiry(&self, key: &[u8], at: Option<u64>) -> Result<bool, Error> {
         self.cache.set_expiry(&self.keys.stored(key), at).await
     }
 
-    /// The last commit; none while it does not know what there is.
+    /// Returns the version of the last commit, or `None` while the cache is closed.
+    // RENAME committed last_commit
     pub fn committed(&self) -> Option<Version> {
         self.cache.is_open().ok().map(|()| self.cache.last_commit())
     }
 
-    /// What has become of a key since a commit of an earlier run.
+    /// Returns how `key` has changed since the commit `since` of a previous leader.
     pub async fn history(&self, key: &[u8], since: Version) -> KeyHistory {
         let (metadata, held) = (self.cache.metadata(), self.cache.held());
         let key = self.keys.stored(key);
@@ -334,8 +349,8 @@ impl Keyspace {
                 KeyHistory::Changed
             };
         };
-        let is_dated = object.expiration().entry().sequence > 0;
-        match (object.version() > since, is_dated) {
+        let has_new_expiry = object.expiration().entry().sequence > 0;
+        match (object.version() > since, has_new_expiry) {
             (true, false) => KeyHistory::Changed,
             (true, true) => KeyHistory::ChangedAndDated,
             (false, false) => KeyHistory::Untouched,
@@ -343,22 +358,26 @@ impl Keyspace {
         }
     }
 
-    /// Whether a value is the one that a front has sent, which `reference` stands for.
+    /// Returns whether `found` is the value that a front uploaded under `reference`.
+    // RENAME is_sent matches_reference
     pub fn is_sent(&self, found: &ObjectRef, reference: &[u8]) -> bool {
         WriteReference::parse(reference).map(|it| it.write) == Some(found.0.write())
     }
 
-    /// What a connection owns that has just been accepted.
+    /// Returns an empty set of resources for a new connection.
+    // RENAME no_resources new_resources
     pub fn no_resources(&self) -> ConnectionResources {
         ConnectionResources::nothing(self.cache.clone())
     }
 
-    /// Which keys can be named.
+    /// Returns the tenant and database of this handle.
+    // RENAME keys namespace
     pub fn keys(&self) -> &KeySpace {
         &self.keys
     }
 
-    /// The same store, in which others can be. What is held stays held.
+    /// Returns a handle to another tenant or database, which holds the same locks.
+    // RENAME within with_namespace
     pub fn within(&self, keys: KeySpace) -> Self {
         Self {
             keys,
@@ -366,44 +385,44 @@ impl Keyspace {
         }
     }
 
-    /// There are these tenants from now on, each with the bytes of values that it may have.
+    /// Replaces the set of tenants, each with its optional quota in bytes.
     pub fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
         self.cache.metadata().set_tenants(tenants);
     }
 
-    /// Who wants to hear of changes of keys, in all databases.
+    /// Returns the source of key change notifications for all databases.
     pub fn key_changes(&self) -> KeyChanges {
         self.cache.metadata().catalog.key_changes().clone()
     }
 
-    /// How many bytes it gives in total.
+    /// Returns the number of unexpired keys in the selected database.
     pub async fn len(&self) -> Result<u64, Error> {
         let metadata = self.cache.metadata();
         Ok(metadata.catalog.live(&self.keys, metadata.now_ms()))
     }
 
-    /// Some keys, about `count`, beginning at `cursor`; and where to go on, which is 0 at the end.
+    /// Returns about `count` keys from `cursor`, and the next cursor, which is 0 at the end.
     ///
-    /// Who goes on from 0 to the end meets each key at least once that has had a value all the time.
+    /// A full scan from 0 returns every key that existed throughout at least once.
     pub async fn scan(&self, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), Error> {
-        let run = self.cache.settings().epoch.get();
-        let from = place(cursor, run);
+        let epoch = self.cache.settings().epoch.get();
+        let from = place(cursor, epoch);
         let (keys, next) = self.cache.metadata().scan(&self.keys, from, count);
-        Ok((keys, cursor_of(next, run)))
+        Ok((keys, cursor_of(next, epoch)))
     }
 
-    /// Any key.
+    /// Returns a random key, or `None` if the database is empty.
     pub async fn random_key(&self) -> Result<Option<Bytes>, Error> {
         Ok(self.cache.metadata().random_key(&self.keys))
     }
 
-    /// Removes every key.
+    /// Removes all keys in `scope`.
     pub async fn clear(&self, scope: ClearScope) -> Result<(), Error> {
         let FlushScope { prefix, database } = self.revoke_fills(scope).await;
         self.cache.clear(&prefix, database).await
     }
 
-    /// Removes every key, and may return before their memory is freed.
+    /// Removes all keys in `scope`, but may return before their memory is freed.
     pub async fn clear_in_background(&self, scope: ClearScope) -> Result<(), Error> {
         let FlushScope { prefix, database } = self.revoke_fills(scope).await;
         self.cache.clear_in_background(&prefix, database).await

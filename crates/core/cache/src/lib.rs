@@ -1,4 +1,23 @@
-//! TODO
+//! The cache of an infinicache leader: keys, metadata, commits, eviction, tiers and repair.
+//!
+//! [`Cache`] stores values on the nodes of a pool. A protocol serves each client through a
+//! [`Keyspace`], and the proxy runs the [`BackgroundTasks`]. This crate knows no client protocol.
+//! It leaves waking nodes and membership to `infinicache-pool`, and moving bytes to
+//! `infinicache-engine`.
+//!
+//! In reading order:
+//!
+//! - `keyspace`: the operations that protocols are built on;
+//! - `keys`: how tenants, databases and internal objects are encoded in keys;
+//! - `metadata`: the catalog, key locks, tombstones, read leases and quotas;
+//! - `cache`: placing, committing, reading and deleting values;
+//! - `capacity`: space accounting, backpressure and the size of the pool;
+//! - `hot_cache`: copies of popular small values in the proxy's memory;
+//! - `recovery`: rebuilding the metadata when a leader takes over;
+//! - `gc_queue`, `repair_queue` and `maintenance`: freeing, repairing and moving chunks;
+//! - `policies`, `tier_options` and `tiers`: node classes, the backing store and origins;
+//! - `tasks`: starting the background tasks;
+//! - `status`, `metrics` and `per_thread_counter`: reports and metrics.
 #![forbid(unsafe_code)]
 
 mod cache;

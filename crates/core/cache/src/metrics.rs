@@ -27,8 +27,10 @@ pub(crate) struct Metrics {
     losses: Counter,
     writes_aborted: Counter,
     gauges: Gauges,
+    // RENAME served requests
     served: requests::RequestMetrics,
     recovery: recovery::RecoveryMetrics,
+    // RENAME upkeep maintenance
     upkeep: upkeep::UpkeepMetrics,
     pub(crate) tiers: tiers::TierFigures,
 }
@@ -48,7 +50,7 @@ pub(crate) struct Gauges {
 }
 
 impl Metrics {
-    /// Returns metrics that include `tier_requests`, which the store and the origins count in.
+    /// Creates the metrics. `tier_requests` counts the requests to the store and the origins.
     pub(crate) fn new(tier_requests: infinicache_tiers::TierMetrics) -> Self {
         let removals = [
             "deleted", "replaced", "expired", "evicted", "flushed", "lost", "parked", "migrated",
@@ -91,7 +93,7 @@ impl Metrics {
         }
     }
 
-    /// Something went wrong in a read and was made up for.
+    /// Counts a fault that a read recovered from.
     pub(crate) fn incident(&self, incident: Incident) {
         let reason = match incident {
             Incident::Degraded => "degraded",
@@ -102,8 +104,7 @@ impl Metrics {
         self.incidents.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// An object was removed: `deleted`, `replaced`, `expired`, `evicted`, `flushed` or `lost`; or
-    /// it was `parked`, and so removed from the nodes.
+    /// Counts an object that was removed from the nodes for `reason`.
     pub(crate) fn removed(&self, reason: &'static str) {
         self.removals.get_or_create(&ByReason { reason }).inc();
         if reason == "lost" {
@@ -124,6 +125,7 @@ impl Metrics {
     }
 
     /// Returns the metrics of reads and writes.
+    // RENAME served requests
     pub(crate) fn served(&self) -> &requests::RequestMetrics {
         &self.served
     }
@@ -134,6 +136,7 @@ impl Metrics {
     }
 
     /// Returns the metrics of background maintenance.
+    // RENAME upkeep maintenance
     pub(crate) fn upkeep(&self) -> &upkeep::UpkeepMetrics {
         &self.upkeep
     }

@@ -1,35 +1,35 @@
-//! A counter that many threads add to for every request, as Java's `LongAdder`.
+//! A sharded counter for values that many threads update on every request, like Java's `LongAdder`.
 //!
-//! Threads that add to one word pass its cache line from core to core, which takes longer than to
-//! find a small value. Here each adds to a summand of its own, and a reader sums them up.
+//! Threads that add to one word bounce its cache line between cores, which takes longer than
+//! looking up a small value. Here each thread adds to its own shard, and a reader sums the shards.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use prometheus_client::metrics::counter::{Atomic, Counter};
 
-/// More threads than this share summands.
-const SUMMANDS: usize = 16;
+/// The number of shards. Additional threads share them.
+const SHARDS: usize = 16;
 
-/// A counter of Prometheus in summands. What `inc` and `inc_by` return is the count of one summand.
-pub(crate) type PerThreadCounter = Counter<u64, Summands>;
+/// A sharded Prometheus counter. `inc` and `inc_by` return the previous count of one shard only.
+pub(crate) type PerThreadCounter = Counter<u64, Shards>;
 
-/// The parts of a count.
+/// The shards of a counter.
 #[derive(Debug, Default)]
-pub(crate) struct Summands([Summand; SUMMANDS]);
+pub(crate) struct Shards([Shard; SHARDS]);
 
-/// Processors fetch lines of 64 bytes in pairs.
+/// One shard. It is aligned to 128 bytes because CPUs fetch 64-byte cache lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Summand(AtomicU64);
+struct Shard(AtomicU64);
 
-impl Atomic<u64> for Summands {
+impl Atomic<u64> for Shards {
     fn inc(&self) -> u64 {
         self.inc_by(1)
     }
 
     fn inc_by(&self, more: u64) -> u64 {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static OWN: usize = THREADS.fetch_add(1, Relaxed) % SUMMANDS);
+        thread_local!(static OWN: usize = THREADS.fetch_add(1, Relaxed) % SHARDS);
         OWN.with(|own| self.0[*own].0.fetch_add(more, Relaxed))
     }
 
@@ -45,10 +45,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_that_more_threads_add_than_there_are_summands() {
+    fn counts_exactly_with_more_threads_than_shards() {
         let counter = PerThreadCounter::default();
         thread::scope(|threads| {
-            for _ in 0..2 * SUMMANDS {
+            for _ in 0..2 * SHARDS {
                 threads.spawn(|| {
                     for _ in 0..1000 {
                         counter.inc();
@@ -57,6 +57,6 @@ mod tests {
                 });
             }
         });
-        assert_eq!(counter.get(), 2 * SUMMANDS as u64 * 3000);
+        assert_eq!(counter.get(), 2 * SHARDS as u64 * 3000);
     }
 }

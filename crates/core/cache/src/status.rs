@@ -97,12 +97,12 @@ impl Cache {
         }
     }
 
-    /// Why clients are not answered, if they are not.
+    /// Returns why the cache cannot serve clients, or `None` if it can.
     pub fn closed_reason(&self) -> Option<ClosedReason> {
         match self.is_open() {
             Err(Closed::Loading) => Some(ClosedReason::Loading),
             Err(Closed::OutOfTouch) => Some(ClosedReason::OutOfTouch),
-            // Nodes need not be awake to be used, only not all failing.
+            // Sleeping nodes are usable. This means that all nodes are failing.
             Ok(()) if self.nodes().availability().usable().is_empty() => Some(ClosedReason::NoNode),
             Ok(()) => None,
         }
@@ -215,7 +215,7 @@ impl Cache {
     }
 }
 
-/// The names that have left the pool, and no instance of which is a member any more.
+/// Returns the names of the nodes that have left the pool and no longer have a member.
 fn released(cache: &Cache) -> Vec<String> {
     let nodes = cache.nodes();
     let members = nodes.members().all();

@@ -36,7 +36,7 @@ pub struct MaintenanceSettings {
     pub rebalance_bytes_per_second: u64,
     /// The rate of scrubbing. 0 disables it.
     pub scrub_bytes_per_second: u64,
-    /// When to drain nodes that the pool no longer needs.
+    /// The policy for draining nodes that the pool no longer needs.
     pub scale_down: Policy,
 }
 
@@ -60,12 +60,12 @@ impl Cache {
     /// Spawns the task that recovers the metadata if necessary, and then keeps the witness and the
     /// backing store's log up to date. The returned token is cancelled once the cache is open.
     ///
-    /// `first_look` is how long to wait for Kubernetes to list the nodes, if discovery is on.
+    /// `discovery_timeout` limits the wait for Kubernetes to list the nodes, if discovery is on.
     /// `keys_before` is the previous leader's key count, for counting losses.
     pub fn spawn_recovery(
         &self,
         tasks: &mut BackgroundTasks,
-        first_look: Option<Duration>,
+        discovery_timeout: Option<Duration>,
         checkpoint_every: u64,
         keys_before: Option<u64>,
     ) -> CancellationToken {
@@ -74,7 +74,7 @@ impl Cache {
         tasks.spawn(async move {
             let mut uncounted = None;
             if cache.nodes().prepare_phase().is_recovering() {
-                uncounted = recovery::run(cache.clone(), first_look, keys_before).await;
+                uncounted = recovery::run(cache.clone(), discovery_timeout, keys_before).await;
             }
             let log_read = opened.clone();
             let losses = async {

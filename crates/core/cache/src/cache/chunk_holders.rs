@@ -1,4 +1,4 @@
-//! Which member holds which chunk, as members come and go.
+//! Tracks which member holds each chunk as members drain, are lost or get rebuilt chunks.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::{
     },
 };
 
-/// How long a member may take to complete a chunk that is rebuilt.
+/// How long a member may take to complete a rebuilt chunk.
 const FINISH_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The holders of objects' chunks. Clones are handles to the same.
+/// Updates the holders of objects' chunks. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct ChunkHolders {
     pub(super) metadata: Arc<Metadata>,
@@ -34,18 +34,19 @@ pub(crate) struct ChunkHolders {
 }
 
 impl ChunkHolders {
-    /// Has a member complete a rebuilt chunk, and enters it, if the object is still the value of
-    /// its key.
+    /// Completes a rebuilt chunk on `member` and records the new holder, if the object is still
+    /// current. Returns whether it did.
     ///
-    /// A later run of the proxy may find the chunk from the moment it is complete: nothing else
-    /// happens to the key meanwhile, and a member of which it is not known is removed.
+    /// A new leader can recover the chunk as soon as it is complete. So the key stays locked
+    /// throughout, and a member that does not reply is removed from the view.
+    // RENAME enter install_rebuilt
     pub(crate) async fn enter(&self, object: &Arc<Object>, index: usize, member: &Member) -> bool {
         stall_point("complete_rebuilt").await;
         let _lock = self.metadata.key_locks.lock(object.key()).await;
         let is_dead = object.is_dead() && !fail_point("repair_if_current");
-        // What an earlier attempt left there has the same id: its Free would take this chunk.
-        let is_doomed = self.reclaimer.has(object.chunk(index), member.id);
-        if is_dead || is_doomed || !self.membership.counts(member) {
+        // A pending `Free` from an earlier attempt has the same chunk ID, and would free this one.
+        let has_pending_free = self.reclaimer.has(object.chunk(index), member.id);
+        if is_dead || has_pending_free || !self.membership.counts(member) {
             return false;
         }
         match self.complete_rebuilt(object, index, member).await {
@@ -65,8 +66,8 @@ impl ChunkHolders {
             self.reclaimer.abandon(object.chunk(index), previous, bytes);
         }
         if object.is_dead() {
-            // It was lost, or evicted, while the member completed its chunk: that has to go too
-            // before the key has another value.
+            // The object was lost or evicted while the member completed the chunk. That chunk must
+            // be deleted too before the key gets another value.
             let (write, data) = (object.write(), object.code().data());
             let holder = [(index as u8, member.id)];
             self.deletes
@@ -76,7 +77,7 @@ impl ChunkHolders {
         true
     }
 
-    /// Whether a member completed a chunk; `None` if it does not say.
+    /// Asks `member` to complete a chunk. Returns whether it did, or `None` if it does not reply.
     async fn complete_rebuilt(
         &self,
         object: &Arc<Object>,
@@ -89,7 +90,7 @@ impl ChunkHolders {
         let found = ObjectRef(object.clone());
         let geometry = found.geometry();
         let chunk = object.chunk(index);
-        // With the last change of its expiry: there must be no moment at which it has an earlier one.
+        // The label carries the current expiry, so the chunk never has a stale one.
         let expiry = if fail_point("rebuilt_expiry") {
             Expiry::default()
         } else {
@@ -109,7 +110,7 @@ impl ChunkHolders {
         }
     }
 
-    /// The class of the members that hold an object; memory, if none does.
+    /// Returns the class of the members that hold `object`, or memory if none does.
     pub(crate) fn class_of(&self, object: &Object) -> NodeClass {
         if object.residence.level() == 0 {
             return NodeClass::Memory;
@@ -121,7 +122,7 @@ impl ChunkHolders {
         holder.map(|it| it.class).unwrap_or_default()
     }
 
-    /// Moves what a member that is about to go holds.
+    /// Queues the evacuation of every object with a chunk on `member`.
     pub(crate) fn evacuate_member(&self, member: MemberId) {
         self.metadata.catalog.for_each(|object| {
             if object.is_held_by(member) {
@@ -130,14 +131,14 @@ impl ChunkHolders {
         });
     }
 
-    /// Whether an object was written while there were too few nodes for as much parity as the
-    /// pool's code has.
+    /// Returns whether `object` has less parity than the pool's code, because nodes were missing.
+    // RENAME lacks_parity has_reduced_parity
     pub(crate) fn lacks_parity(&self, object: &Object) -> bool {
         object.code().parity() < self.deletes.parity
     }
 
-    /// An object of which too few chunks were found to be sound is no key's value any more,
-    /// unless it is backed up.
+    /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.
+    // RENAME give_up_lost drop_if_lost
     pub(super) fn give_up_lost(&self, object: &Arc<Object>) {
         if object.chunks_left() >= object.code().data() {
             return;
@@ -154,6 +155,7 @@ impl ChunkHolders {
 
     /// Drops or parks a value of which a part was evicted or lost. Does nothing while its key is
     /// locked; the periodic check of the parts tries again.
+    // RENAME give_up_incomplete drop_incomplete
     pub(crate) fn give_up_incomplete(&self, head: &Arc<Object>) {
         if head.residence.is_backed_up() {
             self.deletes.park(head);
@@ -162,18 +164,20 @@ impl ChunkHolders {
         }
     }
 
-    /// A member has just got a chunk: if it is draining by now, the evacuation that looked at what
-    /// it holds may have missed it.
+    /// Queues `object` for evacuation if `member`, which has just received a chunk of it, is
+    /// draining. The scan at the start of the drain may have missed that chunk.
+    // RENAME follow_draining evacuate_if_draining
     pub(super) fn follow_draining(&self, object: &Arc<Object>, member: &Member) {
         if member.must_evacuate() {
             self.reclaimer.push(GcTask::Evacuate(object.clone()));
         }
     }
 
-    /// Whether there is an object that a member holds a chunk of, and that has too few without it
-    /// and those that are `silent`.
-    pub(crate) fn needs(&self, member: MemberId, silent: &BTreeSet<MemberId>) -> bool {
-        let is_left = |holder: MemberId| holder != member && !silent.contains(&holder);
+    /// Returns whether an object with a chunk on `member` would be unreadable without it and the
+    /// `unresponsive` members.
+    // RENAME needs is_essential
+    pub(crate) fn needs(&self, member: MemberId, unresponsive: &BTreeSet<MemberId>) -> bool {
+        let is_left = |holder: MemberId| holder != member && !unresponsive.contains(&holder);
         let mut is_needed = false;
         self.metadata.catalog.for_each(|object| {
             is_needed |= object.is_held_by(member)
@@ -187,14 +191,14 @@ impl ChunkHolders {
         is_needed
     }
 
-    /// Loses what a member held; objects that lack too many chunks are lost altogether.
+    /// Marks all chunks on `member` as lost.
     pub(crate) fn lose_member(&self, member: MemberId) {
         self.metadata
             .catalog
             .for_each(|object| self.lose_holder(object, member));
     }
 
-    /// The same for one object.
+    /// Marks the chunk of `object` on `member` as lost, then queues a repair or drops the object.
     pub(super) fn lose_holder(&self, object: Arc<Object>, member: MemberId) {
         if !object.lose(member) {
             return;
@@ -213,17 +217,17 @@ mod tests {
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]
-    async fn no_chunk_is_entered_while_its_member_may_yet_be_asked_to_free_it() {
+    async fn rebuilt_chunk_is_refused_while_a_free_is_pending() {
         let node = OneNode::new().await;
         let (object, queue) = (node.object(100), node.cache.reclaimer());
         let member = node.pool.nodes.members().get(node.member).unwrap();
-        let enters = || node.cache.holders().enter(&object, 0, &member);
+        let installs = || node.cache.holders().enter(&object, 0, &member);
         object.lose(member.id);
         queue.push(GcTask::Free(object.chunk(0), member.id));
-        assert!(!enters().await);
+        assert!(!installs().await);
         queue.take().unwrap();
-        assert!(!enters().await);
+        assert!(!installs().await);
         queue.done(object.chunk(0), member.id);
-        assert!(enters().await);
+        assert!(installs().await);
     }
 }

@@ -1,4 +1,11 @@
-//! A write becomes the value of its key, or leaves no trace.
+//! Commits a write atomically: it becomes the value of its key, or leaves no trace.
+//!
+//! A new leader recovers the highest version that has k complete chunks. So a commit has three
+//! steps, all under the key lock:
+//!
+//! 1. Every member completes its chunk. From here on the write can be recovered.
+//! 2. The catalog points to the new object.
+//! 3. Earlier versions are made unrecoverable, and the lease is confirmed.
 
 use std::{
     pin::pin,
@@ -37,18 +44,19 @@ use crate::{
     },
 };
 
-/// The span of the commit of a value of `size` bytes.
+/// Returns the tracing span for committing a value of `size` bytes.
 pub(super) fn span(write: WriteId, size: u64) -> Span {
     debug_span!("commit", %write, size)
 }
 
-/// What a write is to become.
+/// The metadata of the object that a commit creates.
 #[derive(Debug)]
 pub(super) struct CommitRecord {
     pub(super) geometry: Geometry,
     pub(super) version: Version,
     expiry: inventory::Expiry,
-    /// The object that it is to take the place of, as the same value.
+    /// The object that this write rewrites, keeping its version.
+    // RENAME same rewrites
     same: Option<Arc<Object>>,
     /// The parts of the value, if the write is its head.
     parts: Option<Parts>,
@@ -65,6 +73,8 @@ impl CommitRecord {
         }
     }
 
+    /// Returns the cover that this value provides once it is complete on `members`.
+    // RENAME on cover_on
     pub(super) fn on<'a>(&self, members: &'a [Arc<Member>]) -> Cover<'a> {
         Cover {
             version: self.version,
@@ -73,14 +83,14 @@ impl CommitRecord {
         }
     }
 
-    /// What its members are to keep with its chunks.
+    /// Returns the label that members store with the chunks.
     pub(super) fn label(&self, key: &[u8]) -> Bytes {
         let kind = label_kind(key, self.parts.as_ref());
         label::encode_kind(kind, key, &self.geometry, self.version, self.expiry)
     }
 }
 
-/// Commits writes: each becomes the value of its key, or leaves no trace.
+/// Commits writes and assigns their versions.
 pub(super) struct Commits {
     pub(super) metadata: Arc<Metadata>,
     pub(super) members: Arc<Members>,
@@ -91,21 +101,22 @@ pub(super) struct Commits {
     pub(super) quorum: QuorumCaller,
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) epoch: Epoch,
-    /// The number of the last commit.
+    /// The counter of the last version that was assigned.
+    // RENAME last last_counter
     pub(super) last: AtomicU64,
 }
 
 impl Commits {
-    /// Decides a commit, one at a time for each key. The caller may hold the key.
+    /// Commits a write. Commits of one key are serialized by its lock, which may be in `held`.
     pub(super) async fn commit(
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         sync_point("commit").await;
-        let deciding = pin!(self.decide(write, size, terms, held));
+        let deciding = pin!(self.decide(write, size, options, held));
         deciding.instrument(span(write, size)).await
     }
 
@@ -113,7 +124,7 @@ impl Commits {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
         held: &HeldKeys,
     ) -> Result<CommitOutcome<ObjectRef>, Error> {
         let write = self.writes.open().get(write).ok_or(Error::NoWrite)?;
@@ -121,21 +132,22 @@ impl Commits {
             self.writes.give_up(write.id);
             return Err(too_long);
         }
-        if write.size.is_some_and(|told| told != size) {
+        if write.size.is_some_and(|declared| declared != size) {
             self.writes.give_up(write.id);
             return Err(Error::Refused(
-                "the value is not as long as it may be".into(),
+                "committed size differs from the declared size".into(),
             ));
         }
         write.touch();
-        if write.state().evicted_own && !terms.is_blind() {
+        if write.state().evicted_own && !options.is_blind() {
             self.writes.give_up(write.id);
-            let text = "the value before made room for this one, whose terms depend on it";
+            let text = "the write depends on the previous value, which was evicted to make space";
             return Err(Error::OutOfMemory(text.into()));
         }
 
         let _lock = held.lock(&self.metadata.key_locks, &write.key).await;
         let keeps_version = write.state().keeps_version;
+        // A rewrite is invisible to clients, so it neither counts as an access nor needs logging.
         let current = if keeps_version {
             self.metadata.peek(&write.key)
         } else {
@@ -143,32 +155,33 @@ impl Commits {
             self.metadata.find(&write.key)
         };
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
-        let takes_its_place = terms.replaces.is_none() || terms.replaces == version;
-        if !terms.condition_holds(current.is_some()) || !takes_its_place {
+        let version_matches = options.replaces.is_none() || options.replaces == version;
+        if !options.condition_holds(current.is_some()) || !version_matches {
             self.writes.give_up(write.id);
-            // An earlier attempt may have come as far as to be found.
+            // An earlier attempt may have completed enough chunks to be recoverable.
             self.close_aborted(&write).await?;
-            // And a later run may know another value.
+            // A newer leader may have another value, for which the condition holds.
             self.quorum.confirm_lease().await?;
             return Ok(CommitOutcome::ConditionFailed { current });
         }
         let parts = write.state().parts.clone();
-        // A proxy of an earlier version ignores a head, and would find the value beneath it.
+        // An older release ignores a head, and would recover the value that it covers.
         let may_cover =
             parts.is_none() || current.as_ref().is_some_and(|it| it.0.parts().is_some());
         let mut commit_record = match current {
             Some(ObjectRef(before)) if keeps_version => {
                 CommitRecord::in_place_of(before, write.code)
             }
-            current => self.commit_record(&write.key, size, write.code, terms, current.as_ref()),
+            current => self.commit_record(&write.key, size, write.code, options, current.as_ref()),
         };
         commit_record.parts = parts;
         let label = commit_record.label(&write.key);
         let members = write.state().members.clone();
-        // Chunks that an earlier attempt has completed keep its version, which may be below the current.
+        // Chunks that an earlier attempt completed keep that attempt's version, which may be below
+        // the current value's. Only a first attempt is certain to cover it.
         let is_first_attempt = !write.state().finishing || fail_point("cover_of_one_version");
         let cover = (may_cover && is_first_attempt).then_some(commit_record.on(&members));
-        // Whose chunks do not count cannot be relied on.
+        // Recovery only trusts members of the view, so chunks on other members do not count.
         let mut incomplete: Vec<u8> = (0u8..)
             .zip(&members)
             .filter(|(_, member)| !self.membership.counts(member))
@@ -183,6 +196,7 @@ impl Commits {
             };
             incomplete = self.complete(&write, &members, finish).await?;
         }
+        // The write stays open, so the writer can replace these members and commit again.
         if !incomplete.is_empty() {
             debug!(write = %write.id, ?incomplete, "members did not complete their chunks");
             return Ok(CommitOutcome::Incomplete(incomplete));
@@ -190,7 +204,7 @@ impl Commits {
 
         stall_point("install").await;
         let replaced = self.install(write.id, &commit_record, &members)?;
-        self.supersede_earlier(&write.key, replaced.as_ref(), cover, terms.previous)
+        self.supersede_earlier(&write.key, replaced.as_ref(), cover, options.previous)
             .await?;
         let previous = replaced.filter(|it| terms.previous && self.metadata.is_live(it));
         Ok(CommitOutcome::Stored {
@@ -199,30 +213,32 @@ impl Commits {
         })
     }
 
-    /// From now on a write can be found, and has a tombstone if it is given up.
+    /// Marks a write as possibly recoverable, so that aborting it leaves a tombstone.
     ///
     /// # Errors
     ///
-    /// [`Error::NoWrite`] if it was given up while other changes of its key were waited for: what
-    /// its members hold has been freed, and must not be completed.
+    /// [`Error::NoWrite`] if it was aborted while waiting for the key lock. Its chunks have been
+    /// freed, and must not be completed.
+    // RENAME begin_to_finish mark_finishing
     fn begin_to_finish(&self, write: &OpenWrite) -> Result<(), Error> {
         let mut state = write.state();
-        // It is closed before it is looked whether it was finishing.
+        // An abort closes the write and then reads `finishing`. Checking under the state lock
+        // ensures that either the abort sees the flag or this sees the abort.
         self.writes.open().get(write.id).ok_or(Error::NoWrite)?;
         state.finishing = true;
         Ok(())
     }
 
-    /// What a write is to become, by its terms and the value that is there now.
+    /// Assigns the version and the expiry of a write, given its options and the current value.
     pub(super) fn commit_record(
         &self,
         key: &[u8],
         size: u64,
         code: Code,
-        terms: &WriteOptions,
+        options: &WriteOptions,
         current: Option<&ObjectRef>,
     ) -> CommitRecord {
-        let at_ms = match (terms.expiry, current) {
+        let at_ms = match (options.expiry, current) {
             (Expiry::At(at), _) => Some(at),
             (Expiry::After(ttl_ms), _) => Some(self.metadata.now_ms().saturating_add(ttl_ms)),
             (Expiry::Keep, Some(found)) => found.0.expiration().at_ms(),
@@ -247,20 +263,20 @@ impl Commits {
         }
     }
 
-    /// The time of a commit by the pool's clock in microseconds, or one more than that of the last.
+    /// Returns the pool's time in microseconds, or the last counter plus 1 if that is greater.
     fn next_counter(&self) -> u64 {
         let now = self.metadata.now_ms().saturating_mul(1000);
         let next = |last: u64| Some(now.max(last + 1));
         let last = self.last.fetch_update(Relaxed, Relaxed, next);
         last.ok()
             .and_then(next)
-            .expect("there is always a next one")
+            .expect("the update never returns None")
     }
 
-    /// Makes a write the value of its key, now that `members` have completed its chunks; returns
-    /// the value that was.
+    /// Makes a write the value of its key, after `members` have completed its chunks. Returns the
+    /// object that it replaced.
     ///
-    /// Nothing waits here: either all of it happens or none.
+    /// This does not await, so cancellation cannot leave it half done.
     pub(super) fn install(
         &self,
         write: WriteId,
@@ -291,10 +307,10 @@ impl Commits {
         if self.holders.lacks_parity(&object) {
             self.reclaimer.repair(object.clone());
         }
-        // A member may have been lost between its answer and now, or be about to go.
+        // A member may have been lost, or started to drain, since it replied.
         for member in members {
             self.holders.follow_draining(&object, member);
-            // Its objects are looked for once the view is rid of it.
+            // While it is in the view, the scan that follows its removal will find this object.
             if !self.members.contains(member.id) && !self.membership.may_be_member(member.id) {
                 self.holders.lose_holder(object.clone(), member.id);
             }
@@ -302,34 +318,34 @@ impl Commits {
         Ok(replaced)
     }
 
-    /// Puts `object` in the place of `before`, unless that has just gone.
+    /// Replaces `before` with `object` if it is still current, and deletes the one left over.
     fn swap(&self, before: &Arc<Object>, object: &Arc<Object>) -> bool {
         object.reference_bit().inherit(before.reference_bit());
         let is_swapped = self.metadata.catalog.swap(before, object);
-        let left = if is_swapped { before } else { object };
-        if !left.residence.is_parked() {
-            self.deletes.delete_in_background(left, "migrated");
+        let leftover = if is_swapped { before } else { object };
+        if !leftover.residence.is_parked() {
+            self.deletes.delete_in_background(leftover, "migrated");
         }
         is_swapped
     }
 
-    /// Returns once no earlier value of a key can be found any more: what was replaced, of which
-    /// the chunks stay if it is still `wanted`, and what was removed before.
+    /// Waits until no earlier value of `key` can be recovered: neither `replaced` nor any that was
+    /// removed before. With `keep_readable`, the chunks of `replaced` stay for the caller to read.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether that is so.
+    /// [`Error::TimedOut`] if the outcome is unknown.
     pub(super) async fn supersede_earlier(
         &self,
         key: &[u8],
         replaced: Option<&Arc<Object>>,
         cover: Option<Cover<'_>>,
-        wanted: bool,
+        keep_readable: bool,
     ) -> Result<(), Error> {
         sync_point("supersede").await;
         match replaced {
             Some(replaced) => {
-                let disposal = if wanted {
+                let disposal = if keep_readable {
                     ChunkDisposal::Dead
                 } else {
                     ChunkDisposal::of(replaced)
@@ -343,16 +359,19 @@ impl Commits {
             }
             None => self.deletes.until_done(key).await?,
         }
+        // A newer leader that recovered before the chunks were complete does not have this write.
         self.quorum.confirm_lease().await
     }
 
-    /// Has every member complete its chunk, as `request` asks it to; those that did not.
+    /// Sends `request` to every member to complete its chunk. Returns the indexes of the chunks
+    /// that are not complete.
     ///
-    /// A member that does not say is removed: its chunk may be complete, and must not be found.
+    /// A member that does not reply is removed from the view, because its chunk may be complete
+    /// and must not be recovered.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it could not be.
+    /// [`Error::TimedOut`] if such a member could not be removed.
     pub(super) async fn complete(
         &self,
         write: &OpenWrite,
@@ -373,8 +392,8 @@ impl Commits {
         self.quorum.call_at_once(request, &mut finish).await;
         let spare = write.code.parity();
         self.quorum.call(spare, request, &mut finish).await;
-        // If the write was aborted meanwhile, its `Free` may have been lost with a link while this call
-        // completed the chunk over the next one.
+        // If the write was aborted meanwhile, its `Free` may have been lost with a link while this
+        // call completed the chunk over the next link.
         if self.writes.open().get(write.id).is_none() {
             for (index, member) in (0..).zip(members) {
                 let chunk = ChunkId {
@@ -397,7 +416,8 @@ impl Commits {
         }
     }
 
-    /// A write that is given up is gone for good.
+    /// Waits until an aborted write can no longer be recovered.
+    // RENAME close_aborted until_aborted_is_deleted
     async fn close_aborted(&self, write: &OpenWrite) -> Result<(), Error> {
         let was_finishing = write.state().finishing;
         if was_finishing {
@@ -407,11 +427,11 @@ impl Commits {
     }
 }
 
-/// Members are asked to complete their chunks of a write.
+/// The state of a call that asks members to complete their chunks of a write.
 struct Finish<'a> {
     members: &'a [Arc<Member>],
     quorum: FinishQuorum,
-    /// Members that the view has to be rid of.
+    /// Members that have exited or were lost, and must leave the view.
     gone: Vec<MemberId>,
 }
 
@@ -424,8 +444,8 @@ impl Quorum for Finish<'_> {
     }
 
     fn outstanding(&self) -> Vec<(u8, MemberId)> {
-        let silent = self.quorum.unanswered();
-        silent
+        let unanswered = self.quorum.unanswered();
+        unanswered
             .map(|index| (index, self.members[usize::from(index)].id))
             .collect()
     }

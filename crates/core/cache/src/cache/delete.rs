@@ -1,4 +1,8 @@
-//! Deletes: what was replaced or removed is deleted on its members.
+//! Deletes replaced and removed objects on their members.
+//!
+//! A new leader can recover a value while k of its chunks are on members of the view. So a delete
+//! is durable once fewer than k are left. Until then a tombstone tracks the outstanding members,
+//! and those that do not acknowledge in time are removed from the view.
 
 use std::{
     sync::Arc,
@@ -27,20 +31,22 @@ use crate::{
     metrics::Metrics,
 };
 
-/// For how long the delete of a superseded chunk of one unit waits for a request to go with.
+/// How long the delete of a covered single-unit chunk may wait to be sent with another request.
 const LINGER: Duration = Duration::from_millis(25);
 
-/// What becomes of the chunks of an object that was deleted.
+/// The way in which members dispose of a deleted object's chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChunkDisposal {
-    /// They stay for those who read them, until the last one lets go of the object.
+    /// The chunks become unrecoverable, but stay readable until the last reader drops the object.
+    // RENAME Dead KeepForReaders
     Dead,
-    /// They are freed at once: only the caller knows the object.
+    /// The chunks are freed immediately, because only the caller references the object.
+    // RENAME Freed FreeNow
     Freed,
 }
 
 impl ChunkDisposal {
-    /// The end of an object that its caller alone has no use for.
+    /// Returns the disposal for an object that the caller no longer needs.
     pub(super) fn of(object: &Arc<Object>) -> Self {
         if Arc::strong_count(object) == 1 {
             Self::Freed
@@ -57,7 +63,7 @@ impl ChunkDisposal {
     }
 }
 
-/// A value of which each member has completed its chunk with the same version.
+/// A new value whose chunks are complete on all of `members`, with the same version.
 #[derive(Clone, Copy)]
 pub(super) struct Cover<'a> {
     pub(super) version: Version,
@@ -65,7 +71,7 @@ pub(super) struct Cover<'a> {
     pub(super) members: &'a [Arc<Member>],
 }
 
-/// Deletes objects that were taken out of the catalog. Clones are handles to the same.
+/// Deletes objects that were removed from the catalog. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Deletes {
     pub(super) membership: Arc<Membership>,
@@ -74,17 +80,17 @@ pub(crate) struct Deletes {
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) hot_cache: Arc<HotCache>,
     pub(super) metrics: Arc<Metrics>,
-    /// How many members the widest code can do without.
+    /// The parity of the pool's full code.
     pub(super) parity: usize,
 }
 
 impl Deletes {
-    /// An object that was taken out of the catalog is deleted on its members. Returns when too few
-    /// chunks are left that could be taken for a value.
+    /// Deletes an object that was removed from the catalog on its members. Waits until neither it
+    /// nor an earlier value of its key can be recovered.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether that is so.
+    /// [`Error::TimedOut`] if the outcome is unknown.
     pub(super) async fn delete(
         &self,
         object: &Arc<Object>,
@@ -100,6 +106,7 @@ impl Deletes {
             }
         };
         if !self.delete_at_once(object, request, was_freed).await {
+            // The tombstone comes first, so that it remains if this call fails or is cancelled.
             let quorum = self.add_tombstone_of(object);
             if fail_point("delete_quorum") {
                 self.delete_outstanding(object, &quorum);
@@ -119,7 +126,8 @@ impl Deletes {
         self.until_earlier_done(object.key()).await
     }
 
-    /// Waits for the values of a key before the one that has just been deleted.
+    /// Waits until the values of `key` before the one just deleted cannot be recovered.
+    // RENAME until_earlier_done until_earlier_cleared
     pub(super) async fn until_earlier_done(&self, key: &[u8]) -> Result<(), Error> {
         if fail_point("earlier_tombstones") {
             return Ok(());
@@ -127,10 +135,11 @@ impl Deletes {
         self.until_done(key).await
     }
 
-    /// Deletes an object without a wait if the value in its place covers it; whether that does.
+    /// Deletes `object` without waiting, if its replacement covers it. Returns whether it does.
     ///
-    /// It does if each member holds the same chunk of both: a later proxy that finds enough of the old
-    /// ones finds as many of the new. A disk may lose the one and keep the other.
+    /// It is covered if each member holds the same chunk of both values. A new leader that finds
+    /// enough old chunks then finds as many new ones, and picks the higher version. This holds
+    /// only in memory, because a disk may lose the new chunk and keep the old one.
     pub(super) fn delete_covered(
         &self,
         object: &Object,
@@ -147,7 +156,7 @@ impl Deletes {
             let member = &members[usize::from(index)];
             member.id == id && member.class.is_memory()
         };
-        // A value from the backing store may be of a proxy whose clock was ahead.
+        // A value from the backing store may come from a leader whose clock was ahead.
         if object.version() >= version
             || object.code() != code
             || !holders.iter().all(is_covered) && !fail_point("covered_in_place")
@@ -157,9 +166,15 @@ impl Deletes {
         }
         self.mark_deleted(object, "replaced");
         let removed = self.metadata.catalog.removals().own();
-        // Units that clients send themselves do not queue up behind it, and may need the room.
-        let is_short = object.size() <= (code.data() * UNIT_MAX) as u64;
-        let latest = clock::now() + if is_short { LINGER } else { Duration::ZERO };
+        // Do not delay the delete of a large value. Units that clients send directly are not
+        // ordered behind it, and may need the space.
+        let is_one_stripe = object.size() <= (code.data() * UNIT_MAX) as u64;
+        let latest = clock::now()
+            + if is_one_stripe {
+                LINGER
+            } else {
+                Duration::ZERO
+            };
         for index in holders.into_iter().map(|(index, _)| usize::from(index)) {
             let member = &members[index];
             member.piggyback(disposal.request(object.chunk(index), removed), latest);
@@ -170,8 +185,9 @@ impl Deletes {
         true
     }
 
-    /// Whether all members of a small value let go of it at once, as they do when all is well:
-    /// then there is nothing to be remembered of it.
+    /// Tries to delete a replicated value in one round trip. Returns whether all members
+    /// acknowledged, which is the common case and needs no tombstone.
+    // RENAME delete_at_once try_delete_fast
     async fn delete_at_once(
         &self,
         object: &Object,
@@ -195,11 +211,12 @@ impl Deletes {
         call.outstanding().is_empty() && !self.metadata.tombstones.has_orphans(object.write())
     }
 
-    /// The same, without waiting for the members.
+    /// Deletes an object that was removed from the catalog, without waiting for its members.
     pub(crate) fn delete_in_background(&self, object: &Arc<Object>, reason: &'static str) {
         self.mark_deleted(object, reason);
         let quorum = self.add_tombstone_of(object);
-        // The caller holds it once. If it is read by others, its memory is not to be freed yet.
+        // Dropping the last reference frees the chunks. If readers hold others, that may take long,
+        // so make the chunks unrecoverable now.
         if Arc::strong_count(object) > 1 {
             self.delete_outstanding(object, &quorum);
         }
@@ -212,7 +229,8 @@ impl Deletes {
         }
     }
 
-    /// Takes an object that is backed up off its members; whether it did. Not while its key is changed.
+    /// Removes a backed-up object from its members, but keeps its key. Returns whether it did,
+    /// which it does not while the key is locked.
     pub(crate) fn park(&self, object: &Arc<Object>) -> bool {
         let (key, residence) = (object.key(), &object.residence);
         let copy = residence
@@ -238,8 +256,8 @@ impl Deletes {
         is_parked
     }
 
-    /// Removes an object that no command has asked to, if it is the one of its key and may go now;
-    /// whether it did.
+    /// Removes an object on the cache's own initiative. Returns `false` if it is no longer current,
+    /// or if its key is locked or has tombstones.
     pub(crate) fn discard(&self, object: &Arc<Object>, reason: &'static str) -> bool {
         let (key, metadata) = (object.key(), &self.metadata);
         let lock = metadata
@@ -260,7 +278,7 @@ impl Deletes {
         }
     }
 
-    /// From now on an object is deleted.
+    /// Marks an object as dead, drops it from the hot cache and counts the removal.
     fn mark_deleted(&self, object: &Object, reason: &'static str) {
         trace!(event = "value_removed", key = %object.key().escape_ascii(), write = %object.write(), reason, "value removed");
         object.retire();
@@ -273,7 +291,7 @@ impl Deletes {
         self.add_tombstone(key, write, object.code().data(), object.held_by())
     }
 
-    /// What is left of a value goes; there may be nothing that has to.
+    /// Adds a tombstone for the chunks on `holders`, unless too few are left to be recovered.
     pub(super) fn add_tombstone(
         &self,
         key: &[u8],
@@ -292,12 +310,13 @@ impl Deletes {
         quorum
     }
 
-    /// Asks members for a change until the old state cannot be found any more; those that do not
-    /// answer in time are removed.
+    /// Sends `request` to the holders of `object` until its old state cannot be recovered. Members
+    /// that do not reply in time are removed from the view.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether that is so.
+    /// [`Error::TimedOut`] if the outcome is unknown.
+    // RENAME change update_chunks
     pub(super) async fn change(
         &self,
         object: &Object,
@@ -332,11 +351,12 @@ impl Deletes {
         }
     }
 
-    /// Waits until no earlier value of a key can be found any more.
+    /// Waits until no removed value of `key` can be recovered, from the nodes or the backing store.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether that is so.
+    /// [`Error::TimedOut`] if the outcome is unknown.
+    // RENAME until_done until_cleared
     pub(crate) async fn until_done(&self, key: &[u8]) -> Result<(), Error> {
         if !fail_point("withdrawal_durable") {
             self.metadata.until_logged(key).await?;
@@ -347,6 +367,7 @@ impl Deletes {
         let mut changes = self.membership.changes();
         let mut timeout = QuorumTimeout::new(clock::now());
         loop {
+            // Register before checking, so that no acknowledgement is missed in between.
             let mut acknowledged = std::pin::pin!(key_tombstones.acknowledgements().notified());
             acknowledged.as_mut().enable();
             if self.collect(&key_tombstones) {
@@ -367,7 +388,8 @@ impl Deletes {
         self.remove_unacknowledged(&key_tombstones).await
     }
 
-    /// Like [`Self::until_done`], for every key that has tombstones now.
+    /// Like [`Self::until_cleared`], for every key that currently has tombstones.
+    // RENAME until_all_done until_all_cleared
     pub(super) async fn until_all_done(&self) -> Result<(), Error> {
         for key in self.metadata.tombstones.keys() {
             self.until_done(&key).await?;
@@ -375,7 +397,7 @@ impl Deletes {
         Ok(())
     }
 
-    /// Removes members that have not let go of a key's old values.
+    /// Removes the members that have not acknowledged the deletes of a key from the view.
     async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
         let removed = self.membership.remove_silent(&key_tombstones.left()).await;
         if self.collect(key_tombstones) || removed {
@@ -385,9 +407,11 @@ impl Deletes {
         }
     }
 
-    /// Removes members that keep what was removed from being gone for good, and asks them again: a
-    /// member that was not linked when it was asked may answer by now, and hold nothing that a
-    /// later run would find on it.
+    /// Removes the members that hold up overdue tombstones from the view, and resends the deletes.
+    ///
+    /// A member that had no link at the first attempt may respond by now, and then keeps nothing
+    /// that a new leader could recover.
+    // RENAME give_up_overdue retry_overdue
     pub(crate) fn give_up_overdue(&self, now: Instant) {
         for key_tombstones in self.metadata.tombstones.overdue(now, CALL_TIMEOUT) {
             for (chunk, member) in key_tombstones.chunks_left() {
@@ -398,7 +422,7 @@ impl Deletes {
         }
     }
 
-    /// A member let go of a chunk.
+    /// Records that `member` has deleted or freed `chunk`.
     pub(crate) fn chunk_freed(&self, chunk: ChunkId, member: MemberId) {
         let may_be_member = |member| self.membership.may_be_member(member);
         self.metadata
@@ -406,6 +430,8 @@ impl Deletes {
             .acknowledged(chunk, member, may_be_member);
     }
 
+    /// Drops the tombstones of a key that are no longer needed. Returns whether none is left.
+    // RENAME collect collect_tombstones
     fn collect(&self, key_tombstones: &KeyTombstones) -> bool {
         let may_be_member = |member| self.membership.may_be_member(member);
         self.metadata
@@ -414,7 +440,8 @@ impl Deletes {
     }
 }
 
-/// A change that members make to their chunks: the old state must not be found any more.
+/// The state of a call that changes chunks until their old state cannot be recovered.
+// RENAME Change ChunkUpdate
 struct Change<A> {
     quorum: DeleteQuorum<MemberId>,
     acknowledged: A,
@@ -441,15 +468,14 @@ impl<A: Fn(u8, MemberId)> Quorum for Change<A> {
     }
 }
 
-/// A value whose members were asked to let go of it; if the caller does not wait for their answers,
-/// it is remembered as being on its way out.
+/// A guard that adds a tombstone if a delete is cancelled before the members have replied.
 struct UnacknowledgedDelete<'a> {
     deletes: &'a Deletes,
     object: &'a Object,
 }
 
 impl UnacknowledgedDelete<'_> {
-    /// The caller has their answers.
+    /// Drops the guard without adding a tombstone.
     fn disarm(self) {
         std::mem::forget(self);
     }
@@ -467,7 +493,7 @@ mod tests {
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]
-    async fn nothing_is_remembered_of_a_small_value_that_its_members_let_go_of_at_once() {
+    async fn fast_delete_leaves_no_tombstone() {
         let node = OneNode::new().await;
         let object = node.object(100);
         let retired = node
@@ -480,7 +506,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_is_remembered_until_its_members_have_let_go_of_it_if_no_caller_waits() {
+    async fn cancelled_delete_leaves_a_tombstone() {
         let node = OneNode::new().await;
         let object = node.object(100);
         node.pool.fall_silent();
@@ -497,7 +523,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_later_version_with_the_same_code_on_the_same_members_covers_a_value() {
+    async fn cover_needs_newer_version_same_code_and_members() {
         let node = OneNode::new().await;
         let object = node.object(100);
         let holder = node.pool.nodes.members().get(node.member).unwrap();

@@ -1,4 +1,4 @@
-//! A value becomes that of another key too, by the members that hold it: none of its bytes moves.
+//! Copies a value to another key on the members that hold it, without transferring its bytes.
 
 use bytes::Bytes;
 use infinicache_engine::{Upload, duplicate, take_over};
@@ -11,11 +11,15 @@ use crate::{
     metadata::catalog::ObjectRef,
 };
 
-/// Has the members of a value hold it as a write of `key` too, which is to be committed.
+/// Asks the holders of a value to duplicate it as a write of `key`, which the caller then commits.
 ///
-/// `None` if the value has to be read and sent again: it is small, which is one exchange; it is in
-/// parts; it lacks chunks, or is to have another code by now; it is not in memory, or not to be; or its members are
-/// full, and others are not.
+/// Returns `None` if the caller should read and resend the value instead, because:
+///
+/// - it is small, so that takes one round trip;
+/// - it is stored in parts, or is missing chunks;
+/// - the copy would get a different code;
+/// - the value is not in memory, or the copy would not be;
+/// - its members are full while others have space.
 pub(crate) async fn duplicate_value(
     cache: &Cache,
     found: &ObjectRef,
@@ -41,7 +45,7 @@ pub(crate) async fn duplicate_value(
     duplicate_write(cache, object.write(), write).await
 }
 
-/// Opens a write, and has its members fill it with what they hold of another.
+/// Opens `write` and asks its members to fill it from their chunks of the write `of`.
 pub(super) async fn duplicate_write(
     cache: &Cache,
     of: WriteId,
@@ -50,10 +54,12 @@ pub(super) async fn duplicate_write(
     let (size, code) = (write.size?, write.code);
     let write = write.with_room_for(RoomFor::Whole);
     let opened = cache.writes().open_write(write).await.ok()?;
-    // It is given up if this is dropped before its commit.
+    // Dropping the upload before its commit aborts the write.
     let upload = take_over(cache.clone(), opened.write, size, code, opened.members);
     let duplicated = duplicate(of, upload).await;
     duplicated
-        .inspect_err(|error| debug!(write = %of, %error, "members cannot duplicate a value"))
+        .inspect_err(
+            |error| debug!(write = %of, %error, "failed to duplicate a value on its members"),
+        )
         .ok()
 }

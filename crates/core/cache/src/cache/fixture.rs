@@ -1,4 +1,4 @@
-//! A cache over one node that is a test, and objects on that node.
+//! A test fixture: a cache with one fake node, and objects on that node.
 #![cfg_attr(not(test), allow(dead_code))]
 
 use std::{sync::Arc, time::Duration};
@@ -12,13 +12,16 @@ use infinicache_wire::{MemberId, Version, WriteId};
 use super::{Cache, Settings};
 use crate::metadata::catalog::{Object, expiration::Expiration};
 
+/// A cache whose pool is a single fake node.
 pub struct OneNode {
     pub(crate) pool: Pool,
+    /// The cache under test.
     pub cache: Cache,
     pub(crate) member: MemberId,
 }
 
 impl OneNode {
+    /// Creates the cache, with the code 1+1, and wakes its node.
     pub async fn new() -> Self {
         let pool = Pool::new(TIMING).await;
         let member = pool.awake().await.id;
@@ -46,12 +49,12 @@ impl OneNode {
         }
     }
 
-    /// An object of two chunks, both on the node.
+    /// Returns an object for the key `key` with two chunks, both on the node.
     pub(crate) fn object(&self, size: u64) -> Arc<Object> {
         self.object_of(b"key", 1, size)
     }
 
-    /// The same of another key, and another write.
+    /// Like [`Self::object`], with the given key and write sequence number.
     pub(crate) fn object_of(&self, key: &[u8], sequence: u64, size: u64) -> Arc<Object> {
         let (epoch, counter) = (1, sequence);
         Object::new(

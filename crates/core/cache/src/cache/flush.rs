@@ -1,8 +1,8 @@
 //! Removes all values of a database or a tenant.
 //!
-//! A synchronous flush deletes key after key. An asynchronous one hides all values older than a version
-//! at once, and stores an internal marker so that the next leader hides them too. The values are then
-//! deleted in the background, and the marker last.
+//! A synchronous flush deletes one key after another. An asynchronous flush atomically hides all
+//! values older than a version, and stores an internal marker so that the next leader hides them
+//! too. The values are then deleted in the background, and the marker last.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,13 +24,14 @@ use crate::{
     },
 };
 
-/// Up to so many keys are deleted directly, which is about as quick as storing a marker.
+/// Up to this many keys are deleted directly, which is about as fast as storing a marker.
 const FEW_KEYS: u64 = 16;
 
-/// How many asynchronous flushes may be in progress. Every read is compared with each.
+/// The maximum number of asynchronous flushes in progress. Every read is checked against each.
+// RENAME MOST_FLUSHES MAX_FLUSHES
 const MOST_FLUSHES: usize = 16;
 
-/// How long a flush waits for the lock of a key. Two transactions that flush can wait for each other.
+/// How long a flush waits for a key lock. Two transactions that flush could otherwise deadlock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Cache {
@@ -38,7 +39,7 @@ impl Cache {
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if it is not known whether all are gone for good.
+    /// [`Error::TimedOut`] if the deletes are not known to be durable.
     pub(crate) async fn clear(
         &self,
         prefix: &Prefix,
@@ -62,7 +63,7 @@ impl Cache {
     ///
     /// # Errors
     ///
-    /// As those of [`Self::clear`].
+    /// See [`Self::clear`].
     pub(crate) async fn clear_in_background(
         &self,
         prefix: &Prefix,
@@ -93,7 +94,7 @@ impl Cache {
             self.delete_all(prefix, |object| catalog.is_flushed(object))
                 .await?;
         }
-        // A command such as `INCR` may have read its key before the flush, and store the result after it.
+        // A read-modify-write may have read its key before the flush, and write it afterwards.
         let locked = locked.iter().filter(|key| flush.scope.contains(key));
         let locked = locked.map(|key| Bytes::copy_from_slice(key)).collect();
         self.delete_batch(locked, |_| true).await?;
@@ -105,11 +106,11 @@ impl Cache {
     ///
     /// # Errors
     ///
-    /// If nodes or the backing store do not answer. Call it again later.
+    /// Fails if nodes or the backing store do not respond. The caller should retry later.
     pub(crate) async fn finish_flushes(&self) -> Result<(), Error> {
         let catalog = &self.metadata().catalog;
         let mut flushes = catalog.flushes();
-        // A third reference is that of a command that may still store the marker.
+        // A third reference belongs to a request that may still store the marker.
         flushes.retain(|flush| Arc::strong_count(flush) == 2);
         if flushes.is_empty() {
             return Ok(());
@@ -120,7 +121,7 @@ impl Cache {
             if catalog.flushed() > 0 {
                 return Ok(());
             }
-            // Some may have been evicted instead, without a wait for the nodes.
+            // Some may have been evicted instead, which does not wait for the nodes.
             self.deletes().until_all_done().await?;
             self.confirm_flush().await?;
         }
@@ -162,40 +163,42 @@ impl Cache {
         withdrawn.map_err(|_| Error::TimedOut("the flush was interrupted".into()))
     }
 
-    /// Deletes the objects with `prefix` that `is_wanted`, a batch at a time.
+    /// Deletes the objects with `prefix` that match `should_delete`, in batches.
     async fn delete_all(
         &self,
         prefix: &Prefix,
-        is_wanted: impl Fn(&Object) -> bool,
+        should_delete: impl Fn(&Object) -> bool,
     ) -> Result<(), Error> {
         let mut from = Some(0);
         while let Some(slot) = from {
             let (objects, next) = self.metadata().catalog.walk(prefix, slot, BATCH);
-            let wanted = objects.into_iter().filter(|object| is_wanted(object));
-            let keys = wanted.map(|it| Bytes::copy_from_slice(it.key())).collect();
-            self.delete_batch(keys, &is_wanted).await?;
-            // A batch without wanted keys never waits, and heartbeats share this thread.
+            let matching = objects.into_iter().filter(|object| should_delete(object));
+            let keys = matching
+                .map(|it| Bytes::copy_from_slice(it.key()))
+                .collect();
+            self.delete_batch(keys, &should_delete).await?;
+            // A batch without matching keys never awaits, and heartbeats share this thread.
             tokio::task::yield_now().await;
             from = next;
         }
         Ok(())
     }
 
-    /// Deletes the objects of `keys` that `is_wanted`, and waits until the nodes have acknowledged that.
+    /// Deletes the objects of `keys` that match `should_delete`, and waits until that is durable.
     async fn delete_batch(
         &self,
         keys: Vec<Bytes>,
-        is_wanted: impl Fn(&Object) -> bool,
+        should_delete: impl Fn(&Object) -> bool,
     ) -> Result<(), Error> {
         let (metadata, deletes) = (self.metadata(), self.deletes());
         for key in &keys {
             let locking = clock::within(LOCK_TIMEOUT, self.held.lock(&metadata.key_locks, key));
             let _lock = locking.await.ok_or(Error::TimedOut(
-                "a key stays locked: the flush is incomplete".into(),
+                "a key is still locked: the flush is incomplete".into(),
             ))?;
             metadata.admit_change(key).await?;
             deletes.until_done(key).await?;
-            if let Some(object) = metadata.catalog.peek(key).filter(|it| is_wanted(it))
+            if let Some(object) = metadata.catalog.peek(key).filter(|it| should_delete(it))
                 && metadata.catalog.remove(&object, Change::Flushed)
             {
                 deletes.delete_in_background(&object, "flushed");
@@ -207,7 +210,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Waits until the backing store has logged the removals, and checks that this proxy still leads.
+    /// Waits until the backing store has logged the removals, and confirms the lease.
     async fn confirm_flush(&self) -> Result<(), Error> {
         if let Some(log) = &self.metadata().log {
             log.until_all_settled().await?;

@@ -1,5 +1,5 @@
-//! What fronts need besides commands: a value that one has sent to the nodes is taken over, to be
-//! committed here; and what the last commit was.
+//! Support for fronts: commits values that a front has sent to the nodes, also across a change of
+//! leader, and reports the last commit.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -27,7 +27,7 @@ impl Cache {
         self.writes().open().hand_over();
     }
 
-    /// The last commit of this run; it may be under way.
+    /// Returns the last version that this leader assigned. Its commit may still be in progress.
     pub(crate) fn last_commit(&self) -> Version {
         Version {
             epoch: self.settings().epoch.get(),
@@ -35,7 +35,7 @@ impl Cache {
         }
     }
 
-    /// What is to stand for an open write in the command of a front.
+    /// Returns the reference that a front sends in place of the value of an open write.
     pub(crate) fn write_reference(&self, write: WriteId) -> Option<String> {
         let open = self.writes().open().get(write)?;
         let holders = open.state().members.iter().map(|it| it.instance).collect();
@@ -50,12 +50,12 @@ impl Cache {
         )
     }
 
-    /// Makes a write that was opened for a front, and whose units it has sent, one of `key`.
+    /// Assigns `key` to a write whose units a front has sent, and returns it ready to commit.
     ///
     /// # Errors
     ///
-    /// [`Error::NoWrite`] if there is no such write, or it is of another length;
-    /// [`Error::OutOfMemory`] if there is no room for it under that key.
+    /// [`Error::NoWrite`] if there is no such write, or its size differs. [`Error::OutOfMemory`] if
+    /// there is no space for it under that key.
     pub(crate) async fn take_over_write(
         &self,
         key: Bytes,
@@ -68,19 +68,20 @@ impl Cache {
             return adopted.ok_or(Error::NoWrite);
         }
         let (open, write) = (self.writes().open(), sent.write);
-        let is_it = |write: &Arc<OpenWrite>| write.size == Some(size);
-        open.get(write).filter(is_it).ok_or(Error::NoWrite)?;
+        let has_size = |write: &Arc<OpenWrite>| write.size == Some(size);
+        open.get(write).filter(has_size).ok_or(Error::NoWrite)?;
         let write = open.assign(write, key).ok_or(Error::NoWrite)?;
         let members = write.state().members.iter().map(|it| it.id).collect();
-        // It is given up if this is dropped before its commit.
+        // Dropping the upload before its commit aborts the write.
         let upload = take_over(self.clone(), write.id, size, write.code, members);
         self.writes().ensure_capacity(write.id, size).await?;
         Ok(upload)
     }
 }
 
-/// Has members make a write of this run of what a front has sent them for an earlier one. It has
-/// another id, so whatever the earlier run did with its own does not touch it.
+/// Duplicates a write that a front sent under a previous leader as a write of this leader.
+///
+/// The copy has a new ID, so nothing that the previous leader did with the original affects it.
 async fn adopt(
     cache: &Cache,
     key: Bytes,
@@ -100,13 +101,13 @@ async fn adopt(
     });
     let holders: Vec<_> = holders.collect();
     let class = holders.iter().flatten().next()?.class;
-    // Others stand in for those that are gone. They lack their chunks, which are rebuilt.
+    // Substitutes replace the holders that no longer exist. Their chunks are rebuilt.
     let mut others = match code.width() - taken.len() {
         0 => Vec::new(),
-        gone if gone > code.parity() => return None,
-        gone => writes
+        missing if missing > code.parity() => return None,
+        missing => writes
             .placement
-            .place(class, gone, code.parity(), &taken)
+            .place(class, missing, code.parity(), &taken)
             .await
             .ok()?,
     };

@@ -1,4 +1,4 @@
-//! A value on its way in.
+//! Counts the bytes of incoming values.
 
 use std::{io, sync::Arc};
 
@@ -7,7 +7,7 @@ use infinicache_engine::Source;
 
 use crate::metrics::Metrics;
 
-/// A source whose bytes are counted as they come.
+/// A source that counts the bytes read from it.
 pub(super) struct MeteredSource<S> {
     pub(super) source: S,
     pub(super) metrics: Arc<Metrics>,

@@ -1,7 +1,8 @@
-//! Migration: a value is written anew, on nodes of another class or with another code.
+//! Migration: rewrites a value on another class of nodes or with another code.
 //!
-//! It is read like any other, and takes its own place only if it still is the value of its key then. Its
-//! version, its expiry and its backup stay, so no client notices. A later run that finds both takes either.
+//! The value is read as usual, and the copy replaces it only if it is still current. The copy keeps
+//! the version, expiry and backup, so clients see no change. A new leader that finds both may use
+//! either.
 
 use std::sync::Arc;
 
@@ -14,12 +15,12 @@ use tracing::{Instrument, debug_span};
 use super::{Cache, open::Migration, value_reader::ValueReader};
 use crate::metadata::catalog::Object;
 
-/// Writes an object to nodes of `class`, with the code that there are enough for; whether that took
-/// its place.
+/// Rewrites `object` on nodes of `class`, with the widest code that they allow. Returns whether the
+/// copy replaced it.
 ///
 /// # Errors
 ///
-/// If it cannot be read or written. Nothing has changed then.
+/// Fails if the value cannot be read or written. It is unchanged in that case.
 pub(crate) async fn migrate(
     cache: &Cache,
     object: &Arc<Object>,
@@ -33,7 +34,8 @@ pub(crate) async fn migrate(
 ///
 /// # Errors
 ///
-/// Also [`Error::OutOfMemory`] if there is no free room for a second copy.
+/// Like [`migrate`], and [`Error::OutOfMemory`] if there is no free space for a second copy.
+// RENAME reencode_in_free_room reencode_in_free_space
 pub(crate) async fn reencode_in_free_room(
     cache: &Cache,
     object: &Arc<Object>,
@@ -56,6 +58,7 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
     let span = debug_span!("migration", write = %object.write(), size, %class);
     let sending = Box::pin(upload(&target, object.key(), Some(size), source)).instrument(span);
     let pressure = cache.writes().reservations.pressures.of(from);
+    // Reading pins the object, so give up if a write to its class finds nothing else to evict.
     let upload = tokio::select! {
         biased;
         upload = sending => upload?,
@@ -68,7 +71,7 @@ async fn run(cache: &Cache, object: &Arc<Object>, migration: Migration) -> Resul
     Ok(is_moved)
 }
 
-/// Commits what has the bytes of `object` as the same version; whether that still was current.
+/// Commits a copy of `object` under the same version. Returns whether `object` was still current.
 pub(crate) async fn commit_in_place(
     cache: &Cache,
     upload: Upload<Cache>,
@@ -78,12 +81,12 @@ pub(crate) async fn commit_in_place(
     write.ok_or(Error::NoWrite)?.state().keeps_version = true;
     stall_point("commit_restored").await;
     let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
-    // Between two attempts a later run could find the first: no delete may come then.
+    // Lock across all commit attempts. After a delete between two, the first could be recovered.
     let held = cache.hold(&[Bytes::copy_from_slice(object.key())]).await;
-    let terms = WriteOptions {
+    let options = WriteOptions {
         replaces,
         ..WriteOptions::default()
     };
-    let outcome = upload.through(held).commit(&terms).await?;
+    let outcome = upload.through(held).commit(&options).await?;
     Ok(matches!(outcome, CommitOutcome::Stored { .. }))
 }

@@ -1,4 +1,4 @@
-//! A value on its way out.
+//! Reads a value for a client, and classifies the failures.
 
 use std::{ops::Range, sync::Arc};
 
@@ -10,28 +10,28 @@ use tracing::warn;
 use super::{Cache, value_reader::ValueReader};
 use crate::{metadata::catalog::ObjectRef, metrics::Metrics};
 
-/// A value on its way out, whose bytes are counted as they go.
+/// A reader of a value that counts the bytes sent to the client.
 pub struct ObjectReader {
     reader: ValueReader,
     write: WriteId,
     length: u64,
-    /// The first pieces, which are there already.
+    /// The first pieces, which were read when the reader was created.
     first: Option<Vec<Bytes>>,
     metrics: Arc<Metrics>,
 }
 
 impl ObjectReader {
-    /// Bytes that it gives in all.
+    /// Returns the total length of the range in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.length
     }
 
-    /// The next bytes, in one or more pieces; `None` at the end.
+    /// Returns the next bytes in one or more pieces, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         let pieces = match self.first.take() {
             Some(first) => Some(first),
             None => self.reader.next().await.inspect_err(|error| {
-                warn!(write = %self.write, %error, "value cannot be read on");
+                warn!(write = %self.write, %error, "read failed in the middle of a value");
             })?,
         };
         if let Some(pieces) = &pieces {
@@ -44,13 +44,13 @@ impl ObjectReader {
 }
 
 impl Cache {
-    /// Begins to read a range of a value; its first pieces are there when this returns.
+    /// Starts to read a range of a value, and waits for the first pieces.
     ///
     /// # Errors
     ///
-    /// Whatever keeps the first pieces from coming, but not a loss: that is `None`, as a miss is.
-    /// Members that cannot be reached are worth waiting for: they come back, or turn out to be
-    /// lost, and only then is it known which of the two the value is.
+    /// Fails if the first pieces cannot be read. A lost value is not an error, but `None` like a
+    /// miss. Unreachable members are worth a retry: only when they return or are declared lost is
+    /// it known whether the value still exists.
     pub(crate) async fn read(
         &self,
         found: &ObjectRef,
@@ -79,17 +79,17 @@ impl Cache {
             Err(error) => return Err(error.into()),
         };
         if found.0.is_dead() {
-            let text = "the value is replaced again and again";
+            let text = "the value was replaced repeatedly during the read";
             return Err(ReadError::Replaced(Error::Unreachable(text.into())));
         }
-        // They have moved while they were asked for: the object has enough of them. If a part is lost,
-        // the next attempt finds it missing.
+        // The object has enough chunks, so they moved during the read. If a part is lost, the next
+        // attempt finds it missing.
         if found.0.chunks_left() >= need || found.0.parts().is_some() {
-            let text = "the value's chunks keep moving";
+            let text = "the value's chunks moved repeatedly during the read";
             return Err(ReadError::Transient(Error::Unreachable(text.into())));
         }
         if !found.0.residence.is_backed_up() {
-            warn!(object = ?found.0, have, need, "read of a lost value");
+            warn!(object = ?found.0, have, need, "read failed: the value is lost");
             self.shared.metrics.served().read_lost();
         }
         self.shared.holders.give_up_lost(&found.0);

@@ -1,4 +1,4 @@
-//! A write gets members, and room on them.
+//! Opens writes, reserves space for them on their members, and aborts them.
 
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ use crate::{
     metrics::Metrics,
 };
 
-/// Where a value is rewritten.
+/// The target of a write that rewrites an existing value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Migration {
     pub(super) class: NodeClass,
-    /// Whether it fails rather than evict other values or reduce the parity.
+    /// True if it should fail rather than evict other values or reduce the parity.
     pub(super) is_optional: bool,
 }
 
-/// Opens writes and gives them up. Clones are handles to the same.
+/// Opens and aborts writes. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Writes {
     pub(super) open: Arc<OpenWrites>,
@@ -44,21 +44,21 @@ pub(crate) struct Writes {
     pub(super) deletes: Deletes,
     pub(super) reclaimer: Arc<GcQueue>,
     pub(super) metrics: Arc<Metrics>,
-    /// The longest value.
+    /// The maximum size of a value.
     pub(super) max_object_bytes: u64,
 }
 
 impl Writes {
-    /// The open writes.
+    /// Returns the table of open writes.
     pub(crate) fn open(&self) -> &OpenWrites {
         &self.open
     }
 
-    /// Whether a value may be so long.
+    /// Checks that a value of `size` bytes is allowed.
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if it may not.
+    /// [`Error::Refused`] if it is too large.
     pub(crate) fn check_length(&self, size: u64) -> Result<(), Error> {
         if size <= self.max_object_bytes {
             return Ok(());
@@ -67,8 +67,8 @@ impl Writes {
         Err(Error::Refused(text.into()))
     }
 
-    /// Opens a write; `proposal` is taken if it can be. The old value of a `blind` write's key goes
-    /// before the new one is there, if there is no room for both.
+    /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
+    /// the previous value of its key if there is no space for both.
     pub(crate) async fn open_on(
         &self,
         key: Bytes,
@@ -88,7 +88,7 @@ impl Writes {
             None => None,
         };
         let mut refusal = None;
-        // What a class cannot take overflows to the next.
+        // A write that one class cannot take overflows to the next.
         for class in classes {
             let opening = async {
                 let (code, members) = match self.in_place(&key, size, class) {
@@ -108,10 +108,11 @@ impl Writes {
                 Err(error) => refusal = refusal.or(Some(error)),
             }
         }
-        Err(refusal.expect("there always is memory"))
+        Err(refusal.expect("the memory class is always tried"))
     }
 
-    /// The code and the members of the value that a key has, if the next one can have them too.
+    /// Returns the code and members of the current value of `key`, if a new value can reuse them.
+    // RENAME in_place current_placement
     fn in_place(
         &self,
         key: &[u8],
@@ -127,8 +128,8 @@ impl Writes {
         self.placement.in_place_of(&before, size?)
     }
 
-    /// Whether a long value and those that are on their way would fill half of a class. None of them can
-    /// change its class when it finds no room later, and none can be demoted before it is whole.
+    /// Returns whether a large value and the open writes would fill over half of `class`. An open
+    /// write can neither change its class if space runs out, nor be demoted.
     fn is_overbooked(&self, class: NodeClass, size: u64) -> bool {
         let half = self.placement.planned_bytes(class) / 2;
         size > infinicache_erasure::UNIT_MAX as u64
@@ -138,7 +139,7 @@ impl Writes {
                 .is_some_and(|others| others.saturating_add(size) > half)
     }
 
-    /// Opens the write by which the value of `key` migrates.
+    /// Opens the write that migrates the value of `key`.
     pub(super) async fn open_migration(
         &self,
         key: Bytes,
@@ -147,7 +148,7 @@ impl Writes {
     ) -> Result<Opened, Error> {
         let (code, members) = self.place(&key, size, class, &[]).await?;
         if is_optional && code.parity() < self.placement.full_code(&key, size).parity() {
-            return Err(Error::Unreachable("too few nodes for its parity".into()));
+            return Err(Error::Unreachable("too few nodes for full parity".into()));
         }
         let mut write = OpenWrite::new(self.open.next_id(), key, code, size, false, members);
         write.migrates = true;
@@ -185,12 +186,12 @@ impl Writes {
         if let Ok(members) = place(code).await {
             return Ok((code, members));
         }
-        // By now it is known which nodes do not wake: the others may be enough for a narrower code.
+        // Now it is known which nodes do not wake. The others may suffice for a narrower code.
         let code = self.placement.code_for(key, class, size)?;
         Ok((code, place(code).await?))
     }
 
-    /// Opens a write that has its members.
+    /// Registers a write whose members are chosen, and makes its initial reservation.
     pub(super) async fn open_write(&self, write: OpenWrite) -> Result<Opened, Error> {
         let (id, code, first) = (write.id, write.code, write.first());
         let ids = write.state().members.iter().map(|it| it.id).collect();
@@ -219,8 +220,8 @@ impl Writes {
         })
     }
 
-    /// Makes room for the first `bytes` of a write's value, which are there, and perhaps for
-    /// more. For none, it only looks whether the value can ever fit.
+    /// Reserves space for at least the first `bytes` of a write, and returns how many bytes are
+    /// covered. With 0, it only checks that the value can ever fit.
     pub(crate) async fn ensure_capacity(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         if self.placement.has_classes() {
             Box::pin(self.wait_for_demotion(write, bytes)).await?;
@@ -230,7 +231,7 @@ impl Writes {
             .await
     }
 
-    /// Takes that room without eviction, if cold values move to the next class in time.
+    /// Tries to reserve space without eviction, waiting for cold values to move to the next class.
     async fn wait_for_demotion(&self, id: WriteId, bytes: u64) -> Result<(), Error> {
         let write = self.open.get(id).ok_or(Error::NoWrite)?;
         let (ahead, pressure) = (
@@ -263,7 +264,7 @@ impl Writes {
                 .await
             {
                 if write.promotes {
-                    return Err(Error::OutOfMemory("a promotion evicts nothing".into()));
+                    return Err(Error::OutOfMemory("no free space for a promotion".into()));
                 }
                 break;
             }
@@ -283,9 +284,9 @@ impl Writes {
         write.touch();
 
         let mut state = write.state();
-        // A write is closed before its room is given back: what is entered now, will be.
+        // An abort closes the write before releasing its space, so it will see this reservation.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
-        // What could never fit must not empty the cache on its way.
+        // A value that can never fit must not empty the cache before it fails.
         let total = write.share(write.size.unwrap_or(ahead));
         if let Some(member) = state
             .members
@@ -293,7 +294,7 @@ impl Writes {
             .find(|member| total > member.memory.planned())
         {
             let text = format!(
-                "{total} bytes needed on a node of {}",
+                "the value needs {total} bytes on a node with a capacity of {}",
                 member.memory.capacity()
             );
             return Err(Error::OutOfMemory(text));
@@ -306,15 +307,15 @@ impl Writes {
             let insufficient = InsufficientCapacity::in_quota(&state.members[0], ahead, outlook);
             return Ok(Err(insufficient));
         }
-        // An empty value is there already.
-        let is_there = ahead > 0 || write.size == Some(0);
+        // An empty value has arrived in full from the start.
+        let has_arrived = ahead > 0 || write.size == Some(0);
         let taken = state.taken;
-        let share = if is_there {
+        let share = if has_arrived {
             write.share(ahead).max(taken)
         } else {
             taken
         };
-        if share > taken || !is_there {
+        if share > taken || !has_arrived {
             let of_member = |member: &Arc<Member>| Share {
                 member: member.clone(),
                 bytes: share - taken,
@@ -343,13 +344,14 @@ impl Writes {
         Ok(Ok(ahead))
     }
 
-    /// Takes room for the first `bytes` of a write's value if it is unused; for how many there is
-    /// room now.
+    /// Reserves free space for the first `bytes` of a write. Returns `bytes`, or 0 if there is not
+    /// enough.
+    // RENAME take_unused reserve_free
     pub(crate) fn take_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
         write.touch();
         let mut state = write.state();
-        // A write is closed before its room is given back: what is entered now, will be.
+        // An abort closes the write before releasing its space, so it will see this reservation.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
         let incoming = &mut state.incoming;
         if self
@@ -368,8 +370,8 @@ impl Writes {
         Ok(bytes)
     }
 
-    /// Whether other writes that are not finished have half of the pool. This one evicts nothing then
-    /// before all of it is there: clients that stall must not empty the cache.
+    /// Returns whether other open writes have reserved over half of the class. If so, `write` may
+    /// not evict until all of it has arrived, so that stalled clients cannot empty the cache.
     fn is_crowded(&self, write: &OpenWrite) -> bool {
         self.open.taken_beside(write) > self.placement.planned_bytes(write.class) / 2
     }
@@ -382,12 +384,12 @@ impl Writes {
     pub(super) async fn substitute(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
         let mut pauses = retry_pauses();
-        // Other chunks of the write are placed at the same time, perhaps on the same node.
+        // Other chunks of the write are placed concurrently, possibly on the same node.
         for _ in 0..write.code.width() + pauses.len() {
             let substitute = self.place_beside(&write, index).await?;
             stall_point("substitute").await;
             if write.is_on(index, substitute.id) {
-                // It may have failed because it goes, and the pool hears of that a moment later.
+                // It may have failed because it is exiting, which the pool learns a moment later.
                 match pauses.next() {
                     Some(pause) => time::sleep(pause).await,
                     None => break,
@@ -399,10 +401,13 @@ impl Writes {
                 return Ok(placed);
             }
         }
-        Err(Error::Unreachable("no other node can be used".into()))
+        Err(Error::Unreachable(
+            "no replacement node is available".into(),
+        ))
     }
 
-    /// A member on a node that has no other chunk of a write, as far as is known by now.
+    /// Chooses a member on a node that currently has no other chunk of `write`.
+    // RENAME place_beside place_substitute
     async fn place_beside(&self, write: &OpenWrite, index: u8) -> Result<Arc<Member>, Error> {
         let (others, failed) = {
             let state = write.state();
@@ -419,7 +424,7 @@ impl Writes {
             .await
         {
             Ok(placed) => placed,
-            // The node itself may have a new instance, which is as good as any other.
+            // The failed node may have a new instance, which is as good as any other.
             Err(_) => {
                 self.placement
                     .place(write.class, 1, parity, &others)
@@ -429,7 +434,8 @@ impl Writes {
         placed.into_iter().next().ok_or(Error::NoWrite)
     }
 
-    /// `None` if another chunk of the write has been placed on the node meanwhile.
+    /// Moves chunk `index` and its reservation to `substitute`. Returns `None` if another chunk of
+    /// the write has been placed on that node meanwhile.
     fn try_substitute(
         &self,
         write: &OpenWrite,
@@ -437,16 +443,18 @@ impl Writes {
         substitute: &Arc<Member>,
     ) -> Result<Result<Option<Placed>, InsufficientCapacity>, Error> {
         let mut state = write.state();
-        // A write is closed before its room is given back: what is entered now, will be.
+        // An abort closes the write before releasing its space, so it will see this reservation.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
         let Some(member) = state.members.get(usize::from(index)).cloned() else {
             return Err(Error::Refused(format!("the write has no chunk {index}")));
         };
         if member.id == substitute.id {
-            return Err(Error::Unreachable("no other node can be used".into()));
+            return Err(Error::Unreachable(
+                "no replacement node is available".into(),
+            ));
         }
-        let is_beside = state.nodes_beside(index).contains(&substitute.node);
-        if is_beside && !fail_point("one_chunk_a_node") {
+        let shares_node = state.nodes_beside(index).contains(&substitute.node);
+        if shares_node && !fail_point("one_chunk_a_node") {
             return Ok(Ok(None));
         }
         let taken = state.taken;
@@ -466,7 +474,8 @@ impl Writes {
         })))
     }
 
-    /// Gives a write up and frees what was sent, unless the next run may adopt it.
+    /// Aborts a write and frees its chunks, unless the next leader may adopt them.
+    // RENAME give_up abort
     pub(super) fn give_up(&self, write: WriteId) {
         let Some(write) = self.open.close(write) else {
             return;
@@ -478,7 +487,7 @@ impl Writes {
         }
     }
 
-    /// Takes room for a write.
+    /// Reserves `shares` for a write, and records whether that evicted its key's previous value.
     fn reserve_capacity(
         &self,
         shares: &[Share],
@@ -491,7 +500,8 @@ impl Writes {
             })
     }
 
-    /// What was taken ahead is given back; what the object takes stays.
+    /// Adjusts the reservation of a committed write to the exact size of its object.
+    // RENAME return_unused settle_reservation
     pub(super) fn return_unused(&self, write: &OpenWrite, object: &Object) {
         let mut state = write.state();
         let taken = std::mem::take(&mut state.taken);
@@ -506,10 +516,11 @@ impl Writes {
         self.free_replaced(write.id, &state);
     }
 
-    /// Frees all that a write that is given up has sent.
+    /// Frees the chunks and the reservation of an aborted write.
     fn release(&self, write: &OpenWrite) {
         let mut state = write.state();
         self.free_replaced(write.id, &state);
+        // Members may have completed their chunks, so a new leader could recover the write.
         if state.finishing && !fail_point("given_up_is_removed") {
             let holders = (0u8..).zip(state.members.iter().map(|member| member.id));
             let data = write.code.data();
@@ -534,7 +545,7 @@ impl Writes {
                 write,
                 index: *index,
             };
-            // It may have been completed without a word, by a member that was back before it moved.
+            // The old member may have completed the chunk without its reply arriving.
             if state.finishing && self.deletes.membership.may_be_member(member.id) {
                 self.deletes.metadata.tombstones.orphan(chunk, member.id);
             }
@@ -542,10 +553,11 @@ impl Writes {
         }
     }
 
-    /// Aborts writes that no client goes on with.
+    /// Aborts the writes that have been idle for too long.
+    // RENAME give_up_idle abort_idle
     pub(crate) fn give_up_idle(&self) {
         for write in self.open.idle(clock::now()) {
-            debug!(%write, "idle write given up");
+            debug!(%write, "aborting idle write");
             self.give_up(write);
         }
     }

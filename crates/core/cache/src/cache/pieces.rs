@@ -22,13 +22,13 @@ impl Cache {
     /// How long after its last piece a value is merged into one object.
     pub(crate) const MERGE_AFTER: Duration = Duration::from_secs(60);
 
-    /// Writes `bytes` at `offset` of the value `current`, whose key the caller holds.
+    /// Writes `bytes` at `offset` of the value `current`, whose key the caller has locked.
     ///
     /// Returns `false`, with the value unchanged, if the caller should rewrite the value instead.
     ///
     /// # Errors
     ///
-    /// As those of an upload and its commit.
+    /// Fails like an upload and its commit.
     pub(crate) async fn write_piece(
         &self,
         current: &ObjectRef,
@@ -38,11 +38,11 @@ impl Cache {
         let ObjectRef(object) = current;
         let (size, length) = (object.size(), bytes.len() as u64);
         let end = offset.saturating_add(length);
-        // A rewrite costs little more than the piece if the value is small, or at least doubles. A single
-        // change of an old value would have to be merged later anyway.
+        // A rewrite costs little more than the piece if the value is small, or at least doubles. A
+        // single change of an old value would have to be merged later anyway.
         let is_cheap = self.is_small(size) || size <= length.max(LEAST_COST) || end > 2 * size;
         let is_old = object.parts().is_none() && self.metadata().age(object) >= Self::MERGE_AFTER;
-        // The rewrite refuses it with the usual error.
+        // Leave a value over its quota to the rewrite, which refuses it with the usual error.
         let mut quotas = self.metadata().quotas.of(object.key());
         let is_too_large = quotas.any(|quota| quota.most.is_some_and(|most| end > most));
         if is_cheap || is_old || is_too_large || object.residence.is_parked() {
@@ -54,7 +54,7 @@ impl Cache {
             Some(parts) => parts.clone(),
             None => match self.begin_chain(current).await {
                 Ok(parts) => parts,
-                // The rewrite knows better what to do about a full pool, or a value that is lost.
+                // The rewrite already handles a full pool and a lost value.
                 Err(Error::OutOfMemory(_) | Error::Lost { .. }) => return Ok(false),
                 Err(error) => return Err(error),
             },
@@ -70,13 +70,13 @@ impl Cache {
         Ok(true)
     }
 
-    /// Returns the current value of `key` as one object, which a client can read from the nodes itself.
+    /// Returns the value of `key` as a single object, which a client can read from the nodes.
     ///
     /// Merging keeps the version and the expiry.
     ///
     /// # Errors
     ///
-    /// If the parts cannot be read or the result cannot be stored. The value is unchanged then.
+    /// Fails if the parts cannot be read or the result cannot be stored. The value is unchanged.
     pub(crate) async fn merge_parts(&self, key: &Bytes) -> Result<Option<ObjectRef>, Error> {
         let held = self.hold(slice::from_ref(key)).await;
         let found = self.metadata().peek(key);
@@ -130,10 +130,10 @@ impl Cache {
             .await?;
         let write = self.writes().open().get(upload.write());
         write.ok_or(Error::NoWrite)?.state().parts = Some(parts);
-        let terms = WriteOptions {
+        let options = WriteOptions {
             expiry: Expiry::Keep,
             ..WriteOptions::default()
         };
-        upload.commit(&terms).await.map(drop)
+        upload.commit(&options).await.map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! Which nodes a write, or a chunk, gets.
+//! Chooses the class, code and members for a write or a single chunk.
 
 use std::{
     future::Future,
@@ -35,23 +35,24 @@ use crate::{
     policies::Policies,
 };
 
-/// How long a placement waits in all for nodes to wake while enough others may be awake.
+/// How long a placement waits for its preferred nodes to wake before it settles for others.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One in so many overwrites is placed anew, so that a key which is written again and again gets to
-/// new nodes, hosts and zones too.
+/// One in this many overwrites gets a fresh placement, so that a frequently written key also
+/// reaches new nodes, hosts and zones.
+// RENAME PLACED_ANEW FRESH_PLACEMENT_EVERY
 const PLACED_ANEW: u64 = 61;
 
-/// What placements go by.
+/// The settings for placement.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PlacementPolicy {
     /// The widest code.
     pub(super) code: Code,
-    /// What a node is thought to hold before one has told.
+    /// Node capacity in bytes to assume until a node reports its own.
     pub(super) presumed_capacity: u64,
-    /// How long placing a write may take, wakes and all.
+    /// The time limit for placing a write, including waking nodes.
     pub(super) deadline: Duration,
-    /// What the draws of this run begin with.
+    /// The random seed.
     pub(super) seed: u64,
 }
 
@@ -91,7 +92,8 @@ impl Placement {
         self.nodes.list().has_classes()
     }
 
-    /// The classes that can hold values, the nearest first: memory, and those with nodes for all parity.
+    /// Returns the classes that can hold values, fastest first: memory, and those with enough nodes
+    /// for full parity.
     pub(crate) fn classes(&self) -> Vec<NodeClass> {
         if !self.has_classes() {
             return vec![NodeClass::Memory];
@@ -101,7 +103,8 @@ impl Placement {
         classes.into_keys().collect()
     }
 
-    /// Those that a value of `key` tries in turn: its first choice, those behind it, then those before.
+    /// Returns the classes to try for `key`, in order: the preferred one, the slower ones, then the
+    /// faster ones.
     pub(crate) fn classes_for(&self, key: &[u8]) -> Vec<NodeClass> {
         let mut classes = self.classes();
         if key.len() > MAX_KEY_LEN_ON_DISK {
@@ -113,7 +116,7 @@ impl Placement {
         classes
     }
 
-    /// The code for a value of `key`, by the nodes of a class that can be expected to take part.
+    /// Returns the code for a value of `key`, narrowed to the available nodes of `class`.
     pub(crate) fn code_for(
         &self,
         key: &[u8],
@@ -145,8 +148,9 @@ impl Placement {
         code.filter(|code| code.width() > width)
     }
 
-    /// The code and the members of an object in memory, if they suit the value of `size` bytes that is
-    /// to replace it and have room for both. That one [covers](super::delete::Deletes::delete_covered) it then.
+    /// Returns the code and members of `before`, if they are in memory, suit a replacement of
+    /// `size` bytes and have space for both values. The replacement then
+    /// [covers](super::delete::Deletes::delete_covered) it.
     pub(super) fn in_place_of(
         &self,
         before: &Object,
@@ -183,15 +187,16 @@ impl Placement {
         Some((code, members))
     }
 
-    /// Only memory is waited for, or does with less parity than the pool's: there is no other place then.
+    /// Narrows `widest` to the available nodes of `class`. Only memory waits for doubtful nodes or
+    /// accepts less than the pool's parity, because it is the last resort.
     fn narrowed(&self, widest: Code, class: NodeClass) -> Result<Code, Error> {
         let usable = self.nodes.availability().usable_in(class);
-        let sound = usable.iter().filter(|node| !node.doubtful).count();
+        let healthy = usable.iter().filter(|node| !node.doubtful).count();
         let code = |nodes| widest.for_nodes(nodes);
-        let full = code(sound).filter(|it| it.parity() == widest.parity());
+        let full = code(healthy).filter(|it| it.parity() == widest.parity());
         full.or_else(|| {
             code(if !class.is_memory() {
-                sound
+                healthy
             } else if usable.iter().any(|node| node.member.is_some()) {
                 // Failing nodes are retried in the background. Each retry would stall writes again.
                 let viable = self.nodes.list().viable().remove(&class).unwrap_or(0);
@@ -201,10 +206,10 @@ impl Placement {
             })
         })
         .filter(|it| class.is_memory() || it.parity() >= self.policy.code.parity())
-        .ok_or_else(|| Error::Unreachable("no node can be used".into()))
+        .ok_or_else(|| Error::Unreachable("no node is available".into()))
     }
 
-    /// A placement that a client proposed, if each of its members can take chunks.
+    /// Returns the members that a client proposed, if they are distinct and can all take chunks.
     pub(super) fn accept(
         &self,
         class: NodeClass,
@@ -219,14 +224,14 @@ impl Placement {
         }
         let usable = |id: &MemberId| {
             let member = self.nodes.members().get(*id)?;
-            let is_there =
+            let is_usable =
                 member.class == class && !member.must_evacuate() && member.link().is_some();
-            (is_there && self.nodes.membership().counts(&member)).then_some(member)
+            (is_usable && self.nodes.membership().counts(&member)).then_some(member)
         };
         proposal.iter().map(usable).collect()
     }
 
-    /// Bytes that can be placed on the members of a class together.
+    /// Returns the total capacity for chunks on the members of `class`, in bytes.
     pub(super) fn planned_bytes(&self, class: NodeClass) -> u64 {
         let members = self.nodes.members().all();
         members
@@ -236,8 +241,8 @@ impl Placement {
             .sum()
     }
 
-    /// Finds `width` members on nodes other than `excluded`, waking nodes if need be; what is on
-    /// those that are excluded counts for the spread over hosts and zones.
+    /// Finds `width` members on nodes other than `excluded`, waking nodes if necessary. The
+    /// excluded nodes count toward the spread over hosts and zones.
     pub(crate) async fn place(
         &self,
         class: NodeClass,
@@ -246,17 +251,17 @@ impl Placement {
         excluded: &[usize],
     ) -> Result<Vec<Arc<Member>>, Error> {
         let nodes = &self.nodes;
-        let is_beside = |it: &Usable| it.member.is_some() && excluded.contains(&it.node);
-        let mut beside = if excluded.is_empty() {
+        let is_excluded = |it: &Usable| it.member.is_some() && excluded.contains(&it.node);
+        let mut placed = if excluded.is_empty() {
             Vec::new()
         } else {
             nodes.availability().usable()
         };
-        beside.retain(is_beside);
-        let beside: Vec<_> = beside.iter().map(|it| self.candidate(it)).collect();
+        placed.retain(is_excluded);
+        let placed: Vec<_> = placed.iter().map(|it| self.candidate(it)).collect();
         let search = Search {
             width,
-            most: self.policy.deadline,
+            timeout: self.policy.deadline,
             usable: || {
                 let mut usable = nodes.availability().usable_in(class);
                 usable.retain(|it| !excluded.contains(&it.node));
@@ -265,18 +270,18 @@ impl Placement {
             draw: |usable: &[Usable]| {
                 let candidates: Vec<_> = usable.iter().map(|it| self.candidate(it)).collect();
                 let seed = self.draws.fetch_add(1, Relaxed) ^ self.policy.seed;
-                place(&candidates, &beside, width, parity, seed)
+                place(&candidates, &placed, width, parity, seed)
             },
             ensure: |node, until| nodes.availability().ensure(node, until),
         };
         let members = search.run().await?;
-        // One that is needed is not one too many.
+        // A member that was just chosen is no longer surplus.
         members.iter().for_each(|member| member.set_surplus(false));
         Ok(members)
     }
 
-    /// Draws one of the `members` that `is_wanted`, for a chunk of a value whose other chunks are on
-    /// `others`. Returns `None` if only another one would keep the spread over hosts and zones.
+    /// Picks one of the `members` that match `is_wanted`, for a chunk of a value whose other chunks
+    /// are on `others`. Returns `None` if that would worsen the spread over hosts and zones.
     pub(crate) fn choose<'a>(
         &self,
         members: &[&'a Arc<Member>],
@@ -295,13 +300,13 @@ impl Placement {
             }
         };
         let candidates: Vec<_> = members.iter().copied().map(candidate).collect();
-        let beside: Vec<_> = others.iter().map(candidate).collect();
+        let placed: Vec<_> = others.iter().map(candidate).collect();
         let seed = self.draws.fetch_add(1, Relaxed) ^ self.policy.seed;
-        let drawn = *place(&candidates, &beside, 1, parity, seed)?.first()?;
+        let drawn = *place(&candidates, &placed, 1, parity, seed)?.first()?;
         (candidates[drawn].rank == 0).then_some(members[drawn])
     }
 
-    /// Wakes as many nodes as `bytes` of values of `key` would take; how many these are.
+    /// Wakes enough nodes for `bytes` of values like `key`. Returns how many of them are awake.
     pub(crate) async fn warm(&self, key: &[u8], bytes: u64) -> Result<usize, Error> {
         let class = self.classes_for(key)[0];
         if let Some(code) = self.code_if_narrowed(key, class, None) {
@@ -323,7 +328,8 @@ impl Placement {
         Ok(join_all(waking).await.iter().flatten().count())
     }
 
-    /// Whether members lack `bytes` each without eviction, and as many nodes do not.
+    /// Returns whether one of `members` has less than `bytes` free, while enough nodes have that.
+    // RENAME is_roomier_elsewhere has_more_space_elsewhere
     pub(super) fn is_roomier_elsewhere(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         if members.iter().all(|member| member.memory.free() >= bytes) {
             return false;
@@ -331,44 +337,47 @@ impl Placement {
         self.has_room(members[0].class, members.len(), bytes)
     }
 
-    /// Whether so many nodes of a class have `bytes` each without eviction.
+    /// Returns whether at least `nodes` nodes of `class` have `bytes` free.
+    // RENAME has_room has_free_space
     pub(crate) fn has_room(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
         let usable = self.nodes.availability().usable_in(class);
-        let roomy = usable.iter().filter(|it| self.candidate(it).free >= bytes);
-        roomy.count() >= nodes
+        let fitting = usable.iter().filter(|it| self.candidate(it).free >= bytes);
+        fitting.count() >= nodes
     }
 
-    /// The code and the members for a small value in so many `copies`, which are kept for some more
-    /// of at most `longest` bytes.
+    /// Returns the code and members of the current placement group, or starts a group with the code
+    /// `copies`. `max_size` is the maximum size of a small value.
+    // RENAME of_group place_in_group
     pub(super) async fn of_group(
         &self,
         copies: Code,
-        longest: u64,
+        max_size: u64,
     ) -> Result<(Code, Vec<Arc<Member>>), Error> {
-        let has_room = |member: &Member| member.memory.free() > 2 * longest;
-        let is_sound = |member: &Member| {
+        let has_space = |member: &Member| member.memory.free() > 2 * max_size;
+        let is_usable = |member: &Member| {
             !member.must_evacuate()
                 && member.link().is_some()
                 && self.nodes.membership().counts(member)
         };
-        if let Some(current) = self.groups.current(clock::now(), is_sound, has_room) {
+        if let Some(current) = self.groups.current(clock::now(), is_usable, has_space) {
             return Ok(current);
         }
         let code = self.narrowed(copies, NodeClass::Memory)?;
         let placing = self.place(NodeClass::Memory, code.width(), code.parity(), &[]);
         let members = Box::pin(placing).await?;
         let now = clock::now();
-        self.groups.begin(code, members.clone(), has_room, now);
+        self.groups.begin(code, members.clone(), has_space, now);
         Ok((code, members))
     }
 
+    /// Describes a node for the placement algorithm, which prefers lower ranks.
     fn candidate(&self, usable: &Usable) -> Candidate {
         let Some(member) = &usable.member else {
             let free = match usable.capacity {
                 0 => self.policy.presumed_capacity,
                 known => known,
             };
-            // One that may never wake is not to be waited for because of where it was.
+            // A node that may never wake must not be chosen for its last known host or zone.
             let site = if usable.doubtful {
                 Site::default()
             } else {
@@ -393,7 +402,7 @@ impl Placement {
             zone: site.zone,
             free: member.memory.free(),
             rank: match (is_slow, is_full) {
-                // As good as asleep: it is to go to sleep.
+                // It is about to be scaled down, so rank it like a sleeping node.
                 (false, false) if member.is_surplus() => 2,
                 (false, false) => 0,
                 (false, true) => 3,
@@ -403,20 +412,20 @@ impl Placement {
     }
 }
 
-/// A search for members, which are to be awake.
+/// A search for members that wakes nodes as needed.
 ///
-/// The best draw may want nodes that sleep. They are woken and waited for a little; then enough
-/// others that are awake do as well. If there are not enough, sleepers are waited for rather than
-/// other sleepers woken, which would take as long.
+/// The best placement may include sleeping nodes. The search wakes them and waits briefly, then
+/// falls back to nodes that are awake. If too few are, it keeps waiting for the same nodes, because
+/// waking others would take as long.
 struct Search<U, D, E> {
     width: usize,
-    /// How long it may take.
-    most: Duration,
-    /// The nodes that there are.
+    /// The time limit for the search.
+    timeout: Duration,
+    /// Lists the usable nodes.
     usable: U,
-    /// Draws some of them, by their place among those it is shown.
+    /// Picks nodes from a slice, and returns their indexes in it.
     draw: D,
-    /// Gets a node to be awake.
+    /// Wakes a node, and waits for it until a deadline.
     ensure: E,
 }
 
@@ -429,11 +438,11 @@ where
 {
     async fn run(self) -> Result<Vec<Arc<Member>>, Error> {
         let begun = clock::now();
-        let deadline = begun + self.most;
-        // Until then the best nodes are waited for, and until then only those that are awake.
+        let deadline = begun + self.timeout;
+        // Wait for the best nodes until `best_until`, then try awake ones until `awake_until`.
         let mut best_until = deadline.min(begun + WAKE_TIMEOUT);
         let awake_until = deadline.min(begun + 2 * WAKE_TIMEOUT);
-        // Nodes that were waited for in vain: for a little, and for good.
+        // Nodes that missed a short wait, and nodes that failed to wake.
         let (mut late, mut failed) = (Vec::new(), Vec::new());
         loop {
             let now = clock::now();
@@ -454,8 +463,8 @@ where
                     best_until = now;
                     continue;
                 }
-                let (there, width) = (usable.len(), self.width);
-                let text = format!("{there} nodes can be used, {width} needed");
+                let (available, width) = (usable.len(), self.width);
+                let text = format!("{available} nodes are available, {width} required");
                 return Err(Error::Unreachable(text));
             };
             let drawn = drawn.into_iter().map(|index| usable[index].node);
@@ -469,7 +478,10 @@ where
             if clock::now() >= deadline {
                 return Err(Error::TimedOut("too few nodes woke up".into()));
             }
-            debug!(?asleep, "placing anew without nodes that do not wake");
+            debug!(
+                ?asleep,
+                "retrying placement without nodes that did not wake"
+            );
             if until < deadline {
                 late.extend(asleep);
             } else {

@@ -1,8 +1,8 @@
-//! Small values that come one after another go to the same members, for a while.
+//! Placement groups: consecutive small values share the same members for a short time.
 //!
-//! Finding members looks at every node, which is much for a value of a kilobyte; and what goes to
-//! few members at a time goes out in few writes. So members are kept for some values, and then
-//! others take their turn. Over many values that is as even as if each had been placed alone.
+//! Placement examines every node, which is expensive for a value of a kilobyte. Sending to few
+//! members also lets requests share socket writes. So a group is reused for a number of values and
+//! then replaced. Over many values, the distribution is as even as with individual placement.
 
 use std::{
     sync::Arc,
@@ -13,17 +13,17 @@ use infinicache_erasure::Code;
 use infinicache_pool::Member;
 use parking_lot::Mutex;
 
-/// Values that go to the same members.
+/// The maximum number of values that are placed on one group.
 const VALUES_PER_GROUP: u32 = 256;
 
-/// A group of full members takes one value for each so many bytes of the smallest. Each eviction of a
-/// large value also frees room on other members, which must get their turn before the next one.
+/// A group of full members takes one value per this many bytes of its smallest member. Evicting a
+/// large value also frees space on other members, which must get their turn before the next one.
 const BYTES_PER_VALUE_WHEN_FULL: u64 = 512 << 10;
 
-/// For how long they do: members are made sure of when they are placed on.
+/// How long a group is used. Only a new placement fully checks its members.
 const GROUP_LIFETIME: Duration = Duration::from_millis(200);
 
-/// The members whose turn it is.
+/// The current placement group, if any.
 #[derive(Debug, Default)]
 pub(super) struct PlacementGroups(Mutex<Option<PlacementGroup>>);
 
@@ -31,48 +31,49 @@ pub(super) struct PlacementGroups(Mutex<Option<PlacementGroup>>);
 struct PlacementGroup {
     code: Code,
     members: Vec<Arc<Member>>,
-    /// Whether all of them had room for more when their turn began.
-    roomy: bool,
+    /// True if all members had free space when the group was started.
+    had_space: bool,
     left: u32,
     until: Instant,
 }
 
 impl PlacementGroups {
-    /// Whose turn it is, if it is not over and `is_sound` says so of each.
+    /// Returns the current group for one more value, unless it has expired or a member is unfit.
     pub(super) fn current(
         &self,
         now: Instant,
-        is_sound: impl Fn(&Member) -> bool,
-        has_room: impl Fn(&Member) -> bool,
+        is_usable: impl Fn(&Member) -> bool,
+        has_space: impl Fn(&Member) -> bool,
     ) -> Option<(Code, Vec<Arc<Member>>)> {
         let mut current = self.0.lock();
         let group = current.as_mut()?;
         group.left = group.left.checked_sub(1)?;
-        // Where there was none, room is made all along.
-        let is_sound = |it: &Arc<Member>| is_sound(it) && (!group.roomy || has_room(it));
-        if now >= group.until || !group.members.iter().all(is_sound) {
+        // A group that started full evicts for every value, so lack of space does not end it.
+        let is_usable = |it: &Arc<Member>| is_usable(it) && (!group.had_space || has_space(it));
+        if now >= group.until || !group.members.iter().all(is_usable) {
             *current = None;
             return None;
         }
         Some((group.code, group.members.clone()))
     }
 
+    /// Starts a new group, and counts its first value.
     pub(super) fn begin(
         &self,
         code: Code,
         members: Vec<Arc<Member>>,
-        has_room: impl Fn(&Member) -> bool,
+        has_space: impl Fn(&Member) -> bool,
         now: Instant,
     ) {
-        let roomy = members.iter().all(|it| has_room(it));
+        let had_space = members.iter().all(|it| has_space(it));
         let smallest = members.iter().map(|it| it.memory.planned()).min();
         let values = smallest
-            .filter(|_| !roomy)
+            .filter(|_| !had_space)
             .map_or(u64::MAX, |it| it / BYTES_PER_VALUE_WHEN_FULL);
         let mut current = self.0.lock();
         *current = Some(PlacementGroup {
             code,
-            roomy,
+            had_space,
             members,
             left: values.clamp(1, VALUES_PER_GROUP.into()) as u32 - 1,
             until: now + GROUP_LIFETIME,
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_serves_its_turn_and_no_longer() {
+    fn group_ends_after_its_number_of_values() {
         let (placement_groups, now) = (PlacementGroups::default(), clock::now());
         assert!(placement_groups.current(now, |_| true, |_| true).is_none());
         placement_groups.begin(code(), Vec::new(), |_| true, now);
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_serves_its_term_and_no_longer() {
+    fn group_ends_after_its_lifetime() {
         let (placement_groups, now) = (PlacementGroups::default(), clock::now());
         placement_groups.begin(code(), Vec::new(), |_| true, now);
         assert!(

@@ -1,4 +1,4 @@
-//! Quorum calls: members are asked the same, and enough of them must answer in time.
+//! Quorum calls: send a request to the holders of a value, and wait until enough have replied.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -11,28 +11,29 @@ use infinicache_wire::{MemberId, Reply, Request};
 use tokio::time;
 use tracing::debug;
 
-/// For how long a change waits for a majority of the members to renew its lease.
+/// How long a change waits for a majority of the members to renew the leader's lease.
 const LEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// The client's error for a change that may or may not outlive this run of the proxy.
+/// The error for a change that may or may not survive a change of leader.
 pub(super) const UNKNOWN_OUTCOME: Error = Error::TimedOut(Cow::Borrowed(
     "members did not acknowledge: the outcome is unknown",
 ));
 
-/// What a call waits for.
+/// The condition that a call waits for.
 pub(super) trait Quorum {
-    /// The member that was asked about a chunk answered; `None` if it is gone for good. Whether
-    /// that is an answer to the question.
+    /// Records a member's reply about chunk `index`, or `None` if the member no longer exists.
+    /// Returns whether that settles the request to this member.
+    // RENAME answered record_reply
     fn answered(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool;
 
-    /// The members that have not answered, and the chunks that they are asked about.
+    /// Returns the chunk indexes and members that have not replied.
     fn outstanding(&self) -> Vec<(u8, MemberId)>;
 
-    /// Whether enough have answered, or count no longer.
+    /// Returns whether enough members have replied or left the view.
     fn is_reached(&self, membership: &Membership) -> bool;
 }
 
-/// Asks members, and removes those that do not answer.
+/// Sends requests to members, and removes unresponsive ones from the view.
 #[derive(Clone)]
 pub(super) struct QuorumCaller {
     pub(super) members: Arc<Members>,
@@ -41,9 +42,10 @@ pub(super) struct QuorumCaller {
 }
 
 impl QuorumCaller {
-    /// Asks all members at once, for as long as healthy ones take at most.
+    /// Sends the request to all members concurrently, and waits only as long as healthy ones take.
     ///
-    /// Those of whom nothing is known then are to be [called](Self::call).
+    /// Use [`Self::call`] for the members that are still outstanding afterwards.
+    // RENAME call_at_once call_fast
     pub(super) async fn call_at_once(
         &self,
         request: impl Fn(u8) -> Request,
@@ -61,9 +63,9 @@ impl QuorumCaller {
         }
     }
 
-    /// Asks each member, again and again while its link is broken, until the quorum is reached or
-    /// time is up. As many as can be done without, `spare`, are waited for only a while after the
-    /// last answer of the others.
+    /// Sends the request to each outstanding member, retrying across broken links, until the quorum
+    /// is reached or the call times out. Once at most `spare` members are outstanding, they get
+    /// only a short time after the last reply.
     pub(super) async fn call(
         &self,
         spare: usize,
@@ -102,14 +104,15 @@ impl QuorumCaller {
         }
     }
 
-    /// Removes the members that have not answered; whether the quorum can do without them.
+    /// Removes the outstanding members from the view. Returns whether the quorum is then reached.
+    // RENAME remove_silent remove_unresponsive
     pub(super) async fn remove_silent(&self, quorum: &impl Quorum) -> bool {
         let silent = quorum.outstanding().into_iter();
         let silent: Vec<MemberId> = silent.map(|(_, member)| member).collect();
         if silent.is_empty() {
             return true;
         }
-        debug!(?silent, "members do not acknowledge a change");
+        debug!(?silent, "members did not acknowledge a change");
         let now = clock::now();
         silent
             .iter()
@@ -117,12 +120,14 @@ impl QuorumCaller {
         self.membership.remove_silent(&silent).await || quorum.is_reached(&self.membership)
     }
 
-    /// That a change is committed, as far as another run of the proxy is concerned. Most members
-    /// may just have said goodbye, and the others be about to renew its lease.
+    /// Confirms that this proxy still leads, so that any newer leader will see a finished change.
+    ///
+    /// It waits briefly for the lease, because most members may have just exited while the rest
+    /// are about to renew it.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if there may be one by now.
+    /// [`Error::TimedOut`] if there may be a newer leader.
     pub(super) async fn confirm_lease(&self) -> Result<(), Error> {
         stall_point("confirm_lease").await;
         if fail_point("lease_again") {

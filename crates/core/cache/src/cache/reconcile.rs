@@ -1,9 +1,8 @@
-//! A member that may have missed changes is reconciled with the metadata.
+//! Reconciles a member that may have missed changes with the metadata.
 //!
-//! It was removed because it did not answer, or its link broke with requests
-//! under way. What it holds without being listed for it has died meanwhile, and
-//! is freed; what it holds rightly gets its new expiry, if that has changed.
-//! Only then may its chunks count.
+//! This applies to a member that was removed as unresponsive, or whose link broke with requests in
+//! flight. Chunks that the catalog does not list for it are freed, and the others get their current
+//! expiry. Only then may it rejoin the view.
 
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ use crate::{
     metadata::{Metadata, catalog::ObjectRef},
 };
 
-/// Reconciles members. Clones are handles to the same.
+/// Reconciles members. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Reconciler {
     pub(super) metadata: Arc<Metadata>,
@@ -33,15 +32,15 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    /// Reconciles a member and lets its chunks count again.
+    /// Reconciles a member and readmits it to the view.
     pub(crate) async fn readmit(&self, member: &Arc<Member>) {
         loop {
             let freed = self.reconcile(member).await;
             let outcome = self.membership.readmit(member, freed.is_some());
             let member = member.id;
             match freed {
-                Some(freed) => info!(%member, freed, ?outcome, "member is reconciled"),
-                None => debug!(%member, ?outcome, "member does not answer"),
+                Some(freed) => info!(%member, freed, ?outcome, "member reconciled"),
+                None => debug!(%member, ?outcome, "failed to reconcile member"),
             }
             if outcome != ReadmissionOutcome::Again {
                 return;
@@ -49,7 +48,7 @@ impl Reconciler {
         }
     }
 
-    /// How many chunks were freed; `None` if the member does not answer.
+    /// Returns the number of chunks freed, or `None` if the member could not be reconciled.
     async fn reconcile(&self, member: &Arc<Member>) -> Option<usize> {
         let link = member.link()?;
         if fail_point("reconcile") {
@@ -69,7 +68,7 @@ impl Reconciler {
         }
     }
 
-    /// Whether the chunk was freed.
+    /// Returns whether the chunk was freed, or `None` if it could not be reconciled.
     async fn reconcile_chunk(
         &self,
         member: &Arc<Member>,
@@ -77,21 +76,21 @@ impl Reconciler {
         entry: InventoryEntry,
     ) -> Option<bool> {
         let chunk = entry.chunk;
-        let (key, told) = match label::decode(entry.label) {
+        let (key, expiry_sequence) = match label::decode(entry.label) {
             Ok(label) => {
-                let told = label.expiry.sequence.max(entry.expiry.sequence);
-                (label.key, told)
+                let expiry_sequence = label.expiry.sequence.max(entry.expiry.sequence);
+                (label.key, expiry_sequence)
             }
             Err(LabelError::Malformed) => Default::default(),
-            // It may be all that is left of a value: the member stays out, with what it holds.
+            // This may be the last trace of a value, so the member keeps it and stays removed.
             Err(error) => {
-                warn!(member = %member.id, %error, "member is of no use to this version");
+                warn!(member = %member.id, %error, "cannot readmit member: unsupported label format");
                 return None;
             }
         };
-        // While a command holds the key's lock, it is not known which value the chunk is of.
+        // A request that holds the key lock may be changing which value is current.
         let _lock = self.metadata.key_locks.lock(&key).await;
-        // An open write frees what it has moved elsewhere when it ends.
+        // An open write frees its own leftover chunks when it ends.
         if self.open.get(chunk.write).is_some() {
             return Some(false);
         }
@@ -106,7 +105,7 @@ impl Reconciler {
                 chunk,
                 removed: self.metadata.catalog.removals().own(),
             },
-            Some(object) if told < object.expiration().entry().sequence => {
+            Some(object) if expiry_sequence < object.expiration().entry().sequence => {
                 let expiry = object.expiration().entry();
                 Request::Expire { chunk, expiry }
             }
@@ -123,7 +122,8 @@ impl Reconciler {
     }
 }
 
-/// A page of a member's inventory; `None` if it does not answer.
+/// Fetches a page of a member's inventory. Returns `None` if there is no valid reply.
+// RENAME page fetch_inventory_page
 pub(crate) async fn page(
     member: infinicache_wire::MemberId,
     link: &MuxLink,
@@ -134,7 +134,7 @@ pub(crate) async fn page(
     };
     let entries = inventory::read_page(bytes);
     if let Err(error) = &entries {
-        warn!(%member, %error, "unreadable inventory");
+        warn!(%member, %error, "invalid inventory page");
     }
     entries.ok()
 }

@@ -1,4 +1,4 @@
-//! What a run before has left becomes this run's.
+//! Adopts the objects that a previous leader left on the members, and deletes the leftovers.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl ChunkHolders {
-    /// Deletes chunks that later versions cover, ahead of whatever becomes of those.
+    /// Deletes chunks that newer versions cover, ahead of any request that changes those versions.
     pub(crate) fn delete_superseded(&self, chunks: &[(MemberId, ChunkId)]) {
         for &(member, chunk) in chunks {
             if let Some(member) = self.members.get(member) {
@@ -24,7 +24,7 @@ impl ChunkHolders {
         }
     }
 
-    /// Enters objects that were found on members; how many of them lack chunks.
+    /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
     pub(crate) fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
         let mut degraded = 0;
         let members = self.members.all().into_iter();
@@ -48,7 +48,7 @@ impl ChunkHolders {
                 member.memory.count_chunk(true);
             }
             self.metadata.catalog.insert(object.clone());
-            // Some may have said that they go while it was not known what they hold.
+            // A member may have started to drain before its chunks were known.
             for (_, member) in &holders {
                 self.follow_draining(&object, member);
             }
@@ -65,7 +65,7 @@ impl ChunkHolders {
         degraded
     }
 
-    /// What was found of an obsolete value is deleted, and has a tombstone until it is.
+    /// Deletes the chunks of an obsolete value, and keeps a tombstone until that is durable.
     pub(crate) fn delete_obsolete(&self, other: &RecoveredObject<MemberId>) {
         let (write, data) = (other.write, other.geometry.code().data());
         if !fail_point("leftovers_get_tombstones") {
@@ -78,7 +78,7 @@ impl ChunkHolders {
         }
     }
 
-    /// A chunk that was found without being needed is to be freed.
+    /// Queues a recovered chunk that no object needs to be freed.
     pub(crate) fn free_orphan(&self, chunk: ChunkId, member: MemberId) {
         self.metadata.tombstones.orphan(chunk, member);
         self.reclaimer.push(GcTask::Free(chunk, member));

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Which of the recovered heads and internal objects are still of use.
+/// The recovered heads and internal objects that are still needed.
 pub(super) struct RecoveredInternal {
     /// The values whose parts were all found, by key.
     values: HashMap<Bytes, Parts>,

@@ -1,4 +1,4 @@
-//! Reservations: room on members, for which other values may have to go.
+//! Reserves space on members, and evicts values to free it.
 
 use std::{
     cell::{Cell, LazyCell},
@@ -36,26 +36,27 @@ use crate::{
     },
 };
 
-/// How long a write waits for room that removed values are about to give, or that is held for a
-/// while by what may not go.
+/// How long a write waits for space that is being freed, or that is temporarily not evictable.
 const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
 
-/// How long a write waits before it looks again whether something may go by now, at first; twice
-/// as long each time.
+/// The initial backoff before a write checks again for evictable values. It doubles each time.
 const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
 
-/// Values whose backup is due but cannot be waited for go last, as others can be parked. So many are
-/// passed for one write: while the store is down, all are due.
+/// The maximum number of values with an overdue backup that one write passes over.
+///
+/// If their backup cannot be awaited they are evicted last, because other values can be parked. The
+/// limit matters while the store is down, when all backups are overdue.
+// RENAME SPARED MAX_SPARED
 const SPARED: usize = 256;
 
-/// When a write waits for a backup, so many of the coldest values and bytes are backed up with it, so that
-/// the next writes need not wait.
+/// The number and total size of the coldest values to back up when a write waits for a backup, so
+/// that the next writes need not wait.
 const BACKUP_AHEAD: (usize, u64) = (256, 32 << 20);
 
-/// A member counts as full while less than this part of it is free.
+/// A member counts as full while less than this percentage of it is free.
 const FULL_BELOW_PERCENT: u64 = 10;
 
-/// Takes room on members, and evicts what must go.
+/// Reserves space on members, evicting values if necessary.
 pub(crate) struct Reservations {
     planner: CapacityPlanner,
     pub(crate) pressures: Pressures,
@@ -79,7 +80,7 @@ impl Reservations {
         }
     }
 
-    /// Takes `bytes` on each member if they are free on all; whether they were.
+    /// Reserves `bytes` on each member if all have that much free. Returns whether it did.
     pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
         self.planner.reserve_unused(members, bytes)
     }
@@ -93,18 +94,18 @@ impl Reservations {
         self.planner.reserve_leaving(shares, headroom)
     }
 
-    /// Returns how long ago a value last had to leave its nodes for lack of room.
+    /// Returns the time since a value was last evicted or parked for lack of space.
     pub(crate) fn since_last_eviction(&self) -> Option<Duration> {
         let last = self.last_eviction.lock();
         let last = *last;
         last.map(|at| clock::now() - at)
     }
 
-    /// Takes each share, evicting what must go: the value of `key` itself only for a `blind` write.
+    /// Reserves each share, evicting if necessary. Only a `blind` write evicts the value of `key`.
     ///
     /// # Errors
     ///
-    /// [`InsufficientCapacity`], for the moment or for good. It is not waited for.
+    /// [`InsufficientCapacity`], which may be temporary. This function does not wait.
     pub(super) fn reserve_shares(
         &self,
         shares: &[Share],
@@ -148,15 +149,15 @@ impl Reservations {
                 insufficient.outlook = Outlook::BeingBackedUp;
             }
             if let Some(own) = catalog.peek(key).filter(|_| !blind) {
-                insufficient.kept = own.bytes_on(insufficient.member.id);
+                insufficient.previous = own.bytes_on(insufficient.member.id);
             }
             insufficient
         })
     }
 
-    /// Counts the first `bytes` of a write for the [quotas](crate::metadata::quotas) of its key. If
-    /// there is more than one allows then, values that count for it go; the inner error says
-    /// whether enough of them will be able to.
+    /// Counts the first `bytes` of a write toward the [quotas](crate::metadata::quotas) of its key,
+    /// and evicts values from any quota that is then exceeded. The inner error says whether
+    /// waiting can help if too few were evictable.
     ///
     /// # Errors
     ///
@@ -176,7 +177,7 @@ impl Reservations {
             let size = write.size.unwrap_or(bytes);
             if quota.most.is_some_and(|most| size > most) {
                 return Err(Error::OutOfMemory(format!(
-                    "{size} bytes are more than {quota}"
+                    "a value of {size} bytes exceeds {quota}"
                 )));
             }
             let counted = incoming.iter_mut().find(|it| it.counts_for(&quota));
@@ -191,7 +192,7 @@ impl Reservations {
         Ok(Ok(()))
     }
 
-    /// Evicts values until there are no more bytes than a quota allows.
+    /// Evicts values until the stored and incoming bytes fit within `quota`.
     fn keep_within(&self, quota: &Quota, write: &OpenWrite) -> Result<(), Outlook> {
         let catalog = &self.metadata.catalog;
         loop {
@@ -208,8 +209,8 @@ impl Reservations {
         }
     }
 
-    /// Evicts one value of each quota that is exceeded, because it is new or was lowered. Returns whether
-    /// there was one.
+    /// Evicts one value from each quota that is exceeded because it is new or was lowered. Returns
+    /// whether anything was evicted.
     pub(crate) fn evict_over_quota(&self) -> bool {
         let mut has_evicted = false;
         for quota in self.metadata.quotas.bounded() {
@@ -230,11 +231,11 @@ impl Reservations {
         quota.most.is_some_and(|most| bytes > most)
     }
 
-    /// Evicts the least recently used value with a prefix, but not that of the key `spared`.
+    /// Evicts the least recently used value with `prefix`, except that of the key `spared`.
     fn evict_next(&self, prefix: &Prefix, spared: Option<&[u8]>) -> Result<(), Outlook> {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata.catalog.visit_coldest(scope, |object| {
-            // Internal objects count for no quota.
+            // Internal objects do not count toward quotas.
             let class = (!object.is_internal()).then(|| self.eviction_class(object, spared, false));
             if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
                 victim = Some(object.clone());
@@ -248,7 +249,7 @@ impl Reservations {
         Err(Outlook::BeingBackedUp)
     }
 
-    /// Returns whether `object` needs a backup before it leaves the nodes, and the store can take it now.
+    /// Returns whether `object` needs a backup before eviction, and the store can take it now.
     fn can_await_backup(&self, object: &Object) -> bool {
         let (log, size) = (self.metadata.log.as_ref(), object.size());
         awaits_backup(&self.metadata, object)
@@ -275,7 +276,7 @@ impl Reservations {
         members.filter(is_full).map(|it| it.id).collect()
     }
 
-    /// The values that would be evicted next for `bytes` on a member, of those that another class may take.
+    /// Returns the coldest values that would free `bytes` on `member` and can be demoted.
     pub(crate) fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
         let short = Shortfall::new([(member.id, bytes)]);
         let wanted = Wanted {
@@ -294,10 +295,10 @@ impl Reservations {
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
     }
 
-    /// Takes an object off its members, whether it is read remotely or not. One that is backed up keeps its
-    /// key; one that has been replaced meanwhile frees its memory by that.
+    /// Removes an object from its members, revoking any read leases. An object with a backup is
+    /// parked. One that was replaced meanwhile is already being freed.
     ///
-    /// Returns `false` if its backup was requested instead. A value that `is_replaced` needs none.
+    /// Returns `false` if a backup was requested instead. With `is_replaced`, none is needed.
     fn evict(&self, victim: &Arc<Object>, is_replaced: bool) -> bool {
         if !is_replaced && self.can_await_backup(victim) {
             self.backups.request(victim);
@@ -321,7 +322,8 @@ impl Reservations {
         true
     }
 
-    /// Evicts or parks the value that needs `part`, and then deletes the part. Returns like [`Self::evict`].
+    /// Evicts or parks the value that needs `part`, and then deletes the part. Returns `false` if a
+    /// backup was requested instead.
     fn evict_part(&self, part: &Arc<Object>) -> bool {
         let head = self.metadata.head_of(part);
         if head.is_some_and(|head| !self.evict(&head, false)) {
@@ -331,7 +333,7 @@ impl Reservations {
         true
     }
 
-    /// Whether `object` may be evicted for a write of `key`.
+    /// Returns whether and when `object` may be evicted for a write of `key`.
     fn eviction_class(
         &self,
         object: &Arc<Object>,
@@ -345,7 +347,7 @@ impl Reservations {
         if self.metadata.may_cover(object.key()) && !fail_point("tombstones_stay_covered") {
             return EvictionClass::Later;
         }
-        // A part goes with its value: not while that is being changed, nor before it is the coldest.
+        // Evicting a part evicts its value, which must be the coldest and must not be changing.
         if let Some(InternalKey::Part(owner, _)) = InternalKey::decode(object.key()) {
             let last_use = self.metadata.heads.stamp(&owner).unwrap_or(0);
             if object.reference_bit().raise(last_use) || self.metadata.may_cover(&owner) {
@@ -362,16 +364,17 @@ impl Reservations {
         } else if is_unread {
             EvictionClass::Now
         } else {
-            // Remote reads give way, if nothing else does.
+            // Read leases are revoked only as a last resort.
             EvictionClass::Last
         }
     }
 
-    /// Takes room for chunks of an object that is there, evicting what must go.
+    /// Reserves space for chunks of an existing object, evicting others if necessary.
     ///
     /// # Errors
     ///
-    /// [`Error::OutOfMemory`]; nothing is taken then.
+    /// [`Error::OutOfMemory`] if there is no space. Nothing is reserved in that case.
+    // RENAME reserve_beside reserve_for_object
     pub(crate) async fn reserve_beside(
         &self,
         object: &Object,
@@ -381,11 +384,11 @@ impl Reservations {
         self.until_capacity(attempt).await
     }
 
-    /// Tries until there is room, or none to be expected soon.
+    /// Retries `attempt` until it succeeds, or no space is expected soon.
     ///
-    /// What is being freed is waited for rather than that something else goes; what has not been
-    /// freed by the deadline is pinned. Only where nothing else may go, remote reads of deleted
-    /// values give way.
+    /// It waits for space that is being freed rather than evict more. Space that is not freed by
+    /// the deadline counts as pinned. Read leases on deleted values are revoked only if nothing
+    /// else can be evicted.
     pub(super) async fn until_capacity<T>(
         &self,
         attempt: impl Fn() -> Result<Result<T, InsufficientCapacity>, Error>,
@@ -414,7 +417,7 @@ impl Reservations {
                     let member = &insufficient.member;
                     let mut freed = pin!(member.memory.freed());
                     freed.as_mut().enable();
-                    // It may have been freed just before.
+                    // The space may have been freed just before the notification was enabled.
                     match attempt()? {
                         Ok(done) => return Ok(done),
                         Err(again) if !again.is_being_freed_on(member) => continue,
@@ -427,7 +430,7 @@ impl Reservations {
                 }
                 _ if self.metadata.read_leases.relieve() => {}
                 Outlook::Uncertain if !is_late => {
-                    // A quota is no reason.
+                    // Cancelling migrations does not help a write that only exceeds a quota.
                     if insufficient.lacking() > 0 {
                         self.pressures
                             .of(insufficient.member.class)
@@ -438,7 +441,7 @@ impl Reservations {
                     pause *= 2;
                 }
                 Outlook::Uncertain | Outlook::None => {
-                    info!(%insufficient, outlook = ?insufficient.outlook, "no room for a value");
+                    info!(%insufficient, outlook = ?insufficient.outlook, "not enough space for a value");
                     return Err(Error::OutOfMemory(insufficient.to_string()));
                 }
             }
@@ -446,7 +449,8 @@ impl Reservations {
     }
 }
 
-/// Restricts the eviction of `object` to room that is lacking, unless it is on one of the `full` members.
+/// Demotes `class` from `Now` to `IfNeeded`, unless `object` is on one of the `full` members.
+// RENAME unless_roomy defer_unless_full
 fn unless_roomy(class: EvictionClass, object: &Object, full: &[MemberId]) -> EvictionClass {
     let mut is_crowded = false;
     object.each_holder(|_, member| is_crowded |= full.contains(&member));

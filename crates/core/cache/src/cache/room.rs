@@ -1,4 +1,4 @@
-//! Takes free room for a write, and waits for more while the pool may still grow.
+//! Reserves free space for a write, and waits for more while the pool can still grow.
 
 use infinicache_engine::Error;
 
@@ -9,10 +9,11 @@ use crate::capacity::{
 };
 
 impl Writes {
-    /// Takes `shares` from free memory. Returns `None` if the write should evict rather than wait.
+    /// Reserves `shares` from free space. Returns `None` if the write should evict instead.
     ///
-    /// It takes nothing unless the rest of the value fits too. So one of several concurrent writes can
-    /// always finish, and its chunks can then move to make room for the others.
+    /// It reserves nothing unless the rest of the value fits too. So one of several concurrent
+    /// writes can always finish, and its chunks can then move to make space for the others.
+    // RENAME take_while_growing reserve_while_growing
     pub(super) fn take_while_growing(
         &self,
         write: &OpenWrite,
@@ -31,15 +32,16 @@ impl Writes {
         }))
     }
 
-    /// Takes all the room that a write needs, without waiting or evicting.
+    /// Reserves free space for the whole value of a write, without waiting.
     ///
     /// # Errors
     ///
-    /// [`Error::OutOfMemory`] if it is not free.
+    /// [`Error::OutOfMemory`] if there is not enough.
+    // RENAME take_all_unused reserve_all_free
     pub(super) fn take_all_unused(&self, write: &OpenWrite) -> Result<u64, Error> {
         let size = write.size.ok_or(Error::NoWrite)?;
         if self.take_unused(write.id, size)? < size {
-            return Err(Error::OutOfMemory("no free room for a second copy".into()));
+            return Err(Error::OutOfMemory("no free space for a second copy".into()));
         }
         Ok(size)
     }

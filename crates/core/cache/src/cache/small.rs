@@ -1,11 +1,11 @@
-//! A small value is stored in one exchange with its members.
+//! Stores a small value in one round trip to its members.
 //!
-//! A large value is sent unit by unit and completed at its commit. Here the value is at hand, and
-//! its terms are known: so each member is sent the one unit that there is, already labelled with
-//! what it is to be, and has a complete chunk when it answers. All that happens under the key lock.
+//! A large value is sent unit by unit and completed at its commit. For a small value, the bytes and
+//! the write options are known up front. So each member receives the only unit together with its
+//! label, and has a complete chunk when it replies. All of this happens under the key lock.
 //!
-//! Where that does not go smoothly, no client sees a change, and the value goes the long way, which
-//! knows what to do about members that fail.
+//! If a member fails, clients see no change, and the value falls back to an ordinary upload, which
+//! can replace members.
 
 use std::{convert::Infallible, ops::Range};
 
@@ -21,59 +21,59 @@ use crate::{
 };
 
 impl Cache {
-    /// Whether a value of this length can be stored in one exchange.
+    /// Returns whether a value of `size` bytes can be stored in one round trip.
     pub(crate) fn is_small(&self, size: u64) -> bool {
         (1..=self.shared.settings.small_value).contains(&size)
     }
 
-    /// Makes a value that is at hand the one of its key: in one exchange if it is small, else by an
+    /// Stores a value that is already in memory: in one round trip if it is small, otherwise by an
     /// [upload](Self::upload).
     ///
     /// # Errors
     ///
-    /// As those of an upload and its commit.
+    /// Fails like an upload and its commit.
     pub(crate) async fn put(
         &self,
         key: &[u8],
         value: Bytes,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
         let size = value.len() as u64;
         self.shared.writes.check_length(size)?;
-        if !terms.previous
+        if !options.previous
             && self.is_small(size)
-            && let Some(outcome) = self.store_small(key, &value, terms).await?
+            && let Some(outcome) = self.store_small(key, &value, options).await?
         {
             return Ok(outcome);
         }
-        // A condition that does not hold now spares the nodes the value.
-        if terms.condition.is_some() {
+        // Check the condition early, to avoid sending a value that would be rejected.
+        if options.condition.is_some() {
             let current = self.shared.metadata.find(key);
-            if !terms.condition_holds(current.is_some()) {
+            if !options.condition_holds(current.is_some()) {
                 self.shared.metadata.until_logged(key).await?;
                 return Ok(CommitOutcome::ConditionFailed { current });
             }
         }
-        // Its future would make that of each small value several times as large.
+        // Boxed, or the future for every small value would be several times larger.
         let uploading = async {
-            let upload = self.upload(key, size, terms.is_blind(), value).await?;
-            upload.commit(terms).await
+            let upload = self.upload(key, size, options.is_blind(), value).await?;
+            upload.commit(options).await
         };
         Box::pin(uploading).await
     }
 
-    /// Stores a small value; `None` if it has to be [uploaded](Self::upload).
+    /// Stores a small value. Returns `None` if it has to be [uploaded](Self::upload) instead.
     ///
-    /// What was there before is not given back.
+    /// The outcome never includes the previous value.
     ///
     /// # Errors
     ///
-    /// As those of a commit.
+    /// Fails like a commit.
     async fn store_small(
         &self,
         key: &[u8],
         value: &Bytes,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<Option<CommitOutcome<ObjectRef, Infallible>>, Error> {
         let size = value.len() as u64;
         let pool = self.shared.settings.code;
@@ -88,8 +88,8 @@ impl Cache {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.shared.metadata.admit_change(key).await?;
         let current = self.shared.metadata.find(key);
-        if !terms.condition_holds(current.is_some()) {
-            // A later run may know another value.
+        if !options.condition_holds(current.is_some()) {
+            // A newer leader may have another value, for which the condition holds.
             self.shared.quorum.confirm_lease().await?;
             return Ok(Some(CommitOutcome::ConditionFailed { current }));
         }
@@ -111,9 +111,10 @@ impl Cache {
         let commit_record =
             self.shared
                 .commits
-                .commit_record(key, size, code, terms, current.as_ref());
+                .commit_record(key, size, code, options, current.as_ref());
+        // An extra reference would keep the replaced chunks from being freed immediately.
         drop(current);
-        let Some(whole) = LabelledUnit::new(&commit_record.label(key), value) else {
+        let Some(labelled_unit) = LabelledUnit::new(&commit_record.label(key), value) else {
             return Ok(None);
         };
         let key = Bytes::copy_from_slice(key);
@@ -129,13 +130,14 @@ impl Cache {
             .open()
             .get(opened.write)
             .ok_or(Error::NoWrite)?;
+        // `Store` completes the chunk, so from here on an abort must leave a tombstone.
         write.state().finishing = true;
         self.shared.metrics.served().taken_in(size);
-        let unit = whole.unit();
+        let unit = labelled_unit.unit();
         let store = |chunk: ChunkId| Request::Store {
             chunk,
             checksum: checksum(chunk, 0, &unit),
-            labelled: whole.clone(),
+            labelled: labelled_unit.clone(),
         };
         let span = commit::span(opened.write, size);
         let completing = self.shared.commits.complete(&write, &members, store);
@@ -164,7 +166,8 @@ impl Cache {
         }))
     }
 
-    /// A part of a small value from memory, if that is there.
+    /// Returns `range` of a value if it is in the hot cache, and counts the bytes as sent.
+    // RENAME at_hand cached_bytes
     pub(crate) fn at_hand(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         let ObjectRef(object) = found;
         let mut value = self.shared.hot_cache.get(object.write(), object.size())?;
@@ -172,21 +175,25 @@ impl Cache {
             .metrics
             .served()
             .given_out(range.end - range.start);
-        assert!(range.end <= value.len() as u64, "{range:?} of {object:?}");
-        // A slice would count one more reference to it, where all cores do.
+        assert!(
+            range.end <= value.len() as u64,
+            "range {range:?} is outside {object:?}"
+        );
+        // `slice` would update the reference count again, which all cores contend for.
         value.truncate(range.end as usize);
         value.advance(range.start as usize);
         Some(value)
     }
 
-    /// Keeps a small value that was read from its members.
+    /// Inserts a small value that was read from its members into the hot cache.
+    // RENAME keep_hot insert_hot
     pub(super) fn keep_hot(&self, object: &Object, pieces: &[Bytes]) {
         let is_whole = pieces.len() == 1 && pieces[0].len() as u64 == object.size();
         if is_whole && object.parts().is_none() && self.shared.hot_cache.takes(object.size()) {
-            // What was read is a part of a larger buffer, and of the budget.
+            // Copied, because the piece pins a larger buffer that counts toward the budget.
             let copy = Bytes::copy_from_slice(&pieces[0]);
             self.shared.hot_cache.keep(object.write(), copy);
-            // It may have been retired between the two.
+            // A concurrent delete may have cleared the hot cache just before this insert.
             if object.is_dead() {
                 self.shared.hot_cache.drop_value(object.write());
             }
@@ -194,7 +201,7 @@ impl Cache {
     }
 }
 
-/// A write that is given up when this is dropped, unless it was entered.
+/// A guard that aborts a write when dropped, unless the write was committed.
 struct AbortGuard<'a>(&'a Cache, WriteId);
 
 impl Drop for AbortGuard<'_> {

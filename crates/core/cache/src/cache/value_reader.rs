@@ -11,7 +11,7 @@ use crate::metadata::{
     parts::{Extent, Parts},
 };
 
-/// A range of a value on its way from the nodes.
+/// A reader of a range of a value.
 pub(crate) struct ValueReader(Layout);
 
 enum Layout {
@@ -44,7 +44,7 @@ impl ValueReader {
         }
     }
 
-    /// Returns how many bytes are still to come.
+    /// Returns the number of bytes left to read.
     pub(crate) fn remaining(&self) -> u64 {
         match &self.0 {
             Layout::Whole(reader) => reader.remaining(),
@@ -65,7 +65,7 @@ impl ValueReader {
         }
     }
 
-    /// Returns a source from which the same bytes can be written again.
+    /// Converts the reader into a source for another write.
     pub(super) fn into_source(self) -> impl Source {
         RereadSource {
             reader: self,
@@ -74,10 +74,10 @@ impl ValueReader {
     }
 }
 
-/// A value that is read to be written again.
+/// A source that reads an existing value.
 struct RereadSource {
     reader: ValueReader,
-    /// What has been read. Units of the two codes need not begin at the same bytes.
+    /// Buffered bytes. The units of the old and new codes need not have the same boundaries.
     pieces: Pieces,
 }
 
@@ -95,7 +95,7 @@ impl Source for RereadSource {
 /// Reads the extents of a value one after the other.
 struct PartsReader {
     cache: Cache,
-    /// What is left to read. Holding the parts keeps them from being evicted or freed.
+    /// The extents left to read. Holding their parts keeps them from being evicted or freed.
     extents: VecDeque<(Extent, Option<Arc<Object>>)>,
     /// The base is read in one pass, however many pieces interrupt it.
     base: Option<Cursor>,
@@ -108,7 +108,7 @@ struct Cursor {
     part: Arc<Object>,
     reader: Reader<Cache>,
     received: VecDeque<Bytes>,
-    /// Where the next received byte is in the part.
+    /// The offset in the part of the first byte of `received`.
     position: u64,
 }
 
@@ -174,8 +174,8 @@ impl Cursor {
         }
     }
 
-    /// Skips to `start`, and returns between 1 and `most` bytes.
-    async fn read(&mut self, start: u64, most: u64) -> Result<Bytes, Error> {
+    /// Skips to `start`, and returns between 1 and `max` bytes.
+    async fn read(&mut self, start: u64, max: u64) -> Result<Bytes, Error> {
         loop {
             let Some(bytes) = self.received.front_mut() else {
                 let pieces = self.reader.next().await?;
@@ -185,7 +185,7 @@ impl Cursor {
             };
             let skipped = (start - self.position).min(bytes.len() as u64);
             bytes.advance(skipped as usize);
-            let taken = bytes.split_to(most.min(bytes.len() as u64) as usize);
+            let taken = bytes.split_to(max.min(bytes.len() as u64) as usize);
             self.position += skipped + taken.len() as u64;
             if bytes.is_empty() {
                 self.received.pop_front();

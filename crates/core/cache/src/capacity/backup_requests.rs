@@ -1,6 +1,6 @@
-//! Back-pressure from the backing store: a write waits for the backup of the values that it displaces.
+//! Backpressure from the backing store: a write waits for the backup of the values it displaces.
 //!
-//! It does so only while the store keeps up. Otherwise those values are evicted.
+//! Writes wait only while the store keeps up. Otherwise those values are evicted.
 
 use std::{
     collections::VecDeque,
@@ -15,16 +15,17 @@ use tracing::warn;
 
 use crate::metadata::{Metadata, catalog::Object};
 
-/// How long no write waits after one has timed out without any backup finishing.
+/// How long writes stop waiting after one has timed out without any backup finishing.
 const STALLED_PAUSE: Duration = Duration::from_secs(30);
 
-/// The same if backups did finish: just long enough for that write to evict.
+/// How long writes stop waiting after a timeout while backups progress: long enough to evict.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a waiting write retries if no backup finishes.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The most queued requests.
+/// The maximum number of queued requests.
+// RENAME MOST MAX_QUEUED
 const MOST: usize = 1_024;
 
 /// Returns whether `object` is only on nodes, although its policy backs it up sooner or later.
@@ -37,7 +38,7 @@ pub(crate) fn awaits_backup(metadata: &Metadata, object: &Object) -> bool {
         && !object.expiration().is_over(metadata.now_ms())
 }
 
-/// The exclusive right to back up an object, until this is dropped. It does not hold the object.
+/// The exclusive right to back up an object, until dropped. It does not keep the object alive.
 #[derive(Debug)]
 pub(crate) struct BackupClaim {
     pub(crate) object: Weak<Object>,
@@ -62,7 +63,7 @@ impl Drop for BackupClaim {
     }
 }
 
-/// The queue between writes that need room and the task that backs up values for them.
+/// The queue between writes that need space and the task that backs up values for them.
 #[derive(Debug, Default)]
 pub(crate) struct BackupRequests {
     state: Mutex<RequestState>,
@@ -80,7 +81,7 @@ struct RequestState {
 }
 
 impl BackupRequests {
-    /// Lets writes wait up to `wait_limit` for values of up to `largest_value` bytes. Initially none waits.
+    /// Lets writes wait up to `wait_limit` for backups of values of up to `largest_value` bytes.
     pub(crate) fn enable(&self, wait_limit: Duration, largest_value: u64) {
         let mut state = self.state();
         (state.wait_limit, state.largest_value) = (wait_limit, largest_value);
@@ -94,7 +95,7 @@ impl BackupRequests {
             && state.paused_until <= Some(clock::now())
     }
 
-    /// Queues the backup of `object`, unless one is under way or the queue is full.
+    /// Queues the backup of `object`, unless one is in progress or the queue is full.
     pub(crate) fn request(&self, object: &Arc<Object>) {
         let mut state = self.state();
         if state.queue.len() < MOST {
@@ -131,8 +132,8 @@ impl BackupRequests {
         self.changed.notify_waiters();
     }
 
-    /// Waits briefly for a backup, on behalf of a write that has waited `since`. After the wait limit it
-    /// pauses instead, so that the next attempt evicts.
+    /// Waits briefly for a backup, for a write that started waiting at `since`. After the wait
+    /// limit it calls [`Self::pause`] instead, so that the next attempt evicts.
     pub(crate) async fn wait(&self, since: Instant) {
         let (wait_limit, last_finished) = {
             let state = self.state();
@@ -145,7 +146,7 @@ impl BackupRequests {
         } else {
             warn!(
                 event = "backups_too_slow",
-                "backups do not keep up with writes; evicting values that have no backup"
+                "backups cannot keep up with writes; evicting values that have no backup"
             );
             self.pause(STALLED_PAUSE);
         }
@@ -162,7 +163,7 @@ mod tests {
     use crate::metadata::catalog::fixture;
 
     #[tokio::test(start_paused = true)]
-    async fn a_timeout_pauses_waiting_for_long_only_if_no_backup_finished() {
+    async fn long_pause_only_if_no_backup_finished() {
         const LIMIT: Duration = Duration::from_secs(5);
         for (has_finished, pause) in [(true, BUSY_PAUSE), (false, STALLED_PAUSE)] {
             let (requests, since) = (BackupRequests::default(), clock::now());
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_object_is_queued_once_until_its_claim_is_dropped() {
+    async fn object_is_queued_once_per_claim() {
         let (requests, object) = (
             BackupRequests::default(),
             fixture::object("key", 1, (1, 0), None),

@@ -1,8 +1,8 @@
-//! Connects the writes that lack room with the background tasks that make it.
+//! Connects writes that need space with the background tasks that provide it.
 //!
-//! While the pool may still grow, a write waits instead of evicting. `upkeep::scale_up` wakes nodes,
-//! `upkeep::rebalance` moves chunks onto them, and `upkeep::reencode` rewrites values with a wider code.
-//! [`Sizing`] makes the decisions.
+//! While the pool can still grow, a write waits instead of evicting. `maintenance::scale_up` wakes
+//! nodes, `maintenance::rebalance` moves chunks onto them, and `maintenance::reencode` rewrites
+//! values with a wider code. [`Sizing`] makes the decisions.
 
 use std::{
     sync::{
@@ -26,21 +26,21 @@ use crate::metrics::Metrics;
 /// How often a waiting write checks again.
 const POLL: Duration = Duration::from_millis(25);
 
-/// The part of each node that writes leave free while values wait to be re-encoded, which needs room
-/// for both versions.
+/// The percentage of each node that writes leave free while values wait to be re-encoded, which
+/// needs space for both copies.
 const HEADROOM_PERCENT: u64 = 10;
 
-/// A large write waits for a wider code if the writes in flight would fill the pool further than this.
+/// A large write waits for a wider code if the writes in flight would fill the pool beyond this.
 const CROWDED_PERCENT: u64 = 90;
 
-/// After progress, how long its freed memory may take to show, or the next attempt to start.
+/// How long after progress the freed memory may take to appear, or the next attempt to start.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// How a pool grows.
+/// The settings for growing a pool.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GrowthPolicy {
     pub(crate) widths: Widths,
-    /// How long one write may wait for room in all.
+    /// The total time that one write may wait for space.
     pub(crate) wait_limit: Duration,
     /// Capacity to assume until a node reports its own.
     pub(crate) presumed_capacity: u64,
@@ -71,7 +71,7 @@ struct State {
     last_progress: Option<Instant>,
 }
 
-/// The room that a waiting write needs on one member.
+/// The space that a waiting write needs on one member.
 #[derive(Debug)]
 pub(crate) struct Blocked {
     member: Arc<Member>,
@@ -169,10 +169,10 @@ impl Growth {
         result
     }
 
-    /// Waits until the code is wide enough for a value whose full code is `code`, but no longer than the
-    /// limit. A value of unknown size needs the full width.
+    /// Waits up to the wait limit until the pool is wide enough for a value whose full code is
+    /// `code`. A value of unknown size needs the full width.
     ///
-    /// Returns when the wait began, if there was one.
+    /// Returns the admission, and when the wait began if there was one.
     pub(crate) async fn admit(
         &self,
         code: Code,
@@ -200,7 +200,7 @@ impl Growth {
         (admission, since)
     }
 
-    /// Records that a write has to wait, unless it has been waiting `since`.
+    /// Sets `since` to now and counts the wait, unless the write is already waiting.
     pub(crate) fn start_waiting(&self, since: &mut Option<Instant>) {
         if since.is_none() {
             *since = Some(clock::now());
@@ -226,7 +226,7 @@ impl Growth {
         width.min(full.width())
     }
 
-    /// Returns whether a write that has waited `since` should wait for room rather than evict.
+    /// Returns whether a write that started waiting at `since` should wait rather than evict.
     pub(crate) fn may_wait(&self, since: Option<Instant>) -> bool {
         let waited = since.map_or(Duration::ZERO, |since| clock::now() - since);
         !self.is_exhausted.load(Relaxed) && waited < self.policy.wait_limit
@@ -238,7 +238,8 @@ impl Growth {
         member.memory.planned() / 100 * percent
     }
 
-    /// Asks for `bytes` on `member`, and waits briefly.
+    /// Requests `bytes` on `member` from the rebalancer, and waits briefly.
+    // RENAME wait_for_room wait_for_space
     pub(crate) async fn wait_for_room(&self, member: &Arc<Member>, bytes: u64) {
         {
             let blocked = &mut self.state().blocked;
@@ -251,20 +252,20 @@ impl Growth {
         let _ = time::timeout(POLL, member.memory.freed()).await;
     }
 
-    /// Waits up to `timeout` for a write to lack room, and returns the largest such need.
+    /// Waits up to `timeout` for a write to run out of space, and returns the largest request.
     pub(crate) async fn next_blocked(&self, timeout: Duration) -> Option<Blocked> {
         let _ = time::timeout(timeout, self.wake_rebalancer.notified()).await;
         self.state().blocked.take()
     }
 
-    /// Returns the free bytes that a blocked write needs on each member, unless it has them by now.
+    /// Returns the free bytes that a blocked write needs on each member, unless it now has them.
     pub(crate) fn needed_by(&self, blocked: &Blocked) -> Option<u64> {
         let needed = blocked.bytes + self.headroom(&blocked.member);
         (blocked.member.memory.free() < needed).then_some(needed)
     }
 
-    /// Records that no chunk could be moved for a blocked write. Unless re-encoding is making room, this
-    /// asks for another node, or makes writes evict.
+    /// Records that no chunk could be moved for a blocked write. Unless re-encoding is freeing
+    /// space, this requests another node, or makes writes evict.
     pub(crate) fn cannot_rebalance(&self) {
         let now = clock::now();
         let is_busy = {
@@ -277,6 +278,7 @@ impl Growth {
     }
 
     /// Records that chunks were moved or values re-encoded.
+    // RENAME made_room record_progress
     pub(crate) fn made_room(&self) {
         self.state().last_progress = Some(clock::now());
         self.update(Sizing::made_room);
@@ -285,12 +287,12 @@ impl Growth {
         }
     }
 
-    /// Returns whether some values may have another code than new ones get.
+    /// Returns whether some values may have a different code than new ones get.
     pub(crate) fn has_backlog(&self) -> bool {
         self.has_backlog.load(Relaxed)
     }
 
-    /// Records whether any value differs from `width`. Does nothing if the width has changed since.
+    /// Records whether any value differs from `width`. Does nothing if the width has changed.
     pub(crate) fn set_backlog(&self, width: usize, has_backlog: bool) {
         let _unchanged = self.state();
         if self.width() == width {
@@ -298,7 +300,7 @@ impl Growth {
         }
     }
 
-    /// Records whether values are being re-encoded at this moment.
+    /// Records whether values are currently being re-encoded.
     pub(crate) fn set_reencoding(&self, is_reencoding: bool) {
         self.state().is_reencoding = is_reencoding;
     }

@@ -1,8 +1,7 @@
-//! Writes that are open: begun, but neither committed nor given up.
+//! Open writes: those that have started, but are neither committed nor aborted.
 //!
-//! Each holds room on its members for the part of the value that may have been
-//! sent: how long the value is to be is no claim. One that no client goes on with
-//! is aborted after a while.
+//! Each reserves space on its members for the part of the value that may have been sent. Its
+//! declared size reserves nothing. A write that stays idle is eventually aborted.
 
 use std::{
     sync::{
@@ -26,17 +25,18 @@ use parking_lot::{Mutex, MutexGuard};
 use super::growth::Admission;
 use crate::metadata::{parts::Parts, quotas::Incoming};
 
-/// A write that no client goes on with for this long is aborted.
+/// A write that is idle for this long is aborted.
 pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
 
-/// For how much of a value room is made.
+/// The amount of a value to reserve space for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME RoomFor ReserveMode
 pub(crate) enum RoomFor {
-    /// All of it: it is at hand.
+    /// All of it, because all of it is already available.
     Whole,
-    /// What is there of it.
+    /// The bytes that have arrived.
     Arrived,
-    /// So many bytes ahead: its client sends them to the members itself.
+    /// Steps of this many bytes ahead, because the client sends them directly to the members.
     Ahead(u64),
 }
 
@@ -46,43 +46,46 @@ pub(crate) struct OpenWrite {
     pub(crate) id: WriteId,
     pub(crate) key: Bytes,
     pub(crate) code: Code,
-    /// That of its members.
+    /// The class of its members.
     pub(crate) class: NodeClass,
-    /// Whether its value is on other nodes already, and counts for its quotas there.
+    /// True if the value is already on other nodes, where it counts toward its quotas.
     pub(crate) migrates: bool,
-    /// Whether that value could stay where it is, farther away: no other is lost for it.
+    /// True if the value could stay in its slower class, so nothing is evicted for it.
     pub(crate) promotes: bool,
-    /// Whether it takes free room only, all at once.
+    /// True if it uses only free space, reserved in a single step.
     pub(crate) is_optional: bool,
     /// Length of the value, if it is known.
     pub(crate) size: Option<u64>,
-    /// Its terms will not depend on the value that the key has: that may go to make room.
+    /// True if the commit will not depend on the previous value, which may thus be evicted.
     pub(crate) blind: bool,
+    // RENAME room_for reserve_mode
     pub(crate) room_for: RoomFor,
-    /// Bytes that it has taken on all its members, for others to read without its lock.
+    /// Bytes reserved on all members together, readable without the state lock.
+    // RENAME taken_in_all reserved_total
     taken_in_all: AtomicU64,
     state: Mutex<OpenWriteState>,
 }
 
 #[derive(Debug)]
 pub(crate) struct OpenWriteState {
-    /// Which member takes which chunk.
+    /// The member for each chunk index.
     pub(crate) members: Vec<Arc<Member>>,
     /// Members that failed, which may hold parts of a chunk.
     pub(crate) replaced: Vec<(u8, Arc<Member>)>,
-    /// Bytes that are taken on each of `members`.
+    /// Bytes reserved on each of `members`.
+    // RENAME taken reserved
     pub(crate) taken: u64,
-    /// What counts for quotas.
+    /// The bytes that count toward each quota.
     pub(crate) incoming: Vec<Incoming>,
-    /// Whether the value that the key had was evicted to make room for this one.
+    /// True if the key's previous value was evicted to make space for this one.
     pub(crate) evicted_own: bool,
-    /// Whether members were asked to complete their chunks: from then on it could be found.
+    /// True once members were asked to complete their chunks, so the write may be recoverable.
     pub(crate) finishing: bool,
-    /// Whether it is no new value, but the one that its key has in another place.
+    /// True if this rewrites the key's current value instead of storing a new one.
     pub(crate) keeps_version: bool,
     /// The parts of the value, if this writes its head.
     pub(crate) parts: Option<Parts>,
-    /// When it first had to wait for the pool to grow.
+    /// The time when it first had to wait for the pool to grow.
     pub(crate) waiting_since: Option<Instant>,
     /// Counts it among the large values in flight.
     pub(crate) admission: Option<Admission>,
@@ -90,15 +93,16 @@ pub(crate) struct OpenWriteState {
 }
 
 impl OpenWriteState {
-    /// The nodes of all chunks but one.
+    /// Returns the nodes of all chunks except `index`.
+    // RENAME nodes_beside nodes_except
     pub(crate) fn nodes_beside(&self, index: u8) -> Vec<usize> {
         let others = (0u8..).zip(&self.members);
         let others = others.filter(|(other, _)| *other != index);
         others.map(|(_, member)| member.node).collect()
     }
 
-    /// A member takes chunk `index` in the place of another, which is the one to be freed of it in
-    /// the end; one that took it before is not, from now on.
+    /// Assigns chunk `index` to `substitute`, and records that the old member's copy must be freed.
+    /// If `substitute` held this chunk earlier, its copy is no longer freed.
     pub(crate) fn substitute(&mut self, index: u8, substitute: Arc<Member>) {
         let id = substitute.id;
         let replaced = std::mem::replace(&mut self.members[usize::from(index)], substitute);
@@ -146,7 +150,8 @@ impl OpenWrite {
         }
     }
 
-    /// The same, with room for more or less.
+    /// Sets how much of the value to reserve space for.
+    // RENAME with_room_for with_reserve_mode
     pub(crate) fn with_room_for(self, room_for: RoomFor) -> Self {
         Self { room_for, ..self }
     }
@@ -155,19 +160,20 @@ impl OpenWrite {
         self.state.lock()
     }
 
-    /// It has taken `share` bytes on each of its members by now.
+    /// Records that `share` bytes are now reserved on each member.
+    // RENAME has_taken set_reserved
     pub(crate) fn has_taken(&self, state: &mut OpenWriteState, share: u64) {
         state.taken = share;
         self.taken_in_all
             .store(share * state.members.len() as u64, Relaxed);
     }
 
-    /// A client goes on with it.
+    /// Resets the idle timer.
     pub(crate) fn touch(&self) {
         self.state().touched = clock::now();
     }
 
-    /// Whether `member` takes chunk `index`.
+    /// Returns whether chunk `index` is assigned to `member`.
     pub(crate) fn is_on(&self, index: u8, member: MemberId) -> bool {
         self.state()
             .members
@@ -175,7 +181,8 @@ impl OpenWrite {
             .is_some_and(|taker| taker.id == member)
     }
 
-    /// Bytes of value for which there is to be room when it is opened.
+    /// Returns the bytes of the value to reserve space for when the write is opened.
+    // RENAME first initial_bytes
     pub(crate) fn first(&self) -> u64 {
         let size = self.size.unwrap_or(u64::MAX);
         match self.room_for {
@@ -185,7 +192,7 @@ impl OpenWrite {
         }
     }
 
-    /// The same when room is needed for the first `bytes`.
+    /// Returns the bytes of the value to reserve space for when the first `bytes` are needed.
     pub(crate) fn ahead(&self, bytes: u64) -> u64 {
         let RoomFor::Ahead(step) = self.room_for else {
             return bytes;
@@ -194,9 +201,9 @@ impl OpenWrite {
         self.size.map_or(ahead, |size| ahead.min(size)).max(bytes)
     }
 
-    /// Bytes that the first `bytes` of the value take on each member.
+    /// Returns the space that the first `bytes` of the value use on each member.
     pub(crate) fn share(&self, bytes: u64) -> u64 {
-        // Nothing is known yet of the last stripe of a value of unknown size: it counts as full.
+        // If the size is unknown, the last stripe counts as full.
         let geometry = match self.size {
             Some(size) => Geometry::new(size, self.code),
             None => Geometry::unbounded(self.code),
@@ -234,7 +241,7 @@ impl OpenWrites {
         }
     }
 
-    /// This run is about to end its connections. Fronts go on with what they have begun.
+    /// Records that this leader is about to close its connections. Fronts keep their writes.
     pub(crate) fn hand_over(&self) {
         self.is_handing_over.store(true, Relaxed);
     }
@@ -243,7 +250,7 @@ impl OpenWrites {
         self.is_handing_over.load(Relaxed)
     }
 
-    /// An id that no other write has or will have.
+    /// Returns a new, unique write ID.
     pub(crate) fn next_id(&self) -> WriteId {
         WriteId {
             epoch: self.epoch.get(),
@@ -255,8 +262,8 @@ impl OpenWrites {
         self.open.insert(write.id, write);
     }
 
-    /// A write becomes one of `key`, which is known only once its value has been sent. There may have
-    /// to be more room for it.
+    /// Assigns `key` to a write whose key was only known after its value was sent. The caller must
+    /// reserve again, because the new key may need more space.
     pub(crate) fn assign(&self, id: WriteId, key: Bytes) -> Option<Arc<OpenWrite>> {
         let before = self.close(id)?;
         let (code, size, blind) = (before.code, before.size, before.blind);
@@ -276,12 +283,12 @@ impl OpenWrites {
         self.open.get(&id).map(|write| write.value().clone())
     }
 
-    /// Takes a write out: the caller that gets it settles it.
+    /// Removes a write from the table. The caller that receives it must install or release it.
     pub(crate) fn close(&self, id: WriteId) -> Option<Arc<OpenWrite>> {
         self.open.remove(&id).map(|(_, write)| write)
     }
 
-    /// Writes that no client has gone on with.
+    /// Returns the writes that have been idle for [`IDLE_DEADLINE`].
     pub(crate) fn idle(&self, now: Instant) -> Vec<WriteId> {
         let is_idle = |write: &OpenWrite| now >= write.state().touched + IDLE_DEADLINE;
         self.open
@@ -291,7 +298,8 @@ impl OpenWrites {
             .collect()
     }
 
-    /// Bytes that the other writes of its class have taken on their members.
+    /// Returns the bytes that the other writes of the same class have reserved.
+    // RENAME taken_beside reserved_by_others
     pub(crate) fn taken_beside(&self, write: &OpenWrite) -> u64 {
         let others = self
             .open
@@ -300,7 +308,9 @@ impl OpenWrites {
         others.map(|write| write.taken_in_all.load(Relaxed)).sum()
     }
 
-    /// Bytes that the writes of a class are going to take, with their parity; `None` if none tells.
+    /// Returns the space that the writes of `class` will use, including parity, or `None` if none
+    /// has declared its size.
+    // RENAME announced declared_bytes
     pub(crate) fn announced(&self, class: NodeClass) -> Option<u64> {
         let writes = self.open.iter().filter(|it| it.class == class);
         let bytes =
@@ -318,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_takes_its_chunk_again_is_not_freed_of_it() {
+    fn reassigned_chunk_is_not_freed() {
         let [a, b] = [1, 2].map(|id| Arc::new(Member::of(MemberId(id))));
         let id = WriteId {
             epoch: 1,

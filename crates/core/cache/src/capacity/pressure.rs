@@ -1,6 +1,6 @@
-//! Back-pressure: a write that finds its class full waits for cold values to move to the next one.
+//! Backpressure: a write that finds its class full waits for cold values to move to the next class.
 //!
-//! It does so only while that class keeps up. Otherwise it evicts, as if there were none.
+//! Writes wait only while that class keeps up. Otherwise they evict, as if it did not exist.
 
 use std::{
     collections::BTreeMap,
@@ -15,29 +15,32 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
 use tracing::warn;
 
-/// For how long no write waits after one has in vain.
+/// How long writes stop waiting after one has timed out.
+// RENAME DISTRUST STALLED_PAUSE
 const DISTRUST: Duration = Duration::from_secs(30);
 
-/// How often a write that waits looks whether that is still of use.
+/// How often a waiting write checks again.
+// RENAME LOOK POLL
 const LOOK: Duration = Duration::from_millis(50);
 
-/// That of each class.
+/// The backpressure state of each class.
 #[derive(Debug, Default)]
 pub(crate) struct Pressures(Mutex<BTreeMap<NodeClass, Arc<Pressure>>>);
 
-/// Where the writes of a class and its demotion meet.
+/// The state shared by the writes of a class and its demotion task.
 #[derive(Debug, Default)]
 pub(crate) struct Pressure {
     state: Mutex<PressureState>,
-    /// A write waits for room.
+    /// Notified when a write waits for space.
     pub(crate) waiting: Notify,
-    /// A write finds nothing to evict: migrations are to let go of the values that they read.
+    /// Notified when a write finds nothing to evict, so that migrations release their values.
     pub(crate) blocked: Notify,
 }
 
 #[derive(Debug, Default)]
 struct PressureState {
     wait_limit: Duration,
+    // RENAME distrusted_until paused_until
     distrusted_until: Option<Instant>,
     wanted: u64,
 }
@@ -50,18 +53,19 @@ impl Pressures {
 }
 
 impl Pressure {
-    /// From now on a write waits so long at most; at first it does not.
+    /// Sets how long a write may wait. Initially, writes do not wait.
     pub(crate) fn set_wait_limit(&self, wait_limit: Duration) {
         self.state().wait_limit = wait_limit;
     }
 
-    /// The most bytes that a write has wanted of a member since this was asked last.
+    /// Returns the most bytes that a write has needed on one member since the last call.
     pub(crate) fn take_wanted(&self) -> u64 {
         std::mem::take(&mut self.state().wanted)
     }
 
-    /// Waits a moment for `bytes` on a member, for a write that has waited `since`; whether it did.
-    /// If it `evicts` when its time is over, so do the next ones.
+    /// Waits briefly for `bytes` on `member`, for a write that started waiting at `since`. Returns
+    /// `false` if it may not wait. If a write that `evicts` times out, later ones stop waiting too.
+    // RENAME wait_for_room wait_for_space
     pub(crate) async fn wait_for_room(
         &self,
         member: &Member,
@@ -89,7 +93,7 @@ impl PressureState {
         }
         if now - since >= self.wait_limit {
             if evicts {
-                warn!("the next class of nodes does not keep up: values are evicted instead");
+                warn!("demotion to the next class of nodes cannot keep up; evicting values");
                 self.distrusted_until = Some(now + DISTRUST);
             }
             return false;
@@ -104,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_one_write_has_waited_in_vain_none_does_for_a_while() {
+    fn timeout_pauses_waiting_for_all_writes() {
         let (mut state, start) = (PressureState::default(), Instant::now());
         assert!(
             !state.admit(1, start, start, true),
@@ -114,7 +118,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(
             !state.admit(1, at(0), at(2), false),
-            "a promotion gives up alone"
+            "a promotion's timeout does not affect other writes"
         );
         let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
             .map(|(since, now)| state.admit(1, at(since), at(now), true));

@@ -1,8 +1,9 @@
-//! Decides how many nodes a pool needs, and across how many a value is spread. Pure: no I/O or clock.
+//! Decides how many nodes a pool needs, and how many a value is spread across.
+//! It uses neither I/O nor a clock.
 //!
-//! A small pool uses a narrow code, because a value keeps one node awake for each of its chunks. The
-//! *width* grows in steps of a half (3, 4, 6, 9, 12 for 10+2), so that the content is rewritten only a
-//! few times on the way.
+//! A small pool uses a narrow code, because a value keeps one node awake for each of its chunks.
+//! The *width* grows by half in each step (3, 4, 6, 9, 12 for 10+2), so that the content is
+//! rewritten only a few times as the pool grows.
 
 use std::{
     iter,
@@ -11,10 +12,10 @@ use std::{
 
 use infinicache_erasure::Code;
 
-/// The next step is taken when the nodes of the current one are this full.
+/// The code widens by one step when the nodes of the current width are this full.
 const WIDEN_PERCENT: u64 = 60;
 
-/// Nodes are requested from the operator so that the content would fill them this far.
+/// The target utilization when requesting nodes from the operator.
 const REQUEST_PERCENT: u64 = 70;
 
 /// Sleeping nodes are woken when those that are awake are this full.
@@ -41,12 +42,12 @@ impl Widths {
         Self { min, full }
     }
 
-    /// Returns whether there is more than one.
+    /// Returns whether there is more than one width.
     pub(crate) fn are_elastic(self) -> bool {
         self.min < self.full
     }
 
-    /// Returns them in ascending order.
+    /// Returns the widths in ascending order.
     pub(crate) fn steps(self) -> impl Iterator<Item = usize> {
         let next = move |&width: &usize| {
             (width < self.full).then(|| (width * 3 / 2).clamp(width + 1, self.full))
@@ -54,7 +55,7 @@ impl Widths {
         iter::successors(Some(self.min), next)
     }
 
-    /// Returns the smallest that `fits`, or the full width.
+    /// Returns the smallest width that `fits`, or the full width.
     pub(crate) fn smallest(self, mut fits: impl FnMut(usize) -> bool) -> usize {
         self.steps().find(|&width| fits(width)).unwrap_or(self.full)
     }
@@ -65,7 +66,7 @@ pub(crate) fn within(code: Code, width: usize) -> Code {
     code.for_nodes(width.max(code.parity() + 1)).unwrap_or(code)
 }
 
-/// Returns whether a chunk of a value of `size` bytes leaves a node enough room to rewrite the value.
+/// Returns whether a chunk of a value of `size` bytes leaves a node enough space for a rewrite.
 pub(crate) fn chunk_fits(size: u64, code: Code, node_bytes: u64) -> bool {
     size / code.data() as u64 <= node_bytes / 4
 }
@@ -97,22 +98,22 @@ impl Supply {
     }
 }
 
-/// The size of a pool, and the size that it is heading for.
+/// The current and target size of a pool.
 #[derive(Debug)]
 pub(crate) struct Sizing {
     widths: Widths,
     supply: Supply,
-    /// The width of new values. It follows `target` as nodes wake, so that no write waits for a cold
-    /// start while there is room.
+    /// The width of new values. It follows `target` as nodes wake, so that no write waits for a
+    /// cold start while there is free space.
     width: usize,
     target: usize,
-    /// Nodes that a blocked write has asked for, until they are awake.
+    /// The node count that a blocked write has requested, until that many are awake.
     requested: usize,
-    /// Since when the content has fitted a width below the target, and the largest such width.
+    /// The time since which the content has fit a width below the target, and the largest such.
     narrower: Option<(Instant, usize)>,
-    /// Since when writes have been waiting for a node, and the supply at that time.
+    /// The time when writes started waiting for a node, and the supply at that time.
     waiting: Option<(Instant, Supply)>,
-    /// The supply with which no more room could be made.
+    /// The supply at the time when no more space could be freed.
     exhausted: Option<Supply>,
 }
 
@@ -209,7 +210,7 @@ impl Sizing {
             && now < self.waiting.get_or_insert((now, self.supply)).0 + NODE_TIMEOUT
     }
 
-    /// Records that a write lacks room and that no chunk can move: asks for another node, or gives up.
+    /// Handles a blocked write for which no chunk can move: requests a node, or makes writes evict.
     pub(crate) fn blocked(&mut self, now: Instant) {
         if self.expects_node(now) {
             let awake = self.supply.awake;
@@ -220,7 +221,8 @@ impl Sizing {
         }
     }
 
-    /// Records that chunks have moved or shrunk, so there may be room again.
+    /// Records that chunks have moved or shrunk, so there may be free space again.
+    // RENAME made_room record_progress
     pub(crate) fn made_room(&mut self) {
         self.exhausted = None;
     }

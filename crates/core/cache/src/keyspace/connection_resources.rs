@@ -1,9 +1,9 @@
-//! What the connection of a smart client owns: the writes that it opened, and the leases that it
-//! was granted. They end with it, unless the proxy ends it in order to hand over.
+//! Tracks the open writes and read leases of a smart client's connection. They are released when
+//! the connection closes, unless the leader closes it to hand over.
 //!
-//! So a client that dies gives back at once what it held, as one that sends its value over the
-//! connection does. A write that is committed, and a lease that is released, over another
-//! connection belongs to this one no longer; such entries are removed now and then.
+//! So a client that crashes frees its resources immediately, like one that sends its value over the
+//! connection. Writes and leases can also be finished over another connection. Such stale entries
+//! are pruned periodically.
 
 use infinicache_engine::Pool;
 use infinicache_host::hash::HashSet;
@@ -11,20 +11,23 @@ use infinicache_wire::WriteId;
 
 use crate::cache::Cache;
 
-/// So many are owned before it is looked for those that have ended.
+/// The minimum number of entries that triggers pruning.
+// RENAME LEAST MIN_PRUNE_AT
 const LEAST: usize = 64;
 
-/// What one connection owns; ended when this is dropped.
+/// The open writes and read leases of one connection. Dropping this releases them.
 pub struct ConnectionResources {
     cache: Cache,
     writes: HashSet<WriteId>,
     leases: HashSet<u64>,
-    /// How many there may be before it is looked for those that have ended.
+    /// The number of entries that triggers the next pruning.
+    // RENAME most prune_at
     most: usize,
 }
 
 impl ConnectionResources {
-    /// What a connection owns that has just been accepted: nothing.
+    /// Returns an empty set.
+    // RENAME nothing new
     pub(crate) fn nothing(cache: Cache) -> Self {
         Self {
             cache,
@@ -34,22 +37,24 @@ impl ConnectionResources {
         }
     }
 
-    /// The connection has opened a write.
+    /// Adds a write that the connection has opened.
+    // RENAME opened add_write
     pub(crate) fn opened(&mut self, write: WriteId) {
         self.writes.insert(write);
         self.sift_if_many();
     }
 
-    /// The connection was granted a lease.
+    /// Adds a read lease that the connection was granted.
+    // RENAME granted add_lease
     pub(crate) fn granted(&mut self, lease: u64) {
         self.leases.insert(lease);
         self.sift_if_many();
     }
 
-    /// Ends one lease on what `write` stored, for a client that does not know the lease's number.
+    /// Releases one lease on the value of `write`, for a client that does not know the lease's ID.
     ///
-    /// Such a client may release over another connection than the one that located the value. All
-    /// leases of a write keep the same bytes, so then the oldest one ends.
+    /// Such a client may release over a different connection than it located the value with. All
+    /// leases of a write protect the same bytes, so in that case the oldest one is released.
     pub fn release_one_of(&self, write: WriteId) {
         let leases = &self.cache.metadata().read_leases;
         let all = leases.of_write(write);
@@ -59,13 +64,15 @@ impl ConnectionResources {
         }
     }
 
-    /// Whether all has ended that the connection has owned.
+    /// Returns whether all writes and leases of the connection have ended.
+    // RENAME is_nothing is_empty
     pub fn is_nothing(&mut self) -> bool {
         self.sift();
         self.writes.is_empty() && self.leases.is_empty()
     }
 
-    /// In proportion to what is owned, this is done once for each that is added.
+    /// Prunes whenever the number of entries has doubled, which takes amortized constant time.
+    // RENAME sift_if_many prune_if_needed
     fn sift_if_many(&mut self) {
         if self.writes.len() + self.leases.len() >= self.most {
             self.sift();
@@ -73,6 +80,7 @@ impl ConnectionResources {
         }
     }
 
+    // RENAME sift prune
     fn sift(&mut self) {
         let (writes, leases) = (
             self.cache.writes().open(),
@@ -112,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_connection_has_opened_ends_with_it_and_nothing_else_does() {
+    async fn drop_releases_only_own_resources() {
         let one = OneNode::new().await;
         let object = one.object(1_000);
         let (mut ours, mut others) = (
@@ -141,7 +149,7 @@ mod tests {
                 .sum::<u64>()
         };
         let both = used();
-        assert!(both > 0, "what is there of a write takes room");
+        assert!(both > 0, "open writes reserve space");
 
         drop(ours);
         assert!(one.cache.writes().open().get(our_write).is_none());
@@ -155,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn release_by_write_ends_one_lease_and_prefers_the_connections_own() {
+    async fn release_one_of_prefers_own_lease() {
         let one = OneNode::new().await;
         let found = ObjectRef(one.object(1_000));
         let leases = &one.cache.metadata().read_leases;
@@ -170,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_forgets_what_has_ended_otherwise() {
+    async fn finished_writes_are_pruned() {
         let one = OneNode::new().await;
         let mut owned = ConnectionResources::nothing(one.cache.clone());
         let kept = open(&one.cache).await;

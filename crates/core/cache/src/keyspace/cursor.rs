@@ -1,35 +1,39 @@
 //! Cursors for scanning keys, which stay valid across a change of leader.
 
-/// Where a scan goes on. Places are those of a run, so a cursor of another one begins anew: its client
-/// meets keys twice, and misses none.
+/// Returns the position at which a scan continues.
+///
+/// Positions are specific to a leader, so a cursor from another leader restarts the scan. Its
+/// client may see keys twice, but misses none.
 ///
 /// ```text
 ///   52          32 31              0
 ///   +-------------+----------------+
-///   |     run     |     place      |    0 at the beginning and the end
+///   |    epoch    |    position    |    0 at the beginning and the end
 ///   +-------------+----------------+
 /// ```
-pub(super) fn place(cursor: u64, run: u64) -> u64 {
-    let place = cursor & PLACE;
-    if cursor_of(place, run) == cursor {
-        place
+// RENAME place position_of
+pub(super) fn place(cursor: u64, epoch: u64) -> u64 {
+    let position = cursor & PLACE;
+    if cursor_of(position, epoch) == cursor {
+        position
     } else {
         0
     }
 }
 
-/// The cursor for a place. It fits the numbers of every language.
-pub(super) fn cursor_of(place: u64, run: u64) -> u64 {
-    // Without its random bits an epoch is a time, which other runs have other parts of.
-    let run = (run >> 16) & 0x1f_ffff;
-    if place == 0 {
+/// Returns the cursor for a position. It has at most 53 bits, so it is exact as an `f64`.
+pub(super) fn cursor_of(position: u64, epoch: u64) -> u64 {
+    // Without its random low bits an epoch is a timestamp, whose low bits differ between leaders.
+    let epoch = (epoch >> 16) & 0x1f_ffff;
+    if position == 0 {
         0
     } else {
-        run << 32 | place & PLACE
+        epoch << 32 | position & PLACE
     }
 }
 
-/// The bits of a cursor that are a place.
+/// The bits of a cursor that hold the position.
+// RENAME PLACE POSITION_MASK
 const PLACE: u64 = 0xffff_ffff;
 
 #[cfg(test)]
@@ -37,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_of_another_run_begins_anew() {
+    fn cursor_from_another_leader_restarts_the_scan() {
         let [one, other] = [5 << 16 | 1, 6 << 16 | 1];
         for at in [0, 1, 1_000_000] {
             let cursor = cursor_of(at, one);

@@ -16,13 +16,14 @@ use super::{Keyspace, connection_resources::ConnectionResources};
 use crate::{capacity::open_writes::RoomFor, metadata::catalog::ObjectRef, tiers::check_writable};
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
+// RENAME ROOM RESERVE_MODE
 const ROOM: RoomFor = RoomFor::Ahead(16 << 20);
 
-/// Where the chunks of a value are.
+/// The location of a value's chunks.
 pub struct Location {
     /// The members that hold the value, and how to read it.
     pub located: Located,
-    /// When the value expires, in Unix milliseconds.
+    /// The expiry time in Unix milliseconds, if there is one.
     pub expires_at: Option<u64>,
 }
 
@@ -40,8 +41,8 @@ impl Keyspace {
         }
     }
 
-    /// Opens a write that belongs to `owned`, on the `proposal` if those members are suitable. With
-    /// `direct`, the result has routes to the members.
+    /// Opens a write that belongs to `owned`, on the members in `proposal` if they are suitable.
+    /// With `direct`, the result has routes to the members.
     pub async fn open_write(
         &self,
         owned: &mut ConnectionResources,
@@ -92,9 +93,9 @@ impl Keyspace {
         &self,
         write: WriteId,
         size: u64,
-        terms: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<CommitReply, Error> {
-        Ok(self.cache.commit(write, size, terms).await?.into())
+        Ok(self.cache.commit(write, size, options).await?.into())
     }
 
     /// Aborts an open write.
@@ -132,7 +133,7 @@ impl Keyspace {
         let Some(found) = found else {
             return Ok(None);
         };
-        // What fits one stripe is read anew if it is replaced meanwhile.
+        // A single-stripe value needs no lease: if it is replaced, the client simply reads again.
         let lease = match found.geometry().stripes() {
             ..=1 => None,
             _ => cache.metadata().read_leases.grant(&found, clock::now()),
@@ -150,8 +151,8 @@ impl Keyspace {
     /// if the value has to be read here.
     pub fn reference(&self, found: &ObjectRef, range: Range<u64>) -> Option<ValueReference> {
         let (cache, mut owned) = (&self.cache, self.lent.as_ref()?.lock());
-        let is_whole = found.0.parts().is_none();
-        let has_enough = is_whole && found.0.chunks_left() >= found.geometry().code().data();
+        let is_one_object = found.0.parts().is_none();
+        let has_enough = is_one_object && found.0.chunks_left() >= found.geometry().code().data();
         let lease =
             has_enough.then(|| cache.metadata().read_leases.grant(found, clock::now()))??;
         owned.granted(lease);

@@ -7,11 +7,11 @@ use crate::{
     metadata::{catalog::ObjectRef, key_changes::WatchedKey},
 };
 
-/// Tells whether a key of the cache has been changed.
+/// A watch that detects whether a key has changed.
 pub struct KeyWatch {
     cache: Cache,
     watched: WatchedKey,
-    /// None, if the cache did not know then what there is.
+    /// The key's state when the watch started, or `None` if the cache was closed.
     start: Option<WatchStart>,
 }
 
@@ -45,7 +45,8 @@ impl KeyWatch {
         self.watched.is_changed(self.cache.metadata().now_ms())
     }
 
-    /// What the key was at the beginning, for a later run; none, if that could not tell.
+    /// Returns the key's state at the start of the watch, encoded for a newer leader. Returns
+    /// `None` if the cache was closed at that time.
     pub fn stamp(&self) -> Option<String> {
         Some(match self.start? {
             WatchStart::Value(version, Expiry { sequence, at_ms }) => {
@@ -55,11 +56,12 @@ impl KeyWatch {
         })
     }
 
-    /// Whether the key had not changed at the beginning, since an earlier run gave this stamp.
+    /// Returns whether the key was unchanged from a previous leader's `stamp` until this watch.
+    // RENAME continues is_unchanged_since
     pub fn continues(&self, stamp: &str) -> bool {
         let removals = self.cache.metadata().catalog.removals();
         match self.start {
-            // It may have had a value meanwhile: in this run too, before the session came here.
+            // It may have had a value in between, even under this leader before the session moved.
             Some(WatchStart::AbsentAfter(_)) => {
                 removals.own() == 0 && stamp.parse().is_ok_and(|it| removals.none_after(it))
             }

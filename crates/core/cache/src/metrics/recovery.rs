@@ -1,4 +1,4 @@
-//! Metrics of what a new leader recovered when it took over.
+//! Metrics of a new leader's recovery.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},

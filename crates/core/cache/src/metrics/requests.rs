@@ -1,7 +1,7 @@
-//! Metrics of requests: what clients ask for and get.
+//! Metrics of client reads and writes.
 //!
-//! A small value is given out hundreds of thousands of times a second, so what is counted for
-//! each of them is counted by each thread for itself, or for many at once.
+//! Small values are served hundreds of thousands of times per second, so their counters are
+//! per-thread or updated in batches.
 
 use infinicache_daemon::{metrics::ByResult, register_metrics};
 use prometheus_client::{
@@ -17,11 +17,13 @@ struct ByDirection {
     direction: &'static str,
 }
 
-/// The counters of what is served.
+/// The counters of reads and transferred bytes.
 #[derive(Debug)]
 pub(crate) struct RequestMetrics {
     bytes: Family<ByDirection, PerThreadCounter>,
+    // RENAME taken_in bytes_in
     taken_in: PerThreadCounter,
+    // RENAME given_out bytes_out
     given_out: PerThreadCounter,
     relayed: Counter,
     reads: Family<ByResult, Counter>,
@@ -67,22 +69,24 @@ impl RequestMetrics {
         self.misses.inc_by(misses);
     }
 
-    /// Bytes of values came in.
+    /// Counts value bytes received from a client.
+    // RENAME taken_in add_bytes_in
     pub(crate) fn taken_in(&self, bytes: u64) {
         self.taken_in.inc_by(bytes);
     }
 
-    /// Bytes of values went out.
+    /// Counts value bytes sent to a client.
+    // RENAME given_out add_bytes_out
     pub(crate) fn given_out(&self, bytes: u64) {
         self.given_out.inc_by(bytes);
     }
 
-    /// Bytes of units were relayed, either way.
+    /// Counts bytes relayed in either direction.
     pub(crate) fn relayed(&self, bytes: u64) {
         self.relayed.inc_by(bytes);
     }
 
-    /// A read found its value, or did not.
+    /// Counts a read as a hit or a miss.
     pub(crate) fn read(&self, hit: bool) {
         if hit {
             self.hits.inc();
@@ -91,12 +95,12 @@ impl RequestMetrics {
         }
     }
 
-    /// A read found its value lost.
+    /// Counts a read of a lost value.
     pub(crate) fn read_lost(&self) {
         self.lost.inc();
     }
 
-    /// Where reads of small values are counted.
+    /// Returns the counters for the hot cache to update.
     pub(crate) fn hot_cache_lookups(&self) -> Lookups {
         let of = |result| self.small_reads.get_or_create_owned(&ByResult { result });
         Lookups {
@@ -105,17 +109,17 @@ impl RequestMetrics {
         }
     }
 
-    /// Reads that were a hit, and that were a miss.
+    /// Returns the numbers of hits and misses.
     pub(crate) fn reads(&self) -> (u64, u64) {
         (self.hits.get(), self.misses.get())
     }
 
-    /// Bytes of values in and out.
+    /// Returns the value bytes received and sent.
     pub(crate) fn value_bytes(&self) -> (u64, u64) {
         (self.taken_in.get(), self.given_out.get())
     }
 
-    /// Bytes that have been moved for clients.
+    /// Returns the total bytes transferred for clients, including relayed bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.taken_in.get() + self.given_out.get() + self.relayed.get()
     }

@@ -1,4 +1,4 @@
-//! Metrics of what is behind the pool.
+//! Metrics of node classes, the backing store and origins.
 
 use std::sync::atomic::AtomicU64;
 
@@ -11,8 +11,9 @@ use prometheus_client::{
 
 type Level = Gauge<u64, AtomicU64>;
 
-/// Backups, parking and origins.
+/// The metrics of backups, parking, migration and origins.
 #[derive(Debug, Default)]
+// RENAME TierFigures TieringMetrics
 pub(crate) struct TierFigures {
     pub(crate) requests: TierMetrics,
     pub(crate) backed_up: Level,
@@ -37,9 +38,9 @@ impl TierFigures {
         }
     }
 
-    /// A value has moved to a class that is farther away, or else to a nearer one.
-    pub(crate) fn migrated(&self, is_farther: bool) {
-        let moved = if is_farther {
+    /// Counts a value that moved to a slower class, or else to a faster one.
+    pub(crate) fn migrated(&self, is_demotion: bool) {
+        let moved = if is_demotion {
             &self.demoted
         } else {
             &self.promoted

@@ -1,4 +1,4 @@
-//! Metrics of the work that keeps objects whole and the pool small.
+//! Metrics of background maintenance.
 
 use std::sync::atomic::AtomicU64;
 
@@ -14,8 +14,9 @@ struct ByRoute {
     route: &'static str,
 }
 
-/// Repair, evacuation, scrubbing and consolidation.
+/// The metrics of repair, evacuation, rebalancing, scrubbing and scaling.
 #[derive(Debug, Default)]
+// RENAME UpkeepMetrics MaintenanceMetrics
 pub(crate) struct UpkeepMetrics {
     repaired: Counter,
     repaired_bytes: Counter,
@@ -81,7 +82,8 @@ impl UpkeepMetrics {
         self.repair_failures.inc();
     }
 
-    /// So many bytes are to be repaired, by at most so many a second.
+    /// Sets the repair backlog, and its estimated duration at `bytes_per_second`.
+    // RENAME to_repair set_repair_backlog
     pub(crate) fn to_repair(&self, bytes: u64, bytes_per_second: u64) {
         self.to_repair.set(bytes);
         let eta = bytes as f64 / bytes_per_second.max(1) as f64;
@@ -92,7 +94,7 @@ impl UpkeepMetrics {
         self.reencoded.inc();
     }
 
-    /// A chunk was moved: `direct`, or `relayed` through the proxy.
+    /// Counts an evacuated chunk. `route` is `direct`, or `relayed` through the proxy.
     pub(crate) fn evacuated(&self, route: &'static str, bytes: u64) {
         self.evacuated.get_or_create(&ByRoute { route }).inc();
         self.evacuated_bytes.inc_by(bytes);
@@ -111,6 +113,7 @@ impl UpkeepMetrics {
         self.write_waits.inc();
     }
 
+    // RENAME sized set_pool_size
     pub(crate) fn sized(&self, code_width: usize, wanted_nodes: usize) {
         self.code_width.set(code_width as u64);
         self.wanted_nodes.set(wanted_nodes as u64);
@@ -128,7 +131,8 @@ impl UpkeepMetrics {
         self.scaled_down.inc();
     }
 
-    /// For so long so many of all nodes were awake, with so many bytes of memory.
+    /// Records that for `seconds`, `awake` of `all` nodes were awake with `memory` bytes in total.
+    // RENAME awake add_awake_time
     pub(crate) fn awake(&self, seconds: f64, awake: usize, all: usize, memory: u64) {
         self.memory_seconds.inc_by(seconds * memory as f64);
         self.node_seconds.inc_by(seconds * awake as f64);

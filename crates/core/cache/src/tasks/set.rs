@@ -1,11 +1,11 @@
-//! The tasks of the process that have no end of their own.
+//! A set of long-running background tasks.
 
 use std::future::Future;
 
 use infinicache_host::task;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Tasks that end when this is dropped.
+/// A set of tasks that are aborted when it is dropped.
 #[derive(Default)]
 pub struct BackgroundTasks(Vec<AbortOnDropHandle<()>>);
 

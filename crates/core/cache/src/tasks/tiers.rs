@@ -1,4 +1,4 @@
-//! The tasks that move values between the nodes and what is behind them, and how they stop.
+//! Starts the tasks that move values between tiers, and coordinates their shutdown.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Starts them.
+/// Spawns the tasks for demotion, promotion, backups, parking and the policy file.
 pub(super) fn start(
     tasks: &mut BackgroundTasks,
     options: &TierOptions,
@@ -31,7 +31,7 @@ pub(super) fn start(
     let demotion = Demotion {
         cache: cache.clone(),
         wait_limit: options.demotion_wait,
-        // Each holds some stripes on their way in, and some on their way out.
+        // Each demotion buffers several stripes for reading and several for writing.
         parallel: (stripes / 32).clamp(1, 8),
     };
     tasks.spawn(demotion.run());
@@ -62,8 +62,8 @@ pub(super) fn start(
         let _ = reloader.reload();
         tasks.spawn(jobs::run(cache.clone(), file, reloader.clone()));
         let stale = cache.metrics().tiers.policies_stale.clone();
-        let told = move |is_followed: bool| _ = stale.set((!is_followed).into());
-        tasks.spawn(follow("policies", move || reloader.reload(), told));
+        let on_reload = move |is_current: bool| _ = stale.set((!is_current).into());
+        tasks.spawn(follow("policies", move || reloader.reload(), on_reload));
     }
     TierShutdown {
         final_backup,
@@ -83,7 +83,7 @@ pub struct TierShutdown {
 }
 
 impl TierShutdown {
-    /// Starts the final backup when `shutdown` completes. Returns when clients are to be drained.
+    /// Starts the final backup when `shutdown` completes. Returns when clients should be drained.
     pub async fn begin(&self, shutdown: impl Future<Output = ()>) {
         shutdown.await;
         if let Some(final_backup) = &self.final_backup {
@@ -92,13 +92,13 @@ impl TierShutdown {
         self.requested.cancel();
     }
 
-    /// Waits for the final backup. No client may write any more.
+    /// Waits for the final backup. Call it once no client can write anymore.
     pub async fn finish(&self) {
         self.drained.cancel();
         self.finished.cancelled().await;
     }
 
-    /// Drives the final backup. Completes only if the process is to stop immediately.
+    /// Drives the final backup. Completes only if the process must stop immediately.
     pub async fn until_interrupted(&self) {
         self.requested.cancelled().await;
         if let Some(final_backup) = &self.final_backup {
@@ -109,7 +109,7 @@ impl TierShutdown {
                 .await
                 .is_none()
             {
-                return final_backup.report("the stop was interrupted").await;
+                return final_backup.report("shutdown was interrupted").await;
             }
         }
         self.finished.cancel();

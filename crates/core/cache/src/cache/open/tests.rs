@@ -12,7 +12,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 impl OneNode {
-    /// Makes a value of so many bytes that of a key; it takes twice as many on the node.
+    /// Stores a value of `size` bytes, which uses twice that on the node.
     async fn stored(&self, key: &[u8], sequence: u64, size: u64) -> Arc<Object> {
         let member = self.pool.awake().await;
         let object = self.object_of(key, sequence, size);
@@ -21,7 +21,8 @@ impl OneNode {
         object
     }
 
-    /// The value of the node's key, which is so long, is removed, but still read.
+    /// Returns a value of `size` bytes that is deleted, but still being read.
+    // RENAME read_on deleted_while_read
     async fn read_on(&self, size: u64) -> Arc<Object> {
         let read = self.stored(b"key", 1, size).await;
         self.cache.metadata().catalog.remove(&read, Change::Deleted);
@@ -29,12 +30,12 @@ impl OneNode {
         read
     }
 
-    /// Opens a write of the node's key.
+    /// Opens a write of the key `key`.
     async fn open(&self, size: u64, blind: bool) -> WriteId {
         self.open_of(b"key", size, blind).await
     }
 
-    /// The same of another key.
+    /// Opens a write of the given key.
     async fn open_of(&self, key: &'static [u8], size: u64, blind: bool) -> WriteId {
         let (writes, code) = (self.cache.writes().open(), Code::new(1, 0).unwrap());
         let (id, members) = (writes.next_id(), vec![self.pool.awake().await]);
@@ -46,7 +47,7 @@ impl OneNode {
 }
 
 #[tokio::test]
-async fn a_write_waits_until_a_removed_value_is_read_no_more() {
+async fn write_waits_for_readers_of_a_deleted_value() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     let read = node.read_on(100 * MIB).await;
@@ -64,7 +65,7 @@ async fn a_write_waits_until_a_removed_value_is_read_no_more() {
 }
 
 #[tokio::test]
-async fn what_is_not_freed_in_time_is_made_up_for_by_another_value() {
+async fn write_evicts_if_space_is_not_freed_in_time() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     let _read = node.read_on(100 * MIB).await;
@@ -87,7 +88,7 @@ async fn what_is_not_freed_in_time_is_made_up_for_by_another_value() {
 }
 
 #[tokio::test]
-async fn a_value_that_only_a_remote_read_holds_makes_room_at_once() {
+async fn read_lease_does_not_delay_eviction() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     let object = node.stored(b"key", 1, 100 * MIB).await;
@@ -108,7 +109,7 @@ async fn a_value_that_only_a_remote_read_holds_makes_room_at_once() {
 }
 
 #[tokio::test]
-async fn the_old_value_goes_for_a_blind_write_that_does_not_fit_beside_it_and_not_before() {
+async fn blind_write_evicts_old_value_only_when_needed() {
     let node = OneNode::new().await;
     drop(node.stored(b"key", 1, 300 * MIB).await);
     let write = node.open(600 * MIB, true).await;
@@ -118,7 +119,7 @@ async fn the_old_value_goes_for_a_blind_write_that_does_not_fit_beside_it_and_no
     ensure_capacity(600 * MIB).await.unwrap();
     assert!(node.cache.metadata().find(b"key").is_none());
 
-    let terms = WriteOptions {
+    let options = WriteOptions {
         condition: Some(Condition::Present),
         ..WriteOptions::default()
     };
@@ -126,17 +127,17 @@ async fn the_old_value_goes_for_a_blind_write_that_does_not_fit_beside_it_and_no
         .cache
         .shared
         .commits
-        .commit(write, 600 * MIB, &terms, &HeldKeys::default())
+        .commit(write, 600 * MIB, &options, &HeldKeys::default())
         .await;
     assert!(matches!(refused, Err(Error::OutOfMemory(_))), "{refused:?}");
     assert!(
         node.cache.writes().open().get(write).is_none(),
-        "it was given up"
+        "the write was aborted"
     );
 }
 
 #[tokio::test]
-async fn the_old_value_stays_for_a_write_that_may_depend_on_it() {
+async fn conditional_write_does_not_evict_old_value() {
     let node = OneNode::new().await;
     let old = node.stored(b"key", 1, 300 * MIB).await;
     let bytes = old.bytes_on(node.member);
@@ -146,14 +147,14 @@ async fn the_old_value_stays_for_a_write_that_may_depend_on_it() {
         panic!("{refused:?}");
     };
     assert!(
-        text.contains(&format!("{bytes} by the value before")),
+        text.contains(&format!("{bytes} by the previous value")),
         "{text}"
     );
     assert!(node.cache.metadata().find(b"key").is_some());
 }
 
 #[tokio::test]
-async fn a_blind_write_that_can_never_fit_leaves_the_old_value_alone() {
+async fn oversized_blind_write_keeps_old_value() {
     let node = OneNode::new().await;
     drop(node.stored(b"key", 1, 300 * MIB).await);
     node.pool.awake().await.memory.take(300 * MIB);
@@ -164,7 +165,7 @@ async fn a_blind_write_that_can_never_fit_leaves_the_old_value_alone() {
 }
 
 #[tokio::test]
-async fn a_value_stays_while_earlier_ones_of_its_key_are_on_their_way_out() {
+async fn value_with_tombstones_is_not_evicted() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     node.cache.metadata().catalog.insert(node.object(100));
@@ -205,7 +206,7 @@ async fn a_value_stays_while_earlier_ones_of_its_key_are_on_their_way_out() {
 }
 
 #[tokio::test]
-async fn two_chunks_of_a_write_never_go_to_the_same_node() {
+async fn chunks_of_a_write_never_share_a_node() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     let failed = Arc::new(Member::of(MemberId(member.id.0 + 1)));
@@ -215,14 +216,14 @@ async fn two_chunks_of_a_write_never_go_to_the_same_node() {
     let write = Arc::new(write);
     writes.insert(write.clone());
     // Placed before the other chunk was.
-    let beside = node.cache.writes().try_substitute(&write, 1, &member);
-    assert!(matches!(beside, Ok(Ok(None))));
+    let same_node = node.cache.writes().try_substitute(&write, 1, &member);
+    assert!(matches!(same_node, Ok(Ok(None))));
     let alone = node.cache.writes().substitute(write.id, 1).await;
     assert!(matches!(alone, Err(Error::Unreachable(_))), "{alone:?}");
 }
 
 #[tokio::test]
-async fn a_member_that_fails_before_it_is_known_to_have_gone_is_replaced_by_its_successor() {
+async fn exiting_member_is_replaced_by_its_successor() {
     let node = OneNode::new().await;
     let member = node.pool.awake().await;
     let (writes, code) = (&node.cache.writes().open(), Code::new(1, 0).unwrap());
@@ -235,8 +236,8 @@ async fn a_member_that_fails_before_it_is_known_to_have_gone_is_replaced_by_its_
     assert_ne!(placed.unwrap().member, member.id);
 }
 
-/// Which of these keys have a value; to ask does not count as use.
-fn there(node: &OneNode, keys: &[&'static str]) -> Vec<&'static str> {
+/// Returns those of `keys` that have a value, without counting an access.
+fn present(node: &OneNode, keys: &[&'static str]) -> Vec<&'static str> {
     let catalog = &node.cache.metadata().catalog;
     let keys = keys.iter().copied();
     keys.filter(|key| catalog.peek(key.as_bytes()).is_some())
@@ -244,7 +245,7 @@ fn there(node: &OneNode, keys: &[&'static str]) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn only_the_tenant_over_its_quota_loses_what_it_has_not_used_lately() {
+async fn quota_evicts_only_the_tenants_coldest_values() {
     let node = OneNode::new().await;
     let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
     let quota = |bytes| {
@@ -262,42 +263,46 @@ async fn only_the_tenant_over_its_quota_loses_what_it_has_not_used_lately() {
     let same = node.open_of(b"acme:3", 10 * MIB, true).await;
     writes.ensure_capacity(same, 10 * MIB).await.unwrap();
     assert_eq!(
-        there(&node, &all),
+        present(&node, &all),
         all,
-        "the value before makes room for it"
+        "the replaced value does not count toward the quota"
     );
     writes.give_up(same);
 
     let new = node.open_of(b"acme:new", 10 * MIB, true).await;
     writes.ensure_capacity(new, 0).await.unwrap();
-    assert_eq!(there(&node, &all), all, "what is announced takes no room");
+    assert_eq!(
+        present(&node, &all),
+        all,
+        "a declared size reserves nothing"
+    );
     writes.ensure_capacity(new, MIB).await.unwrap();
-    assert_eq!(there(&node, &all), ["other", "acme:1", "acme:3"]);
+    assert_eq!(present(&node, &all), ["other", "acme:1", "acme:3"]);
     writes.ensure_capacity(new, 10 * MIB).await.unwrap();
-    assert_eq!(there(&node, &all), ["other", "acme:1", "acme:3"]);
+    assert_eq!(present(&node, &all), ["other", "acme:1", "acme:3"]);
     assert_eq!(metadata.tenants()[0].tally.evicted, 1);
 
     let second = node.open_of(b"acme:second", 10 * MIB, true).await;
     writes.ensure_capacity(second, 10 * MIB).await.unwrap();
-    assert_eq!(there(&node, &all).len(), 2, "what is being written counts");
+    assert_eq!(present(&node, &all).len(), 2, "open writes count");
     writes.give_up(second);
 
     metadata.set_tenants(quota(10 * MIB));
     let others = node.open_of(b"other", 10 * MIB, true).await;
     writes.ensure_capacity(others, 10 * MIB).await.unwrap();
     assert_eq!(
-        there(&node, &all).len(),
+        present(&node, &all).len(),
         2,
-        "the writes of others do not evict for a smaller quota"
+        "another tenant's write does not enforce a lowered quota"
     );
     let too_large = node.open_of(b"acme:large", 11 * MIB, true).await;
     let refused = writes.ensure_capacity(too_large, 0).await.unwrap_err();
     assert!(matches!(refused, Error::OutOfMemory(_)), "{refused:?}");
-    assert_eq!(there(&node, &all).len(), 2);
+    assert_eq!(present(&node, &all).len(), 2);
 }
 
 #[tokio::test]
-async fn a_limit_of_all_values_holds_beside_the_quotas_of_tenants() {
+async fn global_limit_applies_along_with_quotas() {
     let node = OneNode::new().await;
     let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
     let quota = [(Prefix::new(b"acme:").unwrap(), Some(30 * MIB))];
@@ -310,22 +315,22 @@ async fn a_limit_of_all_values_holds_beside_the_quotas_of_tenants() {
     assert_eq!(metadata.quotas.limit(), Some(30 * MIB));
     let same = node.open_of(b"other", 10 * MIB, true).await;
     writes.ensure_capacity(same, 10 * MIB).await.unwrap();
-    assert_eq!(there(&node, &all).len(), 3);
+    assert_eq!(present(&node, &all).len(), 3);
     writes.give_up(same);
     let new = node.open_of(b"acme:new", 10 * MIB, true).await;
     writes.ensure_capacity(new, 10 * MIB).await.unwrap();
-    assert_eq!(there(&node, &all).len(), 2);
+    assert_eq!(present(&node, &all).len(), 2);
 
     let too_large = node.open_of(b"large", 31 * MIB, true).await;
     let refused = writes.ensure_capacity(too_large, 0).await.unwrap_err();
     assert!(matches!(refused, Error::OutOfMemory(_)), "{refused:?}");
     metadata.quotas.limit_all(None);
     writes.ensure_capacity(too_large, 0).await.unwrap();
-    assert_eq!(there(&node, &all).len(), 2);
+    assert_eq!(present(&node, &all).len(), 2);
 }
 
 #[tokio::test]
-async fn a_tenant_whose_values_are_all_read_is_refused_more_than_its_quota() {
+async fn write_over_quota_fails_while_all_values_are_read() {
     let node = OneNode::new().await;
     let (metadata, writes) = (node.cache.metadata(), node.cache.writes());
     let quota = [(Prefix::new(b"acme:").unwrap(), Some(10 * MIB))];

@@ -4,8 +4,7 @@ use tokio::time;
 
 use super::*;
 
-/// How long nodes take to wake, by index: those that are awake take no time, and others may
-/// never wake.
+/// Fake nodes. `wakes` has the time that each takes to wake: zero if awake, `None` if never.
 struct Nodes {
     wakes: Vec<Option<Duration>>,
     began: Instant,
@@ -57,11 +56,11 @@ impl Nodes {
         Some(self.member(node))
     }
 
-    /// Looks for `width` of them, those that sleep first; which they are, and how long it took.
+    /// Searches for `width` nodes, preferring sleeping ones. Returns them and the elapsed time.
     async fn search(&self, width: usize) -> (Result<Vec<u32>, Error>, Duration) {
         let search = Search {
             width,
-            most: Duration::from_secs(20),
+            timeout: Duration::from_secs(20),
             usable: || self.usable(),
             draw: |usable: &[Usable]| {
                 self.draws.set(self.draws.get() + 1);
@@ -83,8 +82,8 @@ fn seconds(seconds: u64) -> Option<Duration> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn enough_nodes_that_are_awake_do_when_others_have_been_waited_for_once() {
-    // As a pool of one host: three are awake, and the draw wants one that sleeps each time.
+async fn falls_back_to_awake_nodes_after_one_timeout() {
+    // Like a pool on one host: three nodes are awake, and every draw prefers sleeping ones.
     let nodes = Nodes::new((0..14).map(|node| if node < 3 { AWAKE } else { seconds(60) }));
     let (found, took) = nodes.search(3).await;
     assert_eq!(found.unwrap(), [0, 1, 2]);
@@ -93,7 +92,7 @@ async fn enough_nodes_that_are_awake_do_when_others_have_been_waited_for_once() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_wakes_soon_is_taken() {
+async fn uses_a_node_that_wakes_in_time() {
     let half = Some(WAKE_TIMEOUT / 2);
     let nodes = Nodes::new([AWAKE, AWAKE, half]);
     let (found, took) = nodes.search(2).await;
@@ -102,7 +101,7 @@ async fn a_node_that_wakes_soon_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_needed_are_waited_for_and_no_others_woken_meanwhile() {
+async fn waits_for_required_nodes_to_wake() {
     let nodes = Nodes::new([seconds(5), seconds(5), seconds(5), AWAKE]);
     let (found, took) = nodes.search(3).await;
     assert_eq!(found.unwrap(), [0, 1, 2]);
@@ -110,7 +109,7 @@ async fn nodes_that_are_needed_are_waited_for_and_no_others_woken_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_search_ends_whatever_nodes_do() {
+async fn search_always_terminates() {
     for sleepers in [2, 12] {
         let nodes = Nodes::new((0..13).map(|node| (node >= sleepers).then_some(Duration::ZERO)));
         let (found, took) = nodes.search(12).await;

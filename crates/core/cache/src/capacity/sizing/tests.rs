@@ -6,7 +6,7 @@ fn widths(data: usize, parity: usize, min_nodes: Option<usize>) -> Widths {
     Widths::new(Code::new(data, parity).unwrap(), min_nodes)
 }
 
-/// Returns `awake` of 14 nodes of 1,000 bytes.
+/// Returns a supply of 14 nodes of 1,000 bytes each, of which `awake` are awake.
 fn supply(awake: usize, used: u64) -> Supply {
     Supply {
         awake,
@@ -24,7 +24,7 @@ fn sizing(awake: usize, used: u64) -> Sizing {
 }
 
 #[test]
-fn widths_run_from_the_fewest_safe_nodes_to_the_full_code() {
+fn widths_range_from_minimum_to_full_code() {
     let steps = |data, parity, min| widths(data, parity, min).steps().collect::<Vec<_>>();
     assert_eq!(steps(10, 2, Some(0)), [3, 4, 6, 9, 12]);
     assert_eq!(steps(10, 2, Some(5)), [5, 7, 10, 12]);
@@ -34,7 +34,7 @@ fn widths_run_from_the_fewest_safe_nodes_to_the_full_code() {
 }
 
 #[test]
-fn a_narrow_code_keeps_its_parity() {
+fn narrow_code_keeps_its_parity() {
     let code = |text: &str| text.parse::<Code>().unwrap();
     assert_eq!(within(code("10+2"), 4), code("2+2"));
     assert_eq!(within(code("4+3"), 3), code("1+3"));
@@ -42,13 +42,13 @@ fn a_narrow_code_keeps_its_parity() {
 }
 
 #[test]
-fn an_empty_pool_wants_three_nodes_and_wakes_none() {
+fn empty_pool_wants_three_nodes_and_wakes_none() {
     let sizing = sizing(0, 0);
     assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (3, 0));
 }
 
 #[test]
-fn the_code_widens_only_when_the_new_nodes_are_awake() {
+fn code_widens_once_new_nodes_are_awake() {
     assert_eq!(sizing(3, 1800).wanted_nodes(), 3);
     let mut sizing = sizing(3, 1801);
     let state = |it: &Sizing| (it.width(), it.wanted_nodes(), it.nodes_to_wake());
@@ -58,7 +58,7 @@ fn the_code_widens_only_when_the_new_nodes_are_awake() {
 }
 
 #[test]
-fn a_wide_pool_wants_spare_nodes_and_replacements() {
+fn wide_pool_wants_spares_and_replacements() {
     let mut sizing = sizing(12, 6000);
     assert_eq!((sizing.wanted_nodes(), sizing.nodes_to_wake()), (14, 0));
     sizing.observe(Supply {
@@ -69,7 +69,7 @@ fn a_wide_pool_wants_spare_nodes_and_replacements() {
 }
 
 #[test]
-fn the_code_narrows_to_the_largest_need_of_the_whole_delay() {
+fn code_narrows_to_largest_width_seen_during_delay() {
     let (mut sizing, start) = (sizing(12, 6000), Instant::now());
     sizing.observe(supply(12, 100));
     sizing.content_fits(start, 6, DELAY);
@@ -81,7 +81,7 @@ fn the_code_narrows_to_the_largest_need_of_the_whole_delay() {
 }
 
 #[test]
-fn a_request_restarts_the_delay() {
+fn width_request_restarts_the_delay() {
     let (mut sizing, start) = (sizing(12, 6000), Instant::now());
     sizing.content_fits(start, 3, DELAY);
     sizing.request_width(12);
@@ -90,7 +90,7 @@ fn a_request_restarts_the_delay() {
 }
 
 #[test]
-fn writes_give_up_on_nodes_that_never_start_until_one_does() {
+fn writes_stop_waiting_until_a_node_starts() {
     let (mut sizing, start) = (sizing(3, 3000), Instant::now());
     sizing.blocked(start);
     assert!(!sizing.is_exhausted());
@@ -102,7 +102,7 @@ fn writes_give_up_on_nodes_that_never_start_until_one_does() {
 }
 
 #[test]
-fn a_full_pool_evicts_until_its_limit_is_raised_or_its_content_shrinks() {
+fn full_pool_evicts_until_it_can_grow_or_shrinks() {
     let raised = Supply {
         coming: 6,
         ..supply(14, 13_900)
