@@ -1,4 +1,9 @@
-//! TODO
+//! The encoding of keys in the catalog.
+//!
+//! - [`database`]: numbered databases;
+//! - [`tenant`]: tenant prefixes;
+//! - [`namespace`]: a database and a prefix, which together define the keys a client can access;
+//! - [`internal_key`]: keys of the cache's own objects.
 
 pub(crate) mod database;
 pub(crate) mod internal_key;

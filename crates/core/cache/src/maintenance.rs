@@ -1,14 +1,17 @@
-//! Upkeep: the background work that keeps objects whole and the pool no larger than it has to be.
+//! Background tasks that keep objects fully redundant and the pool no larger than necessary.
 //!
-//! - [`repair_queue`]: objects that wait for chunks; [`repair`]: they get them;
-//! - [`evacuation`]: chunks move off members that drain;
-//! - [`parts`]: values that were written in pieces are merged;
-//! - [`scrub`]: units that no client reads are verified;
-//! - [`scale_up`]: nodes are woken ahead of demand; [`rebalance`]: chunks move onto them;
-//!   [`reencode`]: values follow the width of the code; `scan`: finds work for those two;
-//! - [`scale_down`]: no more nodes are awake than needed; [`consolidation`]: the rule;
-//! - [`pool_deletion`]: a pool whose nodes were all deleted is emptied;
-//! - [`background`]: the loops that expire, collect garbage and follow events of the pool.
+//! - [`repair`]: rebuilds missing chunks of the objects in the [repair queue](crate::repair_queue);
+//! - [`evacuation`]: moves chunks off draining members;
+//! - [`parts`]: merges values that were written in pieces;
+//! - [`scrub`]: verifies units that clients do not read;
+//! - [`scale_up`]: wakes nodes ahead of demand;
+//! - [`rebalance`]: moves chunks to emptier nodes;
+//! - [`reencode`]: rewrites values when the code width changes;
+//! - `scan`: finds objects to rebalance or re-encode;
+//! - [`scale_down`]: empties surplus nodes, as decided by [`consolidation`];
+//! - [`pool_deletion`]: empties a pool whose nodes were all deleted;
+//! - [`rate_limiter`]: throttles background work in favor of clients;
+//! - [`background`]: expires keys, collects garbage and handles pool events.
 
 pub(crate) mod background;
 pub(crate) mod consolidation;

@@ -1,13 +1,14 @@
-//! Metadata: which objects there are, and what keeps changes of them in order.
+//! The leader's record of all objects, and the structures that order changes to them.
 //!
-//! - [`catalog`]: the objects, by key and by last use;
-//! - [`key_locks`]: one change of a key at a time;
-//! - [`key_changes`]: who wants to hear of them;
-//! - [`parts`]: values that are being written in pieces; [`heads`]: when they were last used;
-//! - [`tombstones`]: deleted values that a later run could still find;
-//! - [`read_leases`]: remote reads that keep an object from being freed;
-//! - [`quotas`]: how much each tenant may have;
-//! - [`removals`]: the latest values that are gone.
+//! - [`catalog`]: the objects, indexed by key and by last use;
+//! - [`key_locks`]: serializes changes to a key;
+//! - [`key_changes`]: notifies watchers and listeners of changes;
+//! - [`parts`]: values that are being written in pieces;
+//! - [`heads`]: when those values were last used;
+//! - [`tombstones`]: deleted values that a new leader could still recover;
+//! - [`read_leases`]: keeps objects alive during remote reads;
+//! - [`quotas`]: size limits for tenants, policies and the whole cache;
+//! - [`removals`]: the newest versions that were removed.
 
 pub(crate) mod catalog;
 pub(crate) mod heads;
@@ -49,10 +50,11 @@ use crate::{
     policies::Policies,
 };
 
-/// Slots that are looked at in one go: nothing else can change meanwhile.
+/// The number of slots scanned per acquisition of the ring lock, which blocks all changes.
+// RENAME SCANNED_AT_ONCE SCAN_BATCH
 const SCANNED_AT_ONCE: usize = 1_000;
 
-/// What a run of the proxy knows of the objects.
+/// The object metadata of one leader term.
 pub(crate) struct Metadata {
     clock: PoolClock,
     pub(crate) catalog: Catalog,
@@ -63,21 +65,23 @@ pub(crate) struct Metadata {
     pub(crate) read_leases: ReadLeases,
     pub(crate) quotas: Quotas,
     pub(crate) policies: Arc<Policies>,
-    /// That of the backing store.
+    /// The log of the backing store, if there is one.
     pub(crate) log: Option<Arc<Log>>,
 }
 
-/// How much a tenant has, and may have.
+/// A tenant's usage and quota.
 #[derive(Clone, Debug)]
 pub struct TenantUsage {
+    /// The tenant's key prefix.
     pub prefix: Prefix,
+    /// The tenant's keys and bytes.
     pub tally: Tally,
-    /// Bytes of values that it may have, if there is a bound.
+    /// The limit on the tenant's value bytes, if any.
     pub quota: Option<u64>,
 }
 
 impl Metadata {
-    /// No objects; they expire by `clock`.
+    /// Creates empty metadata. Objects expire according to `clock`.
     pub(crate) fn new(
         clock: PoolClock,
         tombstones: Arc<Tombstones>,
@@ -98,24 +102,24 @@ impl Metadata {
         }
     }
 
-    /// Milliseconds since 1970, by the pool's clock.
+    /// Returns the pool's time in milliseconds since the Unix epoch.
     pub(crate) fn now_ms(&self) -> u64 {
         self.clock.unix_ms()
     }
 
-    /// The same as policies tell it.
+    /// Returns the pool's time as a `SystemTime`, which policies use.
     pub(crate) fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.now_ms())
     }
 
-    /// When a value of `key` expires that is stored now without a time to live.
+    /// Returns the expiry time that the policy gives a value of `key` stored now without a TTL.
     pub(crate) fn default_expiry(&self, key: &[u8]) -> Option<u64> {
         let ttl = self.policies.of(key, |policy| policy.ttl);
         let ttl = ttl.filter(|_| !Database::is_internal(key))?;
         Some(self.now_ms().saturating_add(ttl.as_millis() as u64))
     }
 
-    /// For how long an object has been old enough for a backup, if it has none yet.
+    /// Returns how long an object's backup is overdue, or `None` if no backup is due.
     pub(crate) fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.log
             .as_ref()
@@ -135,21 +139,21 @@ impl Metadata {
         !object.expiration().is_over(self.now_ms()) && !self.catalog.is_flushed(object)
     }
 
-    /// There are these tenants from now on, with these quotas.
+    /// Replaces the set of tenants and their quotas.
     pub(crate) fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
         self.quotas.set(QuotaOwner::Tenant, tenants, |all| {
             self.catalog.set_tenants(&all);
         });
     }
 
-    /// The same of the prefixes that policies count.
+    /// Replaces the set of policy prefixes whose usage is tracked, and their quotas.
     pub(crate) fn set_policy_quotas(&self, quotas: PerTenant<Option<u64>>) {
         self.quotas.set(QuotaOwner::Policy, quotas, |all| {
             self.catalog.set_tenants(&all);
         });
     }
 
-    /// How much each tenant has, and may have.
+    /// Returns the usage and quota of each tenant.
     pub(crate) fn tenants(&self) -> Vec<TenantUsage> {
         let usage = |(prefix, quota): (Prefix, Option<u64>)| TenantUsage {
             tally: self.catalog.tally(&prefix),
@@ -168,24 +172,28 @@ impl Metadata {
         head.parts()?.has(part).then_some(head)
     }
 
-    /// Whether the value of a key may cover earlier ones, which would be found in its place.
+    /// Returns whether older versions of `key` may still be on the nodes. Recovery would find one
+    /// of them if the current value were dropped.
+    // RENAME may_cover may_hide_older_versions
     pub(crate) fn may_cover(&self, key: &[u8]) -> bool {
         self.key_locks.is_locked(key) || self.tombstones.has(key)
     }
 
-    /// The value of a key: it can be read for as long as the answer is held.
+    /// Returns the value of a key and marks it as used. It stays readable while the reference is
+    /// held.
     pub(crate) fn find(&self, key: &[u8]) -> Option<ObjectRef> {
         self.catalog.get(key, || self.now_ms()).map(ObjectRef)
     }
 
-    /// The same of one that is not read: it does not count as used.
+    /// Returns the value of a key. Does not count as an access for eviction.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<ObjectRef> {
         let found = self.catalog.peek(key);
         found.filter(|object| self.is_live(object)).map(ObjectRef)
     }
 
-    /// Waits while `key` is changed together with others, unless the caller does that, who holds
-    /// `held`: such changes are seen together.
+    /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.
+    /// Does not wait if `key` is among the caller's own `held` locks.
+    // RENAME settled wait_for_atomic_change
     pub(crate) async fn settled(&self, key: &[u8], held: &HeldKeys) {
         let locks = &self.key_locks;
         if locks.quiet().is_none() && !held.contains(key) && locks.is_locked(key) {
@@ -193,12 +201,12 @@ impl Metadata {
         }
     }
 
-    /// Waits until the backing store says nothing of `key` that is not so any more. Before that a later
-    /// run could go back to it.
+    /// Waits until the backing store's log has no stale entry for `key`. Until then, a new leader
+    /// could revert to that entry.
     ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`] if the store does not answer.
+    /// [`Error::TimedOut`] if the store does not respond.
     pub(crate) async fn until_logged(&self, key: &[u8]) -> Result<(), Error> {
         match &self.log {
             Some(log) if !log.is_settled(key) => Box::pin(log.until_settled(key)).await,
@@ -206,7 +214,12 @@ impl Metadata {
         }
     }
 
-    /// The same before a change, which is refused if it would be in doubt: the value stays readable then.
+    /// Waits for the log before a change to `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if the store does not respond. Rejecting the change up front keeps
+    /// its outcome certain and the current value readable.
     pub(crate) async fn admit_change(&self, key: &[u8]) -> Result<(), Error> {
         let Some(log) = &self.log else { return Ok(()) };
         let is_logged = self
@@ -215,15 +228,16 @@ impl Metadata {
             .is_some_and(|it| it.residence.backup().is_some());
         if is_logged && log.is_stalled() || self.until_logged(key).await.is_err() {
             return Err(Error::Unreachable(
-                "the backing store does not answer: the key is unchanged".into(),
+                "the backing store is not responding; the key is unchanged".into(),
             ));
         }
         Ok(())
     }
 
-    /// The values of keys as they are at one moment.
+    /// Returns a consistent snapshot of the values of `keys`.
     pub(crate) async fn find_all(&self, keys: &[Bytes], held: &HeldKeys) -> Vec<Option<ObjectRef>> {
         let find = || keys.iter().map(|key| self.find(key)).collect();
+        // Read without locks first. The result is consistent if no multi-key change overlapped it.
         let quiet = self.key_locks.quiet();
         let found = find();
         if quiet.is_some() && self.key_locks.quiet() == quiet {
@@ -233,46 +247,51 @@ impl Metadata {
         find()
     }
 
-    /// Some keys that have values, as clients name them, beginning at `cursor`, and where to go on; that is
-    /// 0 at the end.
+    /// Returns a batch of live keys in a namespace, starting at `cursor`, and the next cursor,
+    /// which is 0 at the end.
     ///
-    /// Who goes on to the end has met each key at least once that has had a value all the time.
-    pub(crate) fn scan(&self, among: &KeySpace, cursor: u64, count: usize) -> (Vec<Bytes>, u64) {
+    /// A full iteration returns every key that existed throughout it at least once.
+    pub(crate) fn scan(
+        &self,
+        namespace: &KeySpace,
+        cursor: u64,
+        count: usize,
+    ) -> (Vec<Bytes>, u64) {
         let now_ms = self.now_ms();
         let mut keys = Vec::new();
         let mut from = usize::try_from(cursor).unwrap_or(usize::MAX);
-        // Where hardly any slot is taken, few keys are better than a long wait.
+        // Bound the work: if most slots are empty, return few keys rather than take long.
         let mut left = count.saturating_mul(10);
         while keys.len() < count && left > 0 {
-            let some = (count - keys.len()).min(left).min(SCANNED_AT_ONCE);
-            let (objects, next) = self.catalog.walk(&among.prefix, from, some);
+            let batch = (count - keys.len()).min(left).min(SCANNED_AT_ONCE);
+            let (objects, next) = self.catalog.walk(&namespace.prefix, from, batch);
             let live = objects
                 .iter()
                 .filter(|it| !it.expiration().is_over(now_ms) && !self.catalog.is_flushed(it))
-                .filter_map(|object| among.key(object.key()));
+                .filter_map(|object| namespace.key(object.key()));
             keys.extend(live.map(Bytes::copy_from_slice));
             let Some(next) = next else {
                 return (keys, 0);
             };
-            (from, left) = (next, left - some);
+            (from, left) = (next, left - batch);
         }
         (keys, from as u64)
     }
 
-    /// Any key that has a value, though not each is as likely as the others.
-    pub(crate) fn random_key(&self, among: &KeySpace) -> Option<Bytes> {
-        if self.catalog.live(among, self.now_ms()) == 0 {
+    /// Returns a random live key. The distribution is not uniform.
+    pub(crate) fn random_key(&self, namespace: &KeySpace) -> Option<Bytes> {
+        if self.catalog.live(namespace, self.now_ms()) == 0 {
             return None;
         }
         let slots = self.catalog.slots() as u64;
         let from = random::u64().unwrap_or(0).checked_rem(slots)?;
-        self.next_key(among, from)
-            .or_else(|| self.next_key(among, 0))
+        self.next_key(namespace, from)
+            .or_else(|| self.next_key(namespace, 0))
     }
 
-    fn next_key(&self, among: &KeySpace, mut cursor: u64) -> Option<Bytes> {
+    fn next_key(&self, namespace: &KeySpace, mut cursor: u64) -> Option<Bytes> {
         loop {
-            let (keys, next) = self.scan(among, cursor, SCANNED_AT_ONCE);
+            let (keys, next) = self.scan(namespace, cursor, SCANNED_AT_ONCE);
             if let Some(key) = keys.into_iter().next() {
                 return Some(key);
             }
@@ -289,7 +308,7 @@ mod tests {
     use super::{catalog::fixture::object, *};
 
     #[test]
-    fn what_is_looked_at_does_not_count_as_used() {
+    fn peek_does_not_count_as_an_access() {
         let metadata = Metadata::new(PoolClock::default(), Arc::default(), Arc::default(), None);
         let value = object("key", 10, (1, 2), None);
         metadata.catalog.insert(value.clone());
@@ -302,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_name_an_object_by_the_hash_of_its_key() {
+    fn debug_output_has_only_the_key_hash() {
         let named = format!("{:?}", object("secret", 10, (1, 2), None));
         assert!(named.contains("key_hash: 2bb80d537b1da3e3"), "{named}");
         assert!(!named.contains("secret"), "{named}");

@@ -1,4 +1,4 @@
-//! The policies of a cache, as their file has them.
+//! Loads the policy file and looks up the policy for a key.
 
 use std::{
     num::NonZero,
@@ -22,15 +22,15 @@ use crate::{
     tier_options::{LastPolicies, TierOptions},
 };
 
-/// Each policy with its origin, in the order in which they are tried.
+/// The policies and their origins, in matching order.
 type Table = Vec<(KeyPolicy, Option<Arc<Origin>>)>;
 
-/// Settings by key prefix; by default none.
+/// Settings by key prefix. The default has no policies.
 #[derive(Debug, Default)]
 pub struct Policies {
     file: Option<PathBuf>,
     has_store: bool,
-    /// That of the pool.
+    /// The pool's erasure code.
     code: Option<Code>,
     unit_min: Option<NonZero<u64>>,
     backup_after: Duration,
@@ -42,8 +42,13 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Those of the file that the options name, which has to be usable when the process starts. A
-    /// replica that takes over later does with what it has read last.
+    /// Loads the policy file named in `options`. If the file is invalid when a replica takes over,
+    /// falls back to the last valid policies that this process read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid and there is nothing to fall back to, as at
+    /// startup.
     pub fn load(
         options: &TierOptions,
         code: Code,
@@ -66,7 +71,11 @@ impl Policies {
         Ok(Arc::new(policies))
     }
 
-    /// Reads the file again; whether it says something else. After an error all stays as it was.
+    /// Reloads the file and returns whether the policies changed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid. The previous policies stay in effect.
     pub fn refresh(&self) -> anyhow::Result<bool> {
         let Some(file) = &self.file else {
             return Ok(false);
@@ -114,7 +123,7 @@ impl Policies {
         Ok(lines.into_iter().map(|it| it.policy).collect())
     }
 
-    /// Checks that this cache can follow a policy.
+    /// Checks that this cache's configuration supports a policy.
     fn check(&self, policy: &KeyPolicy) -> anyhow::Result<()> {
         ensure!(
             self.has_store || !policy.needs_store(),
@@ -141,7 +150,7 @@ impl Policies {
         origin.transpose().context("origin")
     }
 
-    /// Replaces the table. Returns whether it has changed.
+    /// Replaces the table and returns whether it changed.
     fn apply(&self, policies: &[KeyPolicy]) -> anyhow::Result<bool> {
         if self.table().iter().map(|(it, _)| it).eq(policies) {
             return Ok(false);
@@ -161,7 +170,7 @@ impl Policies {
             .collect()
     }
 
-    /// A setting of the policy of a stored key.
+    /// Returns a setting from the policy that matches a stored key.
     pub(crate) fn of<T>(
         &self,
         key: &[u8],
@@ -170,7 +179,7 @@ impl Policies {
         self.look_up(key, |policy, _| setting(policy))
     }
 
-    /// Whether a stored key has the prefix of a policy that has ended.
+    /// Returns whether a stored key has the prefix of a policy whose `until` time has passed.
     pub(crate) fn has_ended(&self, key: &[u8], now: impl Fn() -> SystemTime) -> bool {
         let ends_it = |it: &KeyPolicy| {
             it.until.is_some()
@@ -180,7 +189,8 @@ impl Policies {
         self.file.is_some() && self.table().iter().any(|(it, _)| ends_it(it))
     }
 
-    /// Whether the policy of a stored key says where its values go.
+    /// Returns whether the policy for a stored key overrides the node class, code or unit size.
+    // RENAME places overrides_placement
     pub(crate) fn places(&self, key: &[u8]) -> bool {
         self.of(key, |it| {
             Some(it.class > Some(NodeClass::Memory) || it.code.is_some() || it.unit_min.is_some())
@@ -188,7 +198,7 @@ impl Policies {
         .unwrap_or(false)
     }
 
-    /// The code for a value of a stored key, in a pool that has nodes enough for its own.
+    /// Returns the code for a value of a stored key, assuming enough nodes for the `pool` code.
     pub(crate) fn code(&self, key: &[u8], size: Option<u64>, pool: Code) -> Code {
         let (code, unit_min) = self
             .of(key, |it| Some((it.code, it.unit_min)))
@@ -197,13 +207,13 @@ impl Policies {
         widest.for_size(size, unit_min.or(self.unit_min).unwrap_or(UNIT_MIN))
     }
 
-    /// How old a value of a stored key is when it is backed up.
+    /// Returns the age at which a value of a stored key is backed up.
     pub(crate) fn backup_after(&self, key: &[u8]) -> Duration {
         self.of(key, |it| it.backup_after)
             .unwrap_or(self.backup_after)
     }
 
-    /// The origin of a stored key, and what the key is called there.
+    /// Returns the origin of a stored key, and the key's name at that origin.
     pub(crate) fn origin<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])> {
         self.look_up(key, |policy, origin| {
             Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
@@ -237,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_file_stops_a_start_and_no_later_term() {
+    fn invalid_file_fails_startup_but_not_a_later_term() {
         let file = std::env::temp_dir().join(format!("policies-{}", std::process::id()));
         let flags = ["proxy", "--policy-file", file.to_str().unwrap()];
         let flags = TierOptions::augment_args(Command::new("proxy")).get_matches_from(flags);

@@ -1,11 +1,12 @@
-//! A new run of the proxy finds out what there is.
+//! Rebuilds the catalog from the nodes when a leader starts. No request is served until then.
 //!
-//! Until then it answers nothing. It wakes all nodes that the platform does not say are asleep,
-//! listens to what their instances tell of the run before
-//! ([`prepare`](infinicache_membership::prepare)), takes the inventories of those that are to be
-//! believed, and decides which objects there are
-//! ([`recovered_state`](infinicache_membership::recovered_state)), while the lease of the run before
-//! may go on. Once that is over its own view is committed, before anything is served, or freed.
+//! 1. Wake all nodes that the platform does not report as asleep, and collect their instances'
+//!    promises to find the latest membership view ([`prepare`](infinicache_membership::prepare)).
+//! 2. Read the inventories of that view's members, and decide which objects exist
+//!    ([`recovered_state`](infinicache_membership::recovered_state)). This changes nothing, so it
+//!    can overlap with the previous leader's lease.
+//! 3. Wait for that lease to expire, and commit this leader's first view.
+//! 4. Fill the catalog, free the leftover chunks, and open the cache.
 
 mod losses;
 
@@ -31,52 +32,57 @@ use crate::{
     metrics::Recovered,
 };
 
-/// How often all who were heard are asked for what they hold, before some may do without.
+/// The attempt from which a read quorum of inventories is enough. Earlier attempts require one from
+/// every connected member.
 const ATTEMPTS: usize = 3;
 
-/// How often nodes that have not dialled are looked after.
+/// The interval at which wakes are retried for nodes that have not connected.
+// RENAME REPEAT WAKE_RETRY
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// How long the platform may take to tell of all pods, once it has told of the nodes. Without that
-/// all nodes are woken.
+/// How long to wait for the platform to list all pods after it has listed the nodes. Without the
+/// pod list, all nodes are woken.
+// RENAME PODS_LOOK PODS_TIMEOUT
 const PODS_LOOK: Duration = Duration::from_secs(2);
 
-/// How long the platform may take to list the nodes if the previous leader has named them.
+/// How long to wait for the platform's node list if one was inherited from the previous leader.
+// RENAME SERVICES_LOOK SERVICES_TIMEOUT
 const SERVICES_LOOK: Duration = Duration::from_secs(1);
 
-/// How long nodes are waited for before the first warning, and between further ones.
+/// The interval between warnings while waiting for nodes.
 const WARN_EVERY: Duration = Duration::from_secs(15);
 
-/// How long inventories may take that only serve to count losses.
+/// The timeout for inventories that are read only to count losses.
 const REMAINS_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long an inventory may take, however large it is.
+/// The timeout for a member's whole inventory, regardless of its size.
 const INVENTORY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long the first view of a run may take to be committed.
+/// The timeout for committing this leader's first view.
 const VIEW_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Begins to listen to instances that dial. To be called before any can.
+/// Starts the prepare phase. Must be called before any instance can connect.
 pub(crate) fn prepare(cache: &Cache, names: usize, timeouts: PrepareTimeouts) {
     let parity = cache.settings().code.parity();
     let prepare = Prepare::new(names, parity, timeouts, clock::now());
     cache.nodes().prepare_phase().begin(prepare);
 }
 
-/// Finds out what there is, and opens the cache.
+/// Recovers the catalog and opens the cache.
 ///
-/// `first_look` is for how long the platform is asked first which nodes there are, if it is.
-/// `keys_before` is the number of keys that the previous leader last announced. Returns the losses
-/// that cannot be counted before the backing store has been read, if there is one.
+/// If `discovery_timeout` is set, first waits up to that long for the platform to list the nodes.
+/// `keys_before` is the number of keys that the previous leader last announced. With a backing
+/// store, returns the possible losses, which can be counted only after its log has been read.
 pub(crate) async fn run(
     cache: Cache,
-    first_look: Option<Duration>,
+    discovery_timeout: Option<Duration>,
     keys_before: Option<u64>,
 ) -> Option<Losses> {
     let started = clock::now();
-    if let Some(timeouts) = first_look {
-        look(&cache, timeouts).await;
+    if let Some(timeout) = discovery_timeout {
+        look(&cache, timeout).await;
     }
+    // If the witness records that the pool had no members, no node needs to be woken.
     let record = cache.nodes().leader_record();
     let is_empty = match record {
         Some(record) => record.says_that_there_is_nothing().await,
@@ -88,9 +94,9 @@ pub(crate) async fn run(
         find(&cache, keys_before).await
     };
     if let Some(record) = record
-        && let Err(why) = record.enter().await
+        && let Err(reason) = record.enter().await
     {
-        return step_down(&cache, why).await;
+        return step_down(&cache, reason).await;
     }
     stall_point("open").await;
     let uncounted = if cache.metadata().log.is_some() {
@@ -120,13 +126,14 @@ pub(crate) async fn run(
     uncounted
 }
 
-/// Asks the nodes what there is.
+/// Recovers the objects from the nodes, retrying until an attempt is conclusive.
+// RENAME find recover
 async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
     let mut attempts = 0;
     loop {
         cache.nodes().wakes().wake_all();
         let Some(view) = listen(cache).await else {
-            // An attempt before may have begun with the members of an earlier run.
+            // An earlier attempt may already have adopted the previous leader's members.
             cache.nodes().membership().reset_view();
             return (Recovered::default(), give_up(cache, keys_before).await);
         };
@@ -134,20 +141,21 @@ async fn find(cache: &Cache, keys_before: Option<u64>) -> (Recovered, Losses) {
         match restore(cache, &view, attempts < ATTEMPTS, keys_before).await {
             Ok(recovered) => return recovered,
             Err(Unsettled::TurnedAway) => {
-                warn!("members turned away while they told what they hold: they are asked again");
+                warn!("members disconnected or changed leader during recovery; querying again");
                 cache.nodes().prepare_phase().restart();
             }
             Err(Unsettled::MembersNeeded) => {
-                info!("values need members that were not heard yet: they are waited for");
+                info!("some values need members that have not responded yet; waiting");
             }
             Err(Unsettled::ToldMore) => {
-                info!("other members are to be believed now: they are asked again");
+                info!("membership changed during recovery; querying again");
             }
         }
     }
 }
 
-/// Returns what is lost by starting empty.
+/// Returns the losses caused by starting with an empty catalog.
+// RENAME give_up empty_start_losses
 async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
     let nodes = cache.nodes();
     let had_members = cache.metrics().recovery().is_without_quorum()
@@ -156,6 +164,7 @@ async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
     if !had_members {
         return Losses::default();
     }
+    // Without a view these chunks cannot be trusted, but their labels show which keys were lost.
     let members = nodes.members().all();
     let asking = members.iter().map(async |member| {
         let pages = time::timeout(REMAINS_DEADLINE, inventory(member)).await;
@@ -170,53 +179,57 @@ async fn give_up(cache: &Cache, keys_before: Option<u64>) -> Losses {
         .await
 }
 
-/// Waits until it is known which nodes to ask; without end if there are none otherwise.
-async fn look(cache: &Cache, timeouts: Duration) {
+/// Waits for the platform to list the nodes and their pods, then restarts the prepare phase. On
+/// timeout, recovery continues with the nodes that are already known.
+// RENAME look discover_nodes
+async fn look(cache: &Cache, limit: Duration) {
     let nodes = cache.nodes();
     let services = nodes.platform().until_observed(Observed::Services);
     let timeout = if nodes.platform().is_inherited() {
         SERVICES_LOOK
     } else {
-        timeouts
+        limit
     };
     if time::timeout(timeout, services).await.is_err() {
         warn!(
             event = "platform_unavailable",
             nodes = nodes.list().listed(),
-            "the platform does not list the nodes; asking those that are known"
+            "node discovery timed out; querying the known nodes"
         );
     } else {
         let pods = nodes.platform().until_observed(Observed::Pods);
         let all_pods = time::timeout(PODS_LOOK, pods).await.is_ok();
         let nodes = nodes.list().listed();
-        info!(nodes, all_pods, "the platform has told of the nodes");
+        info!(nodes, all_pods, "nodes discovered");
     }
-    // The wait so far does not count as time that the members had to answer.
+    // The time spent here must not count toward the members' deadline.
     nodes.prepare_phase().restart();
 }
 
-/// Waits until it is known whom to believe.
+/// Runs the prepare phase. Returns the latest view, or `None` if the cache must start empty.
+// RENAME listen await_view
 async fn listen(cache: &Cache) -> Option<MembershipView> {
     let nodes = cache.nodes();
     let mut changes = nodes.membership().changes();
-    let (mut told, mut warned) = ((0, 0), clock::now());
+    let (mut logged, mut warned) = ((0, 0), clock::now());
     let mut needs_list = false;
     loop {
         changes.mark_unchanged();
         let is_inherited = nodes.platform().is_inherited();
         if !is_inherited && std::mem::take(&mut needs_list) {
-            // The list may name further nodes, which have had no time to answer.
+            // The list may include more nodes, which have not had time to respond.
             look(cache, SERVICES_LOOK).await;
         }
-        let (standing, progress, view) = {
+        let (status, progress, view) = {
             let mut prepare = nodes.prepare_phase().current();
             let prepare = prepare.as_mut().expect("recovery has not ended");
-            let mut standing = prepare.status(clock::now());
-            if let PrepareStatus::Empty | PrepareStatus::NoQuorum = standing {
-                // An inherited list may be out of date: it cannot show that there is nothing to find.
+            let mut status = prepare.status(clock::now());
+            if let PrepareStatus::Empty | PrepareStatus::NoQuorum = status {
+                // An inherited list may be stale, so it cannot prove that there is nothing to
+                // recover.
                 if is_inherited {
                     needs_list = true;
-                    standing = PrepareStatus::Wait(clock::now() + REPEAT);
+                    status = PrepareStatus::Wait(clock::now() + REPEAT);
                 } else {
                     prepare.close();
                 }
@@ -229,15 +242,19 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
                     heard,
                     of,
                     ?awaited,
-                    "the cache cannot open until more nodes answer or are known to be gone"
+                    "the cache cannot open until more nodes respond or are known to have exited"
                 );
             }
-            (standing, prepare.progress(), prepare.view())
+            (status, prepare.progress(), prepare.view())
         };
-        if std::mem::replace(&mut told, progress) != progress {
-            info!(heard = progress.0, of = progress.1, "listening to nodes");
+        if std::mem::replace(&mut logged, progress) != progress {
+            info!(
+                heard = progress.0,
+                of = progress.1,
+                "waiting for nodes to respond"
+            );
         }
-        match standing {
+        match status {
             PrepareStatus::Ready | PrepareStatus::Leased(_) => return view,
             PrepareStatus::Empty => return None,
             PrepareStatus::OtherLeader => {
@@ -248,18 +265,20 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
                 cache.metrics().recovery().without_quorum();
                 error!(
                     event = "recovery_without_quorum",
-                    "too few nodes were heard: what the others may hold is lost"
+                    "too few nodes responded; starting empty, and any data on the nodes is lost"
                 );
                 return None;
             }
             PrepareStatus::Wait(until) => {
-                // A wake may have failed; those that are due again are repeated.
+                // Wake up regularly to retry failed wakes.
                 let (now, began) = (clock::now(), clock::boottime());
                 let until = until.min(now + REPEAT);
                 let _ = time::timeout_at(until.into(), changes.changed()).await;
                 let waited = clock::boottime() - began;
+                // While this process was paused, members may have followed another leader, and
+                // deadlines may have passed without anyone waiting for replies.
                 if waited > until - now + HELD_UP && !fail_point("own_pauses") {
-                    warn!("this proxy was paused: nodes are asked again");
+                    warn!("this proxy was paused during recovery; querying the nodes again");
                     nodes.prepare_phase().restart();
                 }
                 nodes.wakes().wake_all();
@@ -268,37 +287,45 @@ async fn listen(cache: &Cache) -> Option<MembershipView> {
     }
 }
 
-/// Ends this run before it has decided anything: what nodes hold stays as it is.
+/// Ends this term before recovery has changed anything on the nodes. Never returns.
 async fn step_down<T>(cache: &Cache, why: StepDown) -> T {
-    error!(%why, "this proxy steps down");
+    error!(%why, "stepping down during recovery");
     cache.nodes().termination().end(why);
     future::pending().await
 }
 
-/// Why it is not known yet what there is.
+/// The reason why a recovery attempt must be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Unsettled RetryReason
 enum Unsettled {
-    /// Members may follow another run.
+    /// Members may have followed another leader.
+    // RENAME TurnedAway PromisesInDoubt
     TurnedAway,
-    /// Too little of some value was found, and not all members were heard.
+    /// Some value may have too few chunks, and some members have not responded yet.
     MembersNeeded,
-    /// It is not the same members any more that are to be believed.
+    /// The prepare phase no longer accepts the view that the attempt used.
+    // RENAME ToldMore ViewChanged
     ToldMore,
 }
 
-/// Takes inventory of the members of `view`, and makes what they hold the pool's again.
+/// Reads the inventories of the members of `view`, commits this leader's first view, and adds the
+/// recovered objects to the catalog.
 ///
-/// Not if too few of them tell, or, when that is asked for, not all who were heard; or if some may
-/// have followed another run meanwhile.
+/// # Errors
+///
+/// Fails if fewer than a read quorum return an inventory, or if `require_all` is set and any
+/// connected member does not. See [`RetryReason`] for the other cases.
+// RENAME restore recover_from_view
 async fn restore(
     cache: &Cache,
     view: &MembershipView,
-    all: bool,
+    require_all: bool,
     keys_before: Option<u64>,
 ) -> Result<(Recovered, Losses), Unsettled> {
     stall_point("take_inventories").await;
     let nodes = cache.nodes();
     let epoch = cache.settings().epoch.get();
+    // Instances outside the view may have missed deletes, so their chunks must be ignored.
     let members: Vec<Arc<Member>> = nodes
         .members()
         .all()
@@ -306,8 +333,8 @@ async fn restore(
         .filter(|member| view.contains(member.instance) || fail_point("members_only"))
         .collect();
     let inventories = members.iter().map(|member| inventory(member));
-    let told = join_all(inventories).await;
-    let count = told.iter().flatten().count();
+    let replies = join_all(inventories).await;
+    let count = replies.iter().flatten().count();
     let voters = voters(&view.members);
     let is_learner = |member: &Member| {
         view.members
@@ -316,31 +343,35 @@ async fn restore(
     };
     let votes = members
         .iter()
-        .zip(&told)
-        .filter(|(member, told)| told.is_some() && !is_learner(member));
+        .zip(&replies)
+        .filter(|(member, reply)| reply.is_some() && !is_learner(member));
     let is_enough = votes.count() >= read_quorum(voters.len(), view.parity);
-    if !is_enough || (all && count < told.len()) {
+    if !is_enough || (require_all && count < replies.len()) {
         return Err(Unsettled::TurnedAway);
     }
 
     let mut inventories = ChunkInventories::default();
-    let mut heard = Vec::new();
-    for (member, pages) in members.into_iter().zip(told) {
+    let mut responders = Vec::new();
+    for (member, pages) in members.into_iter().zip(replies) {
         let Some(pages) = pages else {
-            warn!(member = %member.id, "member told nothing of what it holds");
+            warn!(member = %member.id, "member did not return its inventory");
             continue;
         };
         inventories.add(member.id, pages);
-        heard.push(member);
+        responders.push(member);
     }
     let now_ms = nodes.clock().unix_ms();
-    let (absent, parity) = (view.members.len().saturating_sub(heard.len()), view.parity);
+    let (absent, parity) = (
+        view.members.len().saturating_sub(responders.len()),
+        view.parity,
+    );
     let (state, losses) = off_workers(move || {
         let state = inventories.decide(now_ms);
         let losses = Losses::of_recovery(&state, absent, parity, keys_before, now_ms);
         (state, losses)
     })
     .await;
+    // A newer release wrote these labels. Continuing would free their chunks as garbage.
     if let Some(format) = state.newer_labels {
         return step_down(cache, StepDown::NewerLabels(format)).await;
     }
@@ -350,30 +381,36 @@ async fn restore(
         let mut prepare = nodes.prepare_phase().current();
         prepare.as_mut().is_some_and(wait_longer)
     };
-    // What a removed member holds is not believed, and the rest of it may be on those that are missing.
+    // A removed member's chunks are ignored, and the value's other chunks may be on members that
+    // have not responded yet.
     let is_removed = |it: &Arc<Member>| !view.contains(it.instance) && it.report().used_bytes > 0;
-    let may_lack_more = lost > 0 || nodes.members().all().iter().any(is_removed);
-    if may_lack_more && may_find_more() {
+    let may_be_incomplete = lost > 0 || nodes.members().all().iter().any(is_removed);
+    if may_be_incomplete && may_find_more() {
         return Err(Unsettled::MembersNeeded);
     }
+    // Everything so far was read-only. The previous leader may serve until its lease expires, so
+    // nothing may change before then.
     if !until_leases_end(cache, view).await {
         return Err(Unsettled::ToldMore);
     }
     stall_point("succeed").await;
 
-    nodes.membership().succeed(view, &heard);
+    nodes.membership().succeed(view, &responders);
     let committed = time::timeout(VIEW_DEADLINE, first_view_committed(cache));
     if !fail_point("first_view_committed") && committed.await.is_err() {
-        // Nothing may be served or freed before: later runs would not know by whose word.
-        warn!("the first view of this run is not committed");
+        // Nothing may be served or freed before the view is committed. Otherwise a later leader
+        // could use the old view, and accept chunks that this recovery ignored.
+        warn!("timed out committing this leader's first view");
         return Err(Unsettled::TurnedAway);
     }
     if !nodes.prepare_phase().close(epoch) && !fail_point("evidence_of_one_epoch") {
-        // The run above which it was raised may have changed what there is.
+        // The epoch was raised above that of another leader, which may have changed the data since
+        // the inventories were read.
         return Err(Unsettled::TurnedAway);
     }
-    // If values were lost, the proxy cannot know whether a command had removed them before.
-    let removed = heard.iter().map(|member| member.removed);
+    // The newest removal is known only if every member reports one and no value was lost, because a
+    // lost value is indistinguishable from a deleted one.
+    let removed = responders.iter().map(|member| member.removed);
     let removed = removed
         .reduce(|one, other| Some(one?.max(other?)))
         .flatten();
@@ -382,14 +419,18 @@ async fn restore(
     cache.holders().delete_superseded(&state.superseded);
     let (adopting, recovered) = (cache.clone(), state.recovered);
     let degraded = off_workers(move || adopting.holders().adopt(recovered)).await;
-    // One that was lost meanwhile was not found when its chunks were looked for.
-    let there: BTreeSet<MemberId> = nodes
+    // If a member was lost during recovery, its chunks were not in the catalog yet when the loss
+    // was handled, so handle it again.
+    let present: BTreeSet<MemberId> = nodes
         .members()
         .all()
         .iter()
         .map(|member| member.id)
         .collect();
-    for gone in heard.iter().filter(|member| !there.contains(&member.id)) {
+    for gone in responders
+        .iter()
+        .filter(|member| !present.contains(&member.id))
+    {
         cache.holders().lose_member(gone.id);
     }
     let obsolete = state.obsolete.iter();
@@ -405,8 +446,9 @@ async fn restore(
     Ok((recovered, losses))
 }
 
-/// Does work that takes seconds for millions of objects. On a worker it could hold up the pings, and this
-/// run would open without a lease.
+/// Runs `work` on a blocking thread. It can take seconds for millions of objects. On a runtime
+/// worker it could delay pings, and the cache would open without a lease.
+// RENAME off_workers run_blocking
 async fn off_workers<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match task::spawn_blocking(work)
         .await
@@ -414,12 +456,12 @@ async fn off_workers<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     {
         Ok(output) => output,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime stops.
+        // The runtime is shutting down.
         Err(Err(_)) => future::pending().await,
     }
 }
 
-/// Waits until no earlier run may answer; whether `view` is to be believed still.
+/// Waits until no previous leader can serve requests, and returns whether `view` is still valid.
 async fn until_leases_end(cache: &Cache, view: &MembershipView) -> bool {
     loop {
         let (status, is_same) = {
@@ -435,8 +477,8 @@ async fn until_leases_end(cache: &Cache, view: &MembershipView) -> bool {
     }
 }
 
-/// Waits until the first view of this run is committed: by a majority of the members before, or by the
-/// word of the witness, if there is one.
+/// Waits until this leader's first view is committed, either by a majority of the previous members
+/// or by the witness, if there is one.
 async fn first_view_committed(cache: &Cache) {
     let nodes = cache.nodes();
     let witnessed = async {
@@ -455,9 +497,9 @@ async fn first_view_committed(cache: &Cache) {
     }
 }
 
-/// All that a member holds; `None` if it does not tell.
+/// Reads all pages of a member's inventory. Returns `None` on failure or timeout.
 async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
-    let telling = async {
+    let reading = async {
         let link = member.link()?;
         let mut pages = Vec::new();
         let mut after = None;
@@ -468,30 +510,31 @@ async fn inventory(member: &Member) -> Option<Vec<Vec<InventoryEntry>>> {
             };
             let is_in_order = page.is_sorted_by_key(|it| it.chunk);
             if !is_in_order || after >= page.first().map(|it| it.chunk) {
-                warn!(member = %member.id, "an inventory is out of order");
+                warn!(member = %member.id, "member returned an unsorted inventory");
                 return None;
             }
             after = Some(last.chunk);
             pages.push(page);
         }
     };
-    time::timeout(INVENTORY_DEADLINE, telling)
+    time::timeout(INVENTORY_DEADLINE, reading)
         .await
         .ok()
         .flatten()
 }
 
-/// From now on instances that dial join, and what is asked for is answered.
+/// Ends recovery: the cache starts serving requests, and instances that connect join the view.
 fn open(cache: &Cache) {
     let nodes = cache.nodes();
+    // If the view is empty, do not serve until a member has joined: the instances that responded
+    // during recovery may follow another leader by now.
     nodes.membership().isolate();
     let prepare = nodes.prepare_phase().end();
-    let heard: BTreeSet<InstanceId> = prepare.iter().flat_map(Prepare::instances).collect();
+    let responders: BTreeSet<InstanceId> = prepare.iter().flat_map(Prepare::instances).collect();
     nodes.membership().announce();
-    // Those that the run before did not count, or knew nothing of, join as they are: empty,
-    // once what they hold has been freed.
+    // Instances outside the previous view join empty, after reconciliation has freed their chunks.
     for member in nodes.members().all() {
-        if heard.contains(&member.instance) && !nodes.membership().counts(&member) {
+        if responders.contains(&member.instance) && !nodes.membership().counts(&member) {
             nodes.membership().returned(&member);
         }
     }
@@ -518,7 +561,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_run_that_cannot_read_what_its_members_hold_ends_and_frees_nothing() {
+    async fn unknown_label_format_steps_down_without_freeing() {
         let OneNode {
             pool,
             cache,
@@ -533,11 +576,11 @@ mod tests {
         prepare(&cache, 1, SOON);
         let nodes = cache.nodes().clone();
         let link = nodes.members().get(member).and_then(|it| it.link());
-        // It is woken, and dials again.
-        link.expect("it is linked").mux().close();
+        // Recovery wakes the node, which then reconnects.
+        link.expect("the member is connected").mux().close();
         let running = run(cache, None, None);
         let why = tokio::select! {
-            _ = running => panic!("it does not open"),
+            _ = running => panic!("the cache must not open"),
             why = nodes.termination().over() => why,
         };
         assert_eq!(why, StepDown::NewerLabels(7));

@@ -1,15 +1,13 @@
-//! The repair queue: objects that lack chunks, and those on members that drain.
+//! Queues the objects that are degraded or have chunks on draining members.
 //!
-//! The most degraded come first: those that can bear the fewest further
-//! losses, then those that were used lately. There are two queues, because moving
-//! what is about to go must not wait for the rebuilding of what is gone. An
-//! object is in one queue at a time and in one pair of hands, so that no two of
-//! its chunks are put on the same node.
+//! Objects that tolerate the fewest further losses come first, and among those the recently used.
+//! There are two queues, because evacuation must not wait behind rebuilds. An object is in at most
+//! one queue and is processed by at most one worker, so that two of its chunks never end up on the
+//! same node.
 //!
-//! What failed is tried again later, and later each time. Until then it is not
-//! tried for being entered again, but for having lost another chunk. A [`Worker`](worker::Worker)
-//! pauses too after failures in a row, so that many objects for which nothing can
-//! be done are not tried all the time.
+//! Failures are retried with exponential backoff. Adding the object again does not shorten the
+//! backoff, unless it has lost another chunk. A [`Worker`](worker::Worker) also backs off after
+//! consecutive failures, so that it does not spin on a long queue of objects that all fail.
 
 pub(crate) mod worker;
 
@@ -30,30 +28,31 @@ use tracing::debug;
 
 use crate::metadata::catalog::{Object, ObjectRef};
 
-/// What an object waits for.
+/// The reason why an object is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum QueueKind {
-    /// Some of its chunks are on members that are about to go.
+    /// Some of its chunks are on draining members.
     Draining,
-    /// It lacks chunks.
+    /// Some of its chunks are missing.
     Degraded,
 }
 
 impl QueueKind {
-    /// How long after a failure it is tried again.
+    /// Returns the backoff for retries in this queue.
     fn backoff(self) -> Backoff {
         match self {
-            // A member stays for some seconds only.
+            // A draining member exits within seconds.
             Self::Draining => Backoff::new(Duration::from_millis(100), Duration::from_secs(1)),
             Self::Degraded => Backoff::new(Duration::from_millis(500), Duration::from_secs(30)),
         }
     }
 }
 
-/// The fewest losses that an object can bear first, then the lately used, then by arrival.
+/// The sort key: the number of further losses tolerated, whether the object is cold, and the
+/// arrival order.
 type QueuePosition = (usize, bool, u64);
 
-/// Objects that wait, the most degraded first.
+/// The objects that await repair or evacuation, most degraded first.
 #[derive(Default)]
 pub(crate) struct RepairQueue {
     state: Mutex<QueueState>,
@@ -63,61 +62,64 @@ pub(crate) struct RepairQueue {
 
 #[derive(Default)]
 struct QueueState {
-    /// Not held: an object that is evicted meanwhile shall free its memory.
+    /// The references are weak, so that evicting a queued object frees its memory.
     draining: BTreeMap<QueuePosition, Weak<Object>>,
     degraded: BTreeMap<QueuePosition, Weak<Object>>,
-    /// Where each object waits or rests, by address.
+    /// The state of each object that is queued, being processed or backing off, by address.
     entries: HashMap<usize, QueueEntry>,
     arrivals: u64,
-    /// Of all entries.
+    /// The sum of `bytes` over all entries.
     bytes: u64,
     /// Entries that exist only because of a [`Claim`].
     claims: usize,
 }
 
-/// Keeps the workers away from an object until it is dropped.
+/// A guard that keeps workers from processing an object.
 pub(crate) struct Claim<'a>(&'a RepairQueue, &'a Arc<Object>);
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.claims -= 1;
-        let waits = state.done(self.1, QueueKind::Draining);
+        let queued = state.done(self.1, QueueKind::Draining);
         drop(state);
-        self.0.tell(waits);
+        self.0.tell(queued);
     }
 }
 
 #[derive(Default)]
 struct QueueEntry {
     place: Option<(QueueKind, QueuePosition)>,
-    /// A worker has it: how many chunks it had when it was taken.
+    /// Set while a worker has the object, to the number of chunks it had when it was taken.
     taken: Option<usize>,
-    /// It was added while a worker had it.
+    /// The queue to which the object was added while a worker had it.
     again: Option<QueueKind>,
-    /// What failed in each queue.
+    /// The failures in each queue, indexed by `QueueKind`.
     failed: [Failures; 2],
-    /// Of the chunks that it lacks.
+    /// The total size of the missing chunks.
     bytes: u64,
-    /// How many more it can lose.
+    /// The number of further chunk losses that the object tolerates.
     margin: usize,
 }
 
-/// What failed in one queue since something last succeeded there.
+/// An object's consecutive failures in one queue.
 #[derive(Default)]
 struct Failures {
     count: u32,
+    // RENAME rest retry
     rest: Option<Rest>,
 }
 
-/// An object is not tried before a time, unless it has lost a chunk by then.
+/// A backoff period, which ends early if the object loses another chunk.
+// RENAME Rest RetryDelay
 struct Rest {
     until: Instant,
     chunks_left: usize,
 }
 
 impl QueueEntry {
-    /// Whether it is not to be tried yet.
+    /// Returns whether the object is still backing off in a queue.
+    // RENAME rests is_backing_off
     fn rests(&mut self, kind: QueueKind, chunks_left: usize) -> bool {
         let rest = &mut self.failed[kind as usize].rest;
         rest.take_if(|rest| chunks_left < rest.chunks_left);
@@ -139,15 +141,16 @@ impl QueueState {
         }
     }
 
-    /// Enters an object, or moves it forward; whether it waits now, and where.
+    /// Adds an object or updates its position. Returns the queue it is now in, or `None` if it is
+    /// backing off or being processed.
     fn add(&mut self, object: &Arc<Object>, kind: QueueKind) -> Option<QueueKind> {
         self.arrivals += 1;
         let margin = object.chunks_left().saturating_sub(object.code().data());
         let place = (margin, !object.reference_bit().is_set(), self.arrivals);
-        let lacks = lacks(object);
+        let missing = lacks(object);
         let entry = self.entries.entry(address(object)).or_default();
-        self.bytes = self.bytes - entry.bytes + lacks;
-        entry.bytes = lacks;
+        self.bytes = self.bytes - entry.bytes + missing;
+        entry.bytes = missing;
         entry.margin = margin;
         if entry.rests(kind, object.chunks_left()) {
             return None;
@@ -166,27 +169,27 @@ impl QueueState {
         Some(kind)
     }
 
-    /// No worker has the object any more, of which a queue is done; what it waits for now.
+    /// Records that a worker succeeded. Returns the queue that the object re-entered, if any.
     fn done(&mut self, object: &Arc<Object>, kind: QueueKind) -> Option<QueueKind> {
         let entry = self.entries.get_mut(&address(object))?;
         entry.taken = None;
         entry.failed[kind as usize] = Failures::default();
-        let rests = entry.failed.iter().any(|failed| failed.rest.is_some());
+        let has_retry = entry.failed.iter().any(|failed| failed.rest.is_some());
         match entry.again.take() {
             _ if object.is_dead() => self.remove(address(object)),
             Some(kind) => return self.add(object, kind),
-            None if rests => {
-                let lacks = lacks(object);
-                self.bytes = self.bytes - entry.bytes + lacks;
-                entry.bytes = lacks;
+            None if has_retry => {
+                let missing = lacks(object);
+                self.bytes = self.bytes - entry.bytes + missing;
+                entry.bytes = missing;
             }
             None => self.remove(address(object)),
         }
         None
     }
 
-    /// No worker has the object any more, of which a queue failed; until when it rests there, and
-    /// what it waits for now.
+    /// Records that a worker failed. Returns the retry time, and the queue that the object
+    /// re-entered, if any.
     fn failed(&mut self, object: &Arc<Object>, kind: QueueKind) -> (Instant, Option<QueueKind>) {
         let entry = self.entries.entry(address(object)).or_default();
         let chunks_left = entry.taken.take().unwrap_or(0);
@@ -198,7 +201,9 @@ impl QueueState {
         (until, again.and_then(|kind| self.add(object, kind)))
     }
 
-    /// A time has come until which an object rested; what it waits for now.
+    /// Requeues an object whose backoff ended at `until`, unless that backoff was superseded.
+    /// Returns the queue it is now in, if any.
+    // RENAME rested end_backoff
     fn rested(
         &mut self,
         object: &Arc<Object>,
@@ -213,22 +218,23 @@ impl QueueState {
 }
 
 impl RepairQueue {
-    /// Enters an object, or moves it forward.
+    /// Adds an object to a queue, or updates its position.
     pub(crate) fn add(&self, object: &Arc<Object>, kind: QueueKind) {
         if object.is_dead() {
             return;
         }
-        let waits = self.state().add(object, kind);
-        self.tell(waits);
+        let queued = self.state().add(object, kind);
+        self.tell(queued);
     }
 
-    /// How many objects lack chunks, or are about to.
+    /// Returns the number of objects that await repair or evacuation.
     pub(crate) fn len(&self) -> usize {
         let state = self.state();
         state.entries.len().saturating_sub(state.claims)
     }
 
-    /// Takes an object that is not queued, in order to move one of its chunks.
+    /// Claims an object so that the caller can move one of its chunks. Returns `None` if it is
+    /// degraded, queued or already claimed.
     pub(crate) fn claim<'a>(&'a self, object: &'a Arc<Object>) -> Option<Claim<'a>> {
         let mut state = self.state();
         if object.lacks_chunks() || state.entries.contains_key(&address(object)) {
@@ -244,7 +250,8 @@ impl RepairQueue {
         Some(Claim(self, object))
     }
 
-    /// Returns how many of them have all their chunks and `parity`: those only wait to be moved.
+    /// Returns the number of queued objects that have all their chunks and at least `parity` parity
+    /// chunks. They only await evacuation.
     pub(crate) fn intact(&self, parity: usize) -> usize {
         let is_intact = |entry: &&QueueEntry| entry.bytes == 0 && entry.margin >= parity;
         let state = self.state();
@@ -252,18 +259,19 @@ impl RepairQueue {
         intact.saturating_sub(state.claims)
     }
 
-    /// How many chunks the most degraded of them can still lose.
+    /// Returns how many more chunks the most degraded object can lose.
+    // RENAME least_margin min_margin
     pub(crate) fn least_margin(&self) -> Option<usize> {
         let state = self.state();
         state.entries.values().map(|entry| entry.margin).min()
     }
 
-    /// Bytes of the chunks that they lack.
+    /// Returns the total size of all missing chunks.
     pub(crate) fn bytes(&self) -> u64 {
         self.state().bytes
     }
 
-    /// The most degraded object of a queue, for as long as it is not given back.
+    /// Waits for the most degraded object in a queue. The caller must then call `done` or `failed`.
     async fn next(&self, kind: QueueKind) -> Arc<Object> {
         loop {
             if let Some(object) = self.take(kind) {
@@ -290,7 +298,7 @@ impl RepairQueue {
             }
             let more = !state.queue(kind).is_empty();
             drop(state);
-            // A worker that waits is woken once for several that came at once.
+            // `Notify` stores only one permit, so pass the wakeup on to the next worker.
             if more {
                 self.tell(Some(kind));
             }
@@ -299,32 +307,33 @@ impl RepairQueue {
         None
     }
 
-    /// What the object was taken for is done, or it is gone.
+    /// Records that an object was processed or no longer exists.
     fn done(&self, object: &Arc<Object>, kind: QueueKind) {
-        let waits = self.state().done(object, kind);
-        self.tell(waits);
+        let queued = self.state().done(object, kind);
+        self.tell(queued);
     }
 
-    /// What the object was taken for failed: it is tried again later.
+    /// Records that processing an object failed, and schedules a retry.
     fn failed(self: &Arc<Self>, object: &Arc<Object>, kind: QueueKind, error: &Error) {
-        let (until, waits) = self.state().failed(object, kind);
-        debug!(write = %object.write(), %error, ?kind, "object not whole yet");
-        self.tell(waits);
+        let (until, queued) = self.state().failed(object, kind);
+        debug!(write = %object.write(), %error, ?kind, "repair or evacuation failed; will retry");
+        self.tell(queued);
         let (queue, object) = (self.clone(), Arc::downgrade(object));
         task::spawn(async move {
             time::sleep_until(until).await;
             match object.upgrade().filter(|object| !object.is_dead()) {
                 Some(object) => {
-                    let waits = queue.state().rested(&object, kind, until);
-                    queue.tell(waits);
+                    let queued = queue.state().rested(&object, kind, until);
+                    queue.tell(queued);
                 }
                 None => queue.state().remove(object.as_ptr().addr()),
             }
         });
     }
 
-    fn tell(&self, waits: Option<QueueKind>) {
-        match waits {
+    // RENAME tell wake_worker
+    fn tell(&self, queued: Option<QueueKind>) {
+        match queued {
             Some(QueueKind::Draining) => self.draining.notify_one(),
             Some(QueueKind::Degraded) => self.degraded.notify_one(),
             None => {}
@@ -336,7 +345,8 @@ impl RepairQueue {
     }
 }
 
-/// Bytes of the chunks that an object lacks.
+/// Returns the total size of an object's missing chunks.
+// RENAME lacks missing_bytes
 fn lacks(object: &Arc<Object>) -> u64 {
     let geometry = ObjectRef(object.clone()).geometry();
     let members = object.members().into_iter().enumerate();
@@ -344,7 +354,8 @@ fn lacks(object: &Arc<Object>) -> u64 {
     degraded.map(|(index, _)| geometry.chunk_len(index)).sum()
 }
 
-/// Identifies an object in the queue: its place in memory is its own for as long as the queue refers to it.
+/// Returns an object's address, which identifies it: the allocation cannot be reused while the
+/// queue holds a weak reference.
 fn address(object: &Arc<Object>) -> usize {
     Arc::as_ptr(object).addr()
 }
@@ -356,7 +367,7 @@ mod tests {
     use super::*;
     use crate::metadata::catalog::fixture;
 
-    /// An object of 2+2 chunks of 1024 bytes, of which so many are lost.
+    /// Returns a 2+2 object with 1024-byte chunks, `lost` of which are missing.
     fn object(lost: u32) -> Arc<Object> {
         let object = fixture::object("key", 2048, (2, 2), None);
         (0..lost).for_each(|member| assert!(object.lose(MemberId(member))));
@@ -364,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_on_a_draining_member_is_intact_until_it_loses_a_chunk() {
+    fn draining_object_is_intact_until_it_loses_a_chunk() {
         let queue = RepairQueue::default();
         let objects = [object(0), object(1)];
         for object in &objects {
@@ -374,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_object_is_not_degraded_and_goes_to_no_worker_until_it_is_released() {
+    fn claim_hides_object_from_workers() {
         let (queue, object) = (RepairQueue::default(), object(0));
         let claim = queue.claim(&object).unwrap();
         assert_eq!((queue.len(), queue.intact(2)), (0, 0));
@@ -387,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_endangered_come_first_and_among_them_the_lately_used() {
+    fn most_degraded_then_recently_used_come_first() {
         let (queue, kind) = (RepairQueue::default(), QueueKind::Degraded);
         let objects = [object(1), object(2), object(2), object(1)];
         objects[2].reference_bit().set();
@@ -401,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_in_one_pair_of_hands_at_a_time() {
+    fn object_has_one_worker_at_a_time() {
         let (queue, it) = (RepairQueue::default(), object(1));
         queue.add(&it, QueueKind::Draining);
         let taken = queue.take(QueueKind::Draining).unwrap();
@@ -414,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_about_to_go_does_not_wait_among_what_is_gone() {
+    fn draining_takes_priority_over_degraded() {
         let (queue, it) = (RepairQueue::default(), object(1));
         queue.add(&it, QueueKind::Degraded);
         queue.add(&it, QueueKind::Draining);
@@ -425,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_go_is_known_in_bytes_until_it_is_done_or_dead() {
+    fn missing_bytes_count_until_done_or_removed() {
         let (queue, kind) = (RepairQueue::default(), QueueKind::Degraded);
         let (one, two) = (object(1), object(2));
         queue.add(&one, kind);
@@ -445,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_failed_is_tried_again_later() {
+    async fn failure_is_retried_after_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         queue.add(&it, QueueKind::Degraded);
         let taken = queue.next(QueueKind::Degraded).await;
@@ -457,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_failed_is_not_tried_sooner_for_being_entered_again() {
+    async fn adding_again_does_not_shorten_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         for kind in [QueueKind::Degraded, QueueKind::Draining] {
             queue.add(&it, kind);
@@ -475,7 +486,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_failed_is_tried_at_once_when_it_has_lost_another_chunk() {
+    async fn losing_another_chunk_ends_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         queue.add(&it, QueueKind::Degraded);
         for lost in [1, 2] {
@@ -490,14 +501,14 @@ mod tests {
         time::sleep(QueueKind::Degraded.backoff().longest()).await;
         assert!(
             queue.take(QueueKind::Degraded).is_none(),
-            "it has been taken"
+            "a worker already has the object"
         );
         queue.done(&it, QueueKind::Degraded);
         assert_eq!((queue.len(), queue.bytes()), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_done_in_one_queue_changes_nothing_for_what_failed_in_the_other() {
+    async fn queues_back_off_independently() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         let began = Instant::now();
         queue.add(&it, QueueKind::Draining);

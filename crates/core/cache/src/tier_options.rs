@@ -1,4 +1,4 @@
-//! The flags of what is behind the pool.
+//! Command-line flags for the backing store, node classes and key policies.
 
 use std::{num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,26 +11,26 @@ use infinicache_tiers::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The backing store, and the policies.
+/// Options for the backing store, node classes and key policies.
 #[derive(Args, Clone, Debug)]
 pub struct TierOptions {
-    /// Where values outlive the pool: s3://BUCKET/FOLDER, gs://, az://, or a directory. One cache uses it
+    /// Backing store: s3://BUCKET/PREFIX, gs://, az://, or a directory. Must not be shared between caches
     #[arg(long, env = "INFINICACHE_STORE", value_name = "URL")]
     pub store: Option<String>,
 
-    /// A value of this age is copied to the store; or never
+    /// Age at which a value is copied to the backing store, or "never"
     #[arg(long, env = "INFINICACHE_BACKUP_AFTER", default_value = "60s", value_name = "TIME", value_parser = parse_delay)]
     pub backup_after: Duration,
 
-    /// A value that was not read for so long leaves the nodes, and is in the store alone; or never
+    /// Idle time after which a value is removed from the nodes and kept only in the backing store, or "never"
     #[arg(long, env = "INFINICACHE_PARK_AFTER", default_value = "never", value_name = "TIME", value_parser = parse_delay)]
     pub park_after: Duration,
 
-    /// A value gets a data chunk for each so many bytes, 16KiB to 256KiB: more takes less CPU and more memory
+    /// Bytes of a value per data chunk, from 16KiB to 256KiB; a larger size uses less CPU and more memory
     #[arg(long, env = "INFINICACHE_UNIT_MIN", default_value = "32KiB", value_name = "SIZE", value_parser = parse_unit_min)]
     pub unit_min: NonZero<u64>,
 
-    /// Most bytes of values in the store; parked values make room, the least recently read first
+    /// Maximum total size of the values in the backing store; parked values are evicted least recently used first
     #[arg(
         long,
         env = "INFINICACHE_STORE_MAX_BYTES",
@@ -39,7 +39,7 @@ pub struct TierOptions {
     )]
     pub store_max_bytes: ByteSize,
 
-    /// Most values in the store; each takes memory of the proxy
+    /// Maximum number of values in the backing store; each one uses proxy memory
     #[arg(
         long,
         env = "INFINICACHE_STORE_MAX_OBJECTS",
@@ -48,7 +48,7 @@ pub struct TierOptions {
     )]
     pub store_max_objects: u64,
 
-    /// Fastest pace of backups, in bytes of values a second
+    /// Maximum backup rate, in value bytes per second
     #[arg(
         long,
         env = "INFINICACHE_STORE_BYTES_PER_SECOND",
@@ -57,36 +57,36 @@ pub struct TierOptions {
     )]
     pub store_bytes_per_second: ByteSize,
 
-    /// Batches of the store's log from one checkpoint to the next, at least
+    /// Minimum number of log batches between checkpoints in the backing store
     #[arg(long, env = "INFINICACHE_CHECKPOINT_EVERY", default_value_t = 256, hide = true,
         value_parser = clap::value_parser!(u64).range(1..1 << 32))]
     pub checkpoint_every: u64,
 
-    /// How long a write waits for cold values to move to the next class of nodes, before it evicts them
+    /// How long a write waits for cold values to move to the next node class before evicting them
     #[arg(long, env = "INFINICACHE_DEMOTION_WAIT", default_value = "2s", value_name = "TIME", value_parser = parse_duration)]
     pub demotion_wait: Duration,
 
-    /// How long a write waits for the backup of the values that it displaces, before it evicts them
+    /// How long a write waits for the values it displaces to be backed up before evicting them
     #[arg(long, env = "INFINICACHE_BACKUP_WAIT", default_value = "5s", value_name = "TIME", value_parser = parse_duration)]
     pub backup_wait: Duration,
 
-    /// How long the last proxy of a stopping cache may take to back up the remaining values
+    /// How long the last proxy may spend backing up the remaining values when the cache shuts down
     #[arg(long, env = "INFINICACHE_FINAL_BACKUP_TIMEOUT", default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
     pub final_backup_timeout: Duration,
 
-    /// Settings by key prefix, a line each; the proxy follows changes of the file
+    /// File with settings by key prefix, one policy per line; reloaded when it changes
     #[arg(long, env = "INFINICACHE_POLICY_FILE", value_name = "FILE")]
     pub policy_file: Option<PathBuf>,
 
-    /// The store itself, for a program that has one of its own, as the simulation does.
+    /// A backing store to use if `store` is not set. The simulation provides its own this way.
     #[arg(skip)]
     pub bucket: Option<Arc<dyn Bucket>>,
 
-    /// Cancelled to end a stop immediately, without waiting for clients or the final backup.
+    /// Cancel this to shut down immediately, without waiting for clients or the final backup.
     #[arg(skip)]
     pub interrupted: CancellationToken,
 
-    /// The last policies that this process could use. Clones of the options share them.
+    /// The last valid policies that this process read. Clones of the options share them.
     #[arg(skip)]
     pub(crate) last_policies: LastPolicies,
 }
@@ -94,7 +94,7 @@ pub struct TierOptions {
 pub(crate) type LastPolicies = LastGood<Vec<KeyPolicy>>;
 
 impl TierOptions {
-    /// The variables that say the same to another process.
+    /// Returns the environment variables that pass these options to another process.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
         let variables = [
             ("INFINICACHE_STORE", self.store.clone()),
@@ -149,15 +149,19 @@ impl TierOptions {
         self.store.is_some() || self.bucket.is_some()
     }
 
-    /// The backing store, if there is one.
+    /// Returns the backing store, if one is configured.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `--store` is invalid, or if `--park-after` is set without a store.
     pub fn bucket(&self) -> anyhow::Result<Option<Arc<dyn Bucket>>> {
         anyhow::ensure!(
             self.has_store() || self.park_after == Duration::MAX,
-            "--park-after needs a --store"
+            "--park-after requires --store"
         );
         Ok(match &self.store {
             Some(location) => Some(Arc::new(
-                Provider::new(location).context("unusable --store")?,
+                Provider::new(location).context("invalid --store")?,
             )),
             None => self.bucket.clone(),
         })

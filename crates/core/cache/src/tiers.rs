@@ -1,12 +1,16 @@
-//! Tiers: values that are behind memory: on other nodes, in a backing store or at their origin.
+//! Moves values between memory, other node classes, the backing store and origins.
 //!
-//! - [`demotion`], [`promotion`]: values move between the classes of nodes;
-//! - [`jobs`]: quotas and ends of policies; [`policy_file`]: tells `infinicache job` that they apply;
-//! - [`load`]: a new run reads the log of the store;
-//! - [`parking`]: which values go to the store and leave the nodes; [`backup`]: one goes there;
-//!   [`final_backup`]: all do before the cache stops; [`store_limits`]: which leave the store;
-//! - `read`: a value comes from wherever it is; `restore`: and back to the nodes;
-//! - `fill`: a miss is fetched from its origin.
+//! - [`demotion`], [`promotion`]: move values between node classes;
+//! - [`jobs`]: applies the quotas, warm-up and end times of policies;
+//! - [`policy_file`]: signals to `infinicache job` that its change is in effect;
+//! - [`load`]: reads the backing store's log when a leader starts;
+//! - [`parking`]: decides which values to back up and park;
+//! - [`backup`]: copies values to the store;
+//! - [`final_backup`]: backs up the remaining values at shutdown;
+//! - [`store_limits`]: evicts values from the store;
+//! - `read`: reads a value from whichever tier has it;
+//! - `restore`: copies a parked value back to the nodes;
+//! - `fill`: fetches a missing value from its origin.
 
 pub(crate) mod backup;
 pub(crate) mod demotion;
@@ -34,9 +38,11 @@ pub use self::read::TieredReader;
 use self::{fill::Fills, read::ExternalReader, restore::Restores};
 use crate::{cache::Cache, metadata::catalog::ObjectRef};
 
+/// The number of keys that `resolve_all` resolves concurrently.
+// RENAME AT_ONCE RESOLVE_BATCH
 const AT_ONCE: usize = 16;
 
-/// What commands need of the tiers.
+/// The restores and fills in progress, which client requests start and wait for.
 #[derive(Default)]
 pub(crate) struct Tiers {
     pub(crate) restores: Arc<Restores>,
@@ -44,11 +50,12 @@ pub(crate) struct Tiers {
 }
 
 impl Tiers {
-    /// What a client may hear of a key of which the catalog says `found`.
+    /// Turns the catalog's result for `key` into one that a client may see: waits until the store's
+    /// log agrees with it, and fills a miss from the key's origin.
     ///
     /// # Errors
     ///
-    /// If the store, or the key's origin, does not answer.
+    /// Fails if the store or the origin does not respond.
     pub(crate) async fn resolve(
         &self,
         cache: &Cache,
@@ -64,7 +71,7 @@ impl Tiers {
         Ok(found)
     }
 
-    /// The same of several keys, of which origins are asked some at a time.
+    /// Calls [`Self::resolve`] for each key, in concurrent batches, and updates `values` in place.
     pub(crate) async fn resolve_all(
         &self,
         cache: &Cache,
@@ -85,7 +92,8 @@ impl Tiers {
         Ok(())
     }
 
-    /// Begins to read a range of a value: from the nodes, or else from its copy. As [`Cache::read`].
+    /// Starts reading a range of a value from the nodes, falling back to its external copy. The
+    /// result has the same meaning as for [`Cache::read`].
     pub(crate) async fn read(
         &self,
         cache: &Cache,
@@ -101,7 +109,7 @@ impl Tiers {
         } else if object.residence.backup().is_some() || range == (0..object.size()) {
             self.restores.begin(cache, object);
         }
-        // A full store may have dropped the backup of a value on nodes just now.
+        // A full store may have just dropped the backup of a value on nodes.
         let Some(reader) = ExternalReader::new(cache, &self.restores.blocks, object, range) else {
             return Ok(None);
         };
@@ -109,7 +117,10 @@ impl Tiers {
     }
 }
 
-/// Whether a client may set `key`. At an origin, an evicted value would be followed by an older one.
+/// Checks that clients may write `key`.
+///
+/// Keys of a job that has ended are read-only. So are keys with an origin, because after an
+/// eviction readers would get the origin's older value again.
 pub(crate) fn check_writable(cache: &Cache, key: &[u8]) -> Result<(), Error> {
     let metadata = cache.metadata();
     if metadata.policies.has_ended(key, || metadata.now()) {
@@ -123,13 +134,13 @@ pub(crate) fn check_writable(cache: &Cache, key: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// How the backing store is, if there is one.
+/// Returns the status of the backing store, if there is one.
 pub(crate) fn report(cache: &Cache) -> Option<StoreReport> {
-    let figures = &cache.metrics().tiers;
+    let metrics = &cache.metrics().tiers;
     cache.metadata().log.as_ref().map(|_| StoreReport {
-        objects: figures.backed_up.get(),
-        bytes: figures.backed_up_bytes.get(),
-        lag_seconds: figures.backup_lag.get(),
-        failure: figures.requests.store_failure(),
+        objects: metrics.backed_up.get(),
+        bytes: metrics.backed_up_bytes.get(),
+        lag_seconds: metrics.backup_lag.get(),
+        failure: metrics.requests.store_failure(),
     })
 }

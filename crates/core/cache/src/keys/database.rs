@@ -1,7 +1,8 @@
-//! Databases: key spaces of their own, told apart by a number.
+//! Numbered databases, each with its own set of keys.
 //!
-//! All share one catalog and one pool. A key of database 0 is stored as it is, one of another
-//! behind a zero byte and the number; so is one of database 0 that begins with a zero byte itself:
+//! All databases share one catalog and one pool. Keys in database 0 are stored unchanged. Other
+//! keys are prefixed with a zero byte and the database number, as are keys in database 0 that start
+//! with a zero byte:
 //!
 //! ```text
 //! database 0   key       ->  key
@@ -15,31 +16,33 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-/// What a stored key begins with that tells its database.
+/// The first byte of a stored key that includes a database number.
 const MARK: u8 = 0;
 
-/// The bit of the number that marks an internal key.
+/// The bit in the database number that marks an internal key.
 const INTERNAL: u8 = 0x80;
 
-/// The number of a database.
+/// A database number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Database(u8);
 
 impl Database {
-    /// How many there are.
+    /// The number of databases.
     pub const COUNT: usize = 16;
 
-    /// The database of a number, if there is one.
+    /// Returns the database with this number, or `None` if it is out of range.
     pub fn new(number: u64) -> Option<Self> {
         let number = u8::try_from(number).ok()?;
         (usize::from(number) < Self::COUNT).then_some(Self(number))
     }
 
+    /// Returns the database number.
     pub fn number(self) -> u8 {
         self.0
     }
 
-    /// The stored form of a key of this database.
+    /// Returns the stored form of a key in this database.
+    // RENAME stored encode
     pub(crate) fn stored(self, key: &[u8]) -> Cow<'_, [u8]> {
         if self.0 == 0 && key.first() != Some(&MARK) {
             return key.into();
@@ -47,7 +50,8 @@ impl Database {
         [&[MARK, self.0], key].concat().into()
     }
 
-    /// The same, to be kept.
+    /// Returns the stored form of a key as `Bytes`, without copying if it is unchanged.
+    // RENAME kept encode_owned
     pub(crate) fn kept(self, key: &Bytes) -> Bytes {
         match self.stored(key) {
             Cow::Borrowed(_) => key.clone(),
@@ -55,7 +59,8 @@ impl Database {
         }
     }
 
-    /// Returns the first bytes of this database's internal keys.
+    /// Returns the prefix of this database's internal keys.
+    // RENAME internal internal_prefix
     pub(crate) fn internal(self) -> [u8; 2] {
         [MARK, self.0 | INTERNAL]
     }
@@ -65,7 +70,7 @@ impl Database {
         matches!(stored, [MARK, (INTERNAL..), ..])
     }
 
-    /// The database of a stored key.
+    /// Returns the database of a stored key.
     pub fn of(stored: &[u8]) -> Self {
         match stored {
             [MARK, number, ..] => Self::new(u64::from(number & !INTERNAL)).unwrap_or_default(),
@@ -73,7 +78,7 @@ impl Database {
         }
     }
 
-    /// A stored key as its clients know it.
+    /// Returns a stored key without its database prefix.
     pub fn key(stored: &[u8]) -> &[u8] {
         match stored {
             [MARK, _, key @ ..] => key,
@@ -90,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_stored_key_tells_its_database_and_no_other_has_the_same(
+        fn encoding_round_trips_and_is_unique(
             first: (u8, Vec<u8>),
             second: (u8, Vec<u8>),
         ) {
@@ -107,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_database_0_are_stored_as_they_are() {
+    fn keys_in_database_0_are_stored_unchanged() {
         assert_eq!(*Database::default().stored(b"key"), *b"key");
         assert_eq!(*Database(3).stored(b"key"), *b"\0\x03key");
     }

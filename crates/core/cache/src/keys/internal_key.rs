@@ -1,7 +1,7 @@
-//! Keys of the proxy's own objects and locks, which no client can name.
+//! Keys of the cache's own objects and locks, which clients cannot access.
 //!
-//! These objects are stored, repaired, evicted and recovered like values, but never expire and are not
-//! backed up. Numbers are little-endian.
+//! These objects are stored, repaired, evicted and recovered like values, but never expire and are
+//! not backed up. Numbers are little-endian.
 //!
 //! ```text
 //! part          \0 | 0x80 + database | key | 0xff | id u64 | previous u64 | offset u64 | 'P'
@@ -9,8 +9,8 @@
 //! script lock   \0 | 0x80 | 0xff | prefix | 'S'
 //! ```
 //!
-//! A part begins with the key of its value, so the same policy and quota apply to it. No prefix of a
-//! policy or a tenant contains 0xff, so none matches beyond that key.
+//! A part's key starts with the key of its value, so the same policy and quota apply to it. Policy
+//! and tenant prefixes cannot contain 0xff, so they never match beyond that key.
 
 use bytes::{Buf, BufMut, Bytes};
 use infinicache_wire::Version;
@@ -25,20 +25,20 @@ const ALL_DATABASES: u8 = 0xff;
 pub(crate) enum InternalKey {
     /// A part of the value of a stored key.
     Part(Bytes, PartId),
-    /// The record that a flush has removed the values before a version.
+    /// A marker that records a flush of all values older than a version.
     Flush(FlushScope, Version),
-    /// The lock on which a tenant's scripts take turns.
+    /// The lock that serializes a tenant's scripts.
     ScriptLock(Prefix),
 }
 
-/// The place of a part in its value.
+/// The identity of a part and its position in its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
-    /// A commit counter, so that it is never used again.
+    /// A commit counter, which is never reused.
     pub(crate) id: u64,
     /// The id of the part written before it, or 0 for the first.
     pub(crate) previous: u64,
-    /// Where its bytes begin in the value.
+    /// The byte offset of the part in the value.
     pub(crate) offset: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct FlushScope {
 }
 
 impl FlushScope {
-    /// Returns whether a stored key is among them.
+    /// Returns whether a stored key is in this scope.
     pub(crate) fn contains(&self, stored: &[u8]) -> bool {
         !Database::is_internal(stored)
             && self.database.is_none_or(|it| it == Database::of(stored))
@@ -89,7 +89,7 @@ impl InternalKey {
         stored.into()
     }
 
-    /// Parses a stored key. Returns `None` if it is not an internal key that this version knows.
+    /// Parses a stored key. Returns `None` if it is not an internal key of a known kind.
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         let body = Database::is_internal(stored).then(|| Database::key(stored))?;
         let prefix = |bytes: &[u8]| Prefix::new(bytes.strip_prefix(&[END_OF_KEY])?);
@@ -134,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn internal_keys_round_trip_and_are_hidden_from_clients(
+        fn internal_keys_round_trip_and_are_hidden(
             key in prop::collection::vec(prop_oneof![Just(0), Just(0x80), Just(0xff), any::<u8>()], 0..6),
             (number, all) in (0..16u64, any::<bool>()),
             prefix in "[a-z:]{0,4}",

@@ -1,7 +1,7 @@
-//! Key spaces: the keys that a client can name.
+//! Maps the keys that a client uses to stored keys.
 //!
-//! They are those of the database that it has selected, and begin with the prefix of its tenant, if
-//! it is one's:
+//! A client can access the keys in its selected database that start with its tenant's prefix, if it
+//! belongs to a tenant:
 //!
 //! ```text
 //! database 0, no tenant    key  ->  key
@@ -15,21 +15,26 @@ use bytes::Bytes;
 
 use super::{database::Database, tenant::Prefix};
 
-/// The keys that a client can name.
+/// The set of keys that a client can access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME KeySpace Namespace
 pub struct KeySpace {
+    /// The selected database.
     pub database: Database,
+    /// The tenant's prefix. Empty if the client does not belong to a tenant.
     pub prefix: Prefix,
 }
 
 impl KeySpace {
-    /// The same of another database.
+    /// Returns the namespace with the same prefix in another database.
+    // RENAME of with_database
     pub fn of(&self, database: Database) -> Self {
         let prefix = self.prefix.clone();
         Self { database, prefix }
     }
 
-    /// The stored form of a key.
+    /// Returns the stored form of a key.
+    // RENAME stored encode
     pub fn stored<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
         match self.prefix.full(key) {
             Cow::Borrowed(key) => self.database.stored(key),
@@ -40,12 +45,14 @@ impl KeySpace {
         }
     }
 
-    /// The same, to be kept.
+    /// Returns the stored form of a key as `Bytes`, without copying if it is unchanged.
+    // RENAME kept encode_owned
     pub fn kept(&self, key: &Bytes) -> Bytes {
         self.database.kept(&self.prefix.kept(key))
     }
 
-    /// A stored key as a client names it; `None` if it cannot.
+    /// Returns a stored key as the client sees it, or `None` if it is outside this namespace.
+    // RENAME key decode
     pub fn key<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
         let is_here = Database::of(stored) == self.database && !Database::is_internal(stored);
         let full = is_here.then(|| Database::key(stored))?;
@@ -61,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_named_in_a_key_space_is_in_it_and_in_no_other(
+        fn key_belongs_to_exactly_one_namespace(
             key: Vec<u8>,
             places in prop::array::uniform2((0u64..16, 0usize..3)),
         ) {

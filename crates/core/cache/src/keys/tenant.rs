@@ -1,11 +1,11 @@
-//! Tenants: users who have some keys and channels for themselves, and can name no others.
+//! Tenants: users who can access only their own keys and channels.
 //!
-//! What a tenant names is behind its prefix, which it does not see. No prefix begins with another,
-//! so a name is that of one tenant at most:
+//! A tenant's names are stored under a prefix that the tenant does not see. No tenant's prefix
+//! starts with another's, so a name belongs to at most one tenant:
 //!
 //! ```text
-//! the tenant `acme:` names    key        news
-//! others see                  acme:key   acme:news
+//! tenant `acme:` sees    key        news
+//! other users see        acme:key   acme:news
 //! ```
 
 use std::{
@@ -16,34 +16,40 @@ use std::{
 
 use bytes::Bytes;
 
-/// What the names of a tenant begin with. Who is no tenant has an empty one.
+/// The prefix of a tenant's keys and channels. Empty for users who are not tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Prefix(Bytes);
 
 impl Prefix {
-    /// The longest.
+    /// The maximum length in bytes.
+    // RENAME LONGEST MAX_LEN
     pub const LONGEST: usize = 128;
 
-    /// A prefix that patterns take for what it is, and that a line of text can tell.
+    /// Creates a prefix. Returns `None` if `text` is too long, is not printable ASCII without
+    /// spaces, or contains characters that are special in glob patterns or configuration lines.
     pub fn new(text: &[u8]) -> Option<Self> {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !br#"*?[]\^,="'"#.contains(byte);
         let is_prefix = text.len() <= Self::LONGEST && text.iter().all(is_plain);
         is_prefix.then(|| Self(Bytes::copy_from_slice(text)))
     }
 
+    /// Returns whether this is the empty prefix, which matches every name.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    /// Returns the prefix as a string.
     pub fn as_str(&self) -> &str {
         str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// The name that others see.
+    /// Returns `name` with the prefix prepended.
+    // RENAME full encode
     pub fn full<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
         if self.is_empty() {
             return name.into();
@@ -51,7 +57,8 @@ impl Prefix {
         [&self.0[..], name].concat().into()
     }
 
-    /// The same, to be kept.
+    /// Returns `name` with the prefix prepended as `Bytes`, without copying if the prefix is empty.
+    // RENAME kept encode_owned
     pub fn kept(&self, name: &Bytes) -> Bytes {
         match self.full(name) {
             Cow::Borrowed(_) => name.clone(),
@@ -59,12 +66,13 @@ impl Prefix {
         }
     }
 
-    /// The name that the tenant sees; `None` if it is not one of its own.
+    /// Returns `full` without the prefix, or `None` if it does not start with the prefix.
+    // RENAME own strip
     pub fn own<'a>(&self, full: &'a [u8]) -> Option<&'a [u8]> {
         full.strip_prefix(&self.0[..])
     }
 
-    /// Whether some names may begin with both.
+    /// Returns whether one of the prefixes starts with the other.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.0.starts_with(&other.0) || other.0.starts_with(&self.0)
     }
@@ -76,7 +84,7 @@ impl Borrow<[u8]> for Prefix {
     }
 }
 
-/// Something of each tenant.
+/// A map from prefixes to values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PerTenant<T>(BTreeMap<Prefix, T>);
 
@@ -97,6 +105,7 @@ impl<T> PerTenant<T> {
         self.0.is_empty()
     }
 
+    /// Returns the entries in prefix order.
     pub fn iter(&self) -> impl Iterator<Item = (&Prefix, &T)> {
         self.0.iter()
     }
@@ -113,9 +122,10 @@ impl<T> PerTenant<T> {
         self.0.remove(prefix)
     }
 
-    /// The tenant whose name this is, as others see it.
+    /// Returns the entry of the tenant that owns a prefixed name.
+    // RENAME whose owner_of
     pub fn whose(&self, full: &[u8]) -> Option<(&Prefix, &T)> {
-        // No prefix begins with another, so none is between a name and its own.
+        // Tenant prefixes do not overlap, so no other prefix sorts between a name and its own.
         let last = self
             .0
             .range::<[u8], _>((Unbounded, Included(full)))
@@ -123,7 +133,9 @@ impl<T> PerTenant<T> {
         last.filter(|(prefix, _)| prefix.own(full).is_some())
     }
 
-    /// All whose prefixes a name begins with, the longest first: those of policies may lie within others.
+    /// Returns all entries whose prefix matches a name, longest first. Unlike tenant prefixes,
+    /// policy prefixes can be nested.
+    // RENAME all_of matching
     pub(crate) fn all_of(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
         std::iter::from_fn(move || {
             while !full.is_empty() {
@@ -146,7 +158,8 @@ impl<T> PerTenant<T> {
         })
     }
 
-    /// Changes the same.
+    /// Calls `change` on every entry whose prefix matches a name.
+    // RENAME change_all_of update_matching
     pub(crate) fn change_all_of(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
         loop {
             let Some(length) = self.all_of(full).next().map(|it| it.0.len()) else {
@@ -172,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_plain_text() {
+    fn prefix_must_be_plain_text() {
         for text in [
             "a b",
             "a*",
@@ -194,26 +207,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_is_that_of_the_tenant_whose_prefix_it_begins_with(
+        fn name_belongs_to_tenant_with_matching_prefix(
             prefixes in prop::collection::btree_set("[ab:]{1,4}", 0..8),
             name in "[ab:]{0,6}",
         ) {
-            let mut apart: Vec<Prefix> = Vec::new();
+            let mut disjoint: Vec<Prefix> = Vec::new();
             for one in prefixes.iter().map(|it| prefix(it)) {
-                if !apart.iter().any(|other| other.overlaps(&one)) {
-                    apart.push(one);
+                if !disjoint.iter().any(|other| other.overlaps(&one)) {
+                    disjoint.push(one);
                 }
             }
-            let expected = apart.iter().find(|it| name.starts_with(it.as_str())).cloned();
-            let tenants: PerTenant<()> = apart.into_iter().map(|it| (it, ())).collect();
+            let expected = disjoint.iter().find(|it| name.starts_with(it.as_str())).cloned();
+            let tenants: PerTenant<()> = disjoint.into_iter().map(|it| (it, ())).collect();
             prop_assert_eq!(tenants.all_of(name.as_bytes()).count(), expected.iter().count());
-            let whose = tenants.whose(name.as_bytes()).map(|(prefix, ())| prefix.clone());
-            prop_assert_eq!(whose, expected);
+            let owner = tenants.whose(name.as_bytes()).map(|(prefix, ())| prefix.clone());
+            prop_assert_eq!(owner, expected);
         }
     }
 
     #[test]
-    fn a_name_counts_for_each_prefix_that_it_begins_with() {
+    fn name_matches_all_nested_prefixes() {
         let prefixes = ["a", "aa", "ab", "aba", "abc", "abcd", "b"];
         let mut all: PerTenant<u8> = prefixes
             .iter()

@@ -1,4 +1,4 @@
-//! Background loops: expiry, garbage collection, and the events of the pool.
+//! Background loops for expiry, garbage collection and pool events.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -19,62 +19,67 @@ use crate::{
     repair_queue::{QueueKind, RepairQueue},
 };
 
-/// How often expired objects are looked for.
+/// The interval between checks for expired objects.
 const EXPIRY_TICK: Duration = Duration::from_millis(100);
 
-/// The pause between looks for flushed values, which grows while deleting them fails.
+/// The pause between checks for flushed values. It grows while deleting them fails.
 const FLUSH_PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
-/// How often idle writes and leases are looked for.
+/// The interval between checks for idle writes and read leases.
 const IDLE_TICK: Duration = Duration::from_secs(2);
 
-/// How long a member that is gone may take to be off the view, before that is worth a warning.
+/// How long removing a lost member from the view may take before a warning is logged.
 const LOSS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Chunks of one member that may be freed at once. One that is silent holds up no other.
+/// The maximum number of concurrent frees per member. The limit is per member so that an
+/// unresponsive one does not block the others.
 const PARALLEL_FREES: usize = 64;
 
-/// Does the tasks of the queue, for ever.
+/// Runs the tasks in the garbage collection queue. Never returns.
 pub(crate) async fn run_gc_tasks(cache: Cache, repair_queue: Arc<RepairQueue>) {
     let mut freeing = FuturesUnordered::new();
-    let mut asked = BTreeMap::<MemberId, usize>::new();
+    let mut in_flight = BTreeMap::<MemberId, usize>::new();
     loop {
         let task = tokio::select! {
             biased;
             Some((chunk, member)) = freeing.next() => {
                 cache.reclaimer().done(chunk, member);
-                if let Some(count @ 2..) = asked.remove(&member) {
-                    asked.insert(member, count - 1);
+                if let Some(count @ 2..) = in_flight.remove(&member) {
+                    in_flight.insert(member, count - 1);
                 }
                 continue;
             }
-            task = cache.reclaimer().next(|it| asked.get(&it) >= Some(&PARALLEL_FREES)) => task,
+            task = cache.reclaimer().next(|it| in_flight.get(&it) >= Some(&PARALLEL_FREES)) => task,
         };
         let removed = cache.metadata().catalog.removals().own();
-        let mut ask = |request, chunk, member| {
-            *asked.entry(member).or_default() += 1;
+        let mut send = |request, chunk, member| {
+            *in_flight.entry(member).or_default() += 1;
             freeing.push(let_go(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
             GcTask::Repair(object) => repair_queue.add(&object, QueueKind::Degraded),
             GcTask::Evacuate(object) => repair_queue.add(&object, QueueKind::Draining),
-            GcTask::Free(chunk, member) => ask(Request::Free { chunk, removed }, chunk, member),
-            GcTask::Delete(chunk, member) => ask(Request::Delete { chunk, removed }, chunk, member),
+            GcTask::Free(chunk, member) => send(Request::Free { chunk, removed }, chunk, member),
+            GcTask::Delete(chunk, member) => {
+                send(Request::Delete { chunk, removed }, chunk, member)
+            }
             GcTask::Reconcile(member) => reconcile(&cache, member),
         }
     }
 }
 
-/// Has a member reconciled, as if its link had broken: it was owed too much to be told of it all.
+/// Schedules reconciliation of a member, as after a broken link, because too many frees were queued
+/// for it to send them individually.
 fn reconcile(cache: &Cache, member: MemberId) {
-    // What is gone holds nothing.
-    if let Some(there) = cache.nodes().members().get(member) {
-        warn!(%member, "member is slow to let go of chunks: it is asked what it holds");
-        cache.nodes().membership().returned(&there);
+    // A member that was removed has nothing to reconcile.
+    if let Some(current) = cache.nodes().members().get(member) {
+        warn!(%member, "member is slow to free chunks; reconciling its inventory");
+        cache.nodes().membership().returned(&current);
     }
 }
 
-/// Has a member let go of a chunk. One that is not linked is asked what it holds when it is.
+/// Asks a member to free a chunk. A disconnected member is reconciled when it reconnects.
+// RENAME let_go free_chunk
 async fn let_go(cache: &Cache, request: Request, chunk: ChunkId, member: MemberId) {
     stall_point("let_go").await;
     let Some(link) = cache.link(member) else {
@@ -85,39 +90,41 @@ async fn let_go(cache: &Cache, request: Request, chunk: ChunkId, member: MemberI
     }
 }
 
-/// Loses what a member held that is gone: for every run, as none can believe it any more once the
-/// view without it is committed.
+/// Drops the chunks of a lost member once the view without it is committed. From then on, no future
+/// leader will accept its chunks either.
+// RENAME lose handle_lost_member
 async fn lose(cache: Cache, member: MemberId) {
     let lost = [member];
     let mut gone = pin!(cache.nodes().membership().until_gone(&lost));
     while !fail_point("loss_committed") && time::timeout(LOSS_DEADLINE, &mut gone).await.is_err() {
-        warn!(%member, "the view without a lost member is not committed");
+        warn!(%member, "still waiting to commit the view without a lost member");
     }
     cache.metadata().tombstones.forget(member);
     let losing = cache.clone();
-    // Every object is looked at: not on a thread that serves clients.
+    // This visits every object, so it must not run on a thread that serves clients.
     let _ = task::spawn_blocking(move || losing.holders().lose_member(member)).await;
 }
 
-/// Loses a member that is silent, if every value can do without it.
+/// Declares an unresponsive member lost, unless some value would become unreadable without it.
 async fn resolve_suspicion(cache: Cache, member: Arc<Member>) {
-    let mut silent = cache.nodes().suspicion().silent();
-    // A new run would believe those as little that were removed, and are on their way back.
+    let mut unresponsive = cache.nodes().suspicion().silent();
+    // A new leader would also ignore members that were removed and have not rejoined yet.
     let members = cache.nodes().members().all().into_iter();
     let removed = members.filter(|it| !cache.nodes().membership().counts(it));
-    silent.extend(removed.map(|it| it.id));
+    unresponsive.extend(removed.map(|it| it.id));
     let (looking, id) = (cache.clone(), member.id);
-    let needed = task::spawn_blocking(move || looking.holders().needs(id, &silent)).await;
+    let needed = task::spawn_blocking(move || looking.holders().needs(id, &unresponsive)).await;
     match needed {
         Ok(true) if !fail_point("silence_is_no_loss") => {
-            info!(member = %id, "values cannot do without a silent member: it is waited for");
+            info!(member = %id, "unresponsive member holds required chunks; waiting for it");
         }
         Ok(_) => cache.nodes().suspicion().give_up_silent(&member),
         Err(_) => {}
     }
 }
 
-/// Follows the nodes' fates, for ever.
+/// Handles pool events. Never returns.
+// RENAME follow_nodes handle_pool_events
 pub(crate) async fn follow_nodes(cache: Cache) {
     loop {
         let (event, member) = cache.nodes().events().next().await;
@@ -130,7 +137,7 @@ pub(crate) async fn follow_nodes(cache: Cache) {
                 task::spawn(resolve_suspicion(cache, member));
             }
             PoolEvent::Draining => {
-                // Every object is looked at: not on a thread that serves clients.
+                // This visits every object, so it must not run on a thread that serves clients.
                 task::spawn_blocking(move || cache.holders().evacuate_member(member.id));
             }
             PoolEvent::Returned => {
@@ -140,7 +147,7 @@ pub(crate) async fn follow_nodes(cache: Cache) {
     }
 }
 
-/// Deletes the values that asynchronous flushes have hidden, for ever.
+/// Deletes the values that asynchronous flushes have hidden. Never returns.
 pub(crate) async fn finish_flushes(cache: Cache) {
     let mut failures = 0;
     loop {
@@ -159,14 +166,15 @@ pub(crate) async fn finish_flushes(cache: Cache) {
     }
 }
 
-/// Removes what has expired and gives up what is idle, for ever.
+/// Removes expired values, enforces quotas, and times out idle writes, overdue deletes and read
+/// leases. Never returns.
 pub(crate) async fn expire_idle(cache: Cache) {
     let mut ticks = time::interval(EXPIRY_TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     let mut idle_at = clock::now();
     loop {
         ticks.tick().await;
-        // Quotas are set before the proxy knows what there is.
+        // Quotas are set before recovery has filled the catalog.
         let evict = || cache.is_open().is_ok() && cache.writes().reservations.evict_over_quota();
         while cache.expire() || evict() {
             tokio::task::yield_now().await;

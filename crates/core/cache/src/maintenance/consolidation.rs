@@ -1,50 +1,53 @@
-//! Consolidation: when the pool needs fewer nodes than are awake. Decisions only, without nodes or clocks.
+//! Decides when the pool needs fewer nodes than are awake. This is a pure state machine.
 //!
-//! Writes wake more nodes once those awake are filled to a high watermark. The
-//! other way round, when all that is held would fill one node less no further
-//! than a lower watermark, and that has been so for a while, the least filled
-//! one becomes *surplus*: it takes no new chunks, what it holds moves to the
-//! others, and nothing keeps its platform from stopping it then. One at a time,
-//! without a pause between them, and never below the nodes that the widest object needs. Between the two
-//! marks nothing happens, so neither undoes what the other did.
+//! Writes wake more nodes when usage reaches a high watermark. Conversely, when all data would fit
+//! on one node fewer without exceeding a low watermark, and that has been true for some time, the
+//! least used node becomes *surplus*: it gets no new chunks, its chunks move to the other nodes,
+//! and the platform can then stop it.
+//!
+//! Nodes are released one at a time, with no pause in between, and never below the number that the
+//! widest object needs. Nothing happens between the two watermarks, so the pool does not oscillate.
 
 use std::time::{Duration, Instant};
 
 use infinicache_wire::MemberId;
 
-/// When the pool is too large.
+/// The conditions under which the pool scales down.
 #[derive(Clone, Copy, Debug)]
+// RENAME Policy ScaleDownPolicy
 pub struct Policy {
-    /// The nodes that stay are to be filled no further than this; 0 is never.
+    /// The maximum usage of the remaining nodes, in percent. 0 disables scale-down.
     pub low_percent: u64,
-    /// For how long that has to be so.
+    /// How long usage must stay that low before a node is released.
+    // RENAME calm delay
     pub calm: Duration,
-    /// How long a surplus node may take to be empty.
+    /// How long emptying a surplus node may take.
     pub drain_timeout: Duration,
 }
 
-/// A node that is awake and takes part.
+/// The usage of a node that is awake and usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME Awake NodeUsage
 pub(crate) struct Awake {
     pub(crate) member: MemberId,
-    /// Bytes that are placed on it.
+    /// Bytes placed on the node.
     pub(crate) used: u64,
-    /// Bytes that can be.
+    /// Bytes that can be placed on the node in total.
     pub(crate) capacity: u64,
     pub(crate) surplus: bool,
 }
 
-/// What to do.
+/// The action to take after an observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Nothing,
-    /// Make it surplus, and move what it holds.
+    /// Mark the member as surplus and move its chunks.
     Release(MemberId),
-    /// It is needed after all.
+    /// Put a surplus member back into use, because it was not emptied in time.
     Keep(MemberId),
 }
 
-/// What has been so, and for how long.
+/// The scale-down state of one node class.
 #[derive(Debug, Default)]
 pub(crate) struct Consolidation {
     low_since: Option<Instant>,
@@ -54,7 +57,7 @@ pub(crate) struct Consolidation {
 }
 
 impl Consolidation {
-    /// Looks at the nodes that are awake, of which at least `floor` are to stay.
+    /// Decides what to do with the nodes that are awake. At least `floor` of them must remain.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -66,7 +69,7 @@ impl Consolidation {
             let surplus = awake.iter().find(|it| it.member == member && it.surplus);
             match surplus {
                 Some(it) if it.used == 0 => self.releasing = None,
-                // It has gone, or a write needs it.
+                // The member has left, or a write needs it again.
                 None => self.rest(),
                 Some(_) if now >= since + policy.drain_timeout => {
                     self.rest();
@@ -75,7 +78,7 @@ impl Consolidation {
                 Some(_) => return Decision::Nothing,
             }
         }
-        // A node that holds nothing goes to sleep by itself.
+        // An empty node goes to sleep by itself.
         let staying = awake.iter().filter(|it| !it.surplus && it.used > 0);
         let staying: Vec<&Awake> = staying.collect();
         let has_grown = staying.len() > std::mem::replace(&mut self.in_use, staying.len());
@@ -90,7 +93,7 @@ impl Consolidation {
             self.low_since = None;
             return Decision::Nothing;
         }
-        // The time counts at the floor too, so that nodes go as soon as the code has narrowed.
+        // The delay also runs at the floor, so nodes are released as soon as the code narrows.
         let since = self.low_since.filter(|_| !has_grown).unwrap_or(now);
         self.low_since = Some(since);
         if now < since + policy.calm || staying.len() <= floor {
@@ -100,12 +103,14 @@ impl Consolidation {
         Decision::Release(least.member)
     }
 
-    /// Whether there is nothing to look at.
+    /// Returns whether scale-down is disabled, or there are too few nodes to release one.
+    // RENAME is_needless can_skip
     pub(crate) fn is_needless(policy: &Policy, awake: &[Awake]) -> bool {
         policy.low_percent == 0 || awake.len() < 2
     }
 
-    /// Begins anew.
+    /// Abandons the current release and restarts the delay.
+    // RENAME rest reset
     fn rest(&mut self) {
         self.releasing = None;
         self.low_since = None;
@@ -126,7 +131,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Nodes of 1000 bytes that are so full.
+    /// Returns nodes with a capacity of 1000 bytes and the given usage.
     fn nodes(used: &[u64]) -> Vec<Awake> {
         let node = |(number, &used)| Awake {
             member: MemberId(number),
@@ -137,7 +142,8 @@ mod tests {
         (0..).zip(used).map(node).collect()
     }
 
-    /// A pool that has looked the same for `calm`.
+    /// Observes the same nodes before and after the scale-down delay.
+    // RENAME calm observe_after_delay
     fn calm(nodes: &[Awake], floor: usize) -> (Consolidation, Instant, Decision) {
         let (mut pool, start) = (Consolidation::default(), Instant::now());
         let first = pool.observe(start, &POLICY, nodes, floor);
@@ -148,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_filled_node_is_released_once_the_pool_has_been_too_large_for_a_while() {
+    fn least_used_node_is_released_after_the_delay() {
         let nodes = nodes(&[400, 300, 350]);
         let (mut pool, start) = (Consolidation::default(), Instant::now());
         assert_eq!(pool.observe(start, &POLICY, &nodes, 2), Decision::Nothing);
@@ -158,7 +164,7 @@ mod tests {
         assert_eq!(
             decision,
             Decision::Nothing,
-            "700 are more than half of 1000"
+            "700 bytes exceed 50% of the remaining node"
         );
         let lighter = self::nodes(&[200, 150, 350]);
         let (_, _, decision) = calm(&lighter, 2);
@@ -166,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_fills_in_between_is_given_the_whole_time_again() {
+    fn usage_spike_restarts_the_delay() {
         let (low, high) = (nodes(&[100, 100, 100]), nodes(&[900, 900, 900]));
         let (mut pool, start) = (Consolidation::default(), Instant::now());
         pool.observe(start, &POLICY, &low, 1);
@@ -181,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn no_fewer_nodes_stay_than_the_widest_object_needs() {
+    fn keeps_enough_nodes_for_the_widest_object() {
         let (_, _, decision) = calm(&nodes(&[1, 1, 1]), 3);
         assert_eq!(decision, Decision::Nothing);
         let (_, _, decision) = calm(&nodes(&[1, 1, 1, 1]), 3);
@@ -211,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_just_put_to_use_restarts_the_delay() {
+    fn newly_used_node_restarts_the_delay() {
         let (mut pool, now, _) = calm(&nodes(&[100, 100, 100]), 3);
         let grown = nodes(&[100, 100, 100, 1]);
         assert_eq!(pool.observe(now, &POLICY, &grown, 3), Decision::Nothing);
     }
 
     #[test]
-    fn a_spare_node_that_is_not_emptied_in_time_is_kept() {
+    fn surplus_node_is_kept_after_drain_timeout() {
         let mut nodes = nodes(&[100, 50, 100]);
         let (mut pool, now, decision) = calm(&nodes, 1);
         assert_eq!(decision, Decision::Release(MemberId(1)));
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spare_node_that_a_write_took_back_counts_as_any_other() {
+    fn surplus_node_reclaimed_by_a_write_is_in_use() {
         let mut nodes = nodes(&[100, 50, 100]);
         let (mut pool, now, _) = calm(&nodes, 1);
         nodes[1].used = 500;
@@ -244,8 +250,8 @@ mod tests {
     }
 
     #[test]
-    fn releasing_and_waking_do_not_undo_each_other() {
-        // Whatever is released leaves the others at most half full: far from where more are woken.
+    fn scale_down_does_not_trigger_scale_up() {
+        // After a release the others are at most half full, far below the wake threshold.
         for used in (0..1000).step_by(50) {
             let nodes = nodes(&[used; 5]);
             if let (_, _, Decision::Release(_)) = calm(&nodes, 1) {
@@ -255,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_of_never_has_nothing_to_look_at() {
+    fn zero_percent_disables_scale_down() {
         let never = Policy {
             low_percent: 0,
             ..POLICY

@@ -1,15 +1,14 @@
-//! Evacuation: what a member holds that is about to go moves to others.
+//! Moves chunks off members that are draining.
 //!
-//! The member is asked to put each chunk on its target directly, so no byte of
-//! it passes through here; then the chunk is entered like one that was rebuilt,
-//! and the member lets go of its own. If the direct way fails the chunk is
-//! rebuilt on the target through the proxy. A target is never about to go
-//! itself; best is the member that has succeeded the one that goes, so that
-//! nodes that are all replaced at once hand over pairwise.
+//! The member copies each chunk directly to its target, so the data does not pass through the
+//! proxy. The chunk is then registered like a rebuilt one, and the member frees its copy. If the
+//! direct copy fails, the proxy rebuilds the chunk on the target. The target is never draining
+//! itself. The draining member's successor is preferred, so that nodes hand over pairwise when all
+//! are replaced at the same time.
 //!
-//! A member stays for some seconds only, so this goes about as fast as it can.
-//! Objects that were used lately may drive out others for it, the rest takes
-//! only what room there is; what did not get away lacks a chunk from then on.
+//! A draining member exits within seconds, so evacuation runs at nearly full speed. Recently used
+//! objects may evict others to get space, while the rest use only free space. An object whose chunk
+//! was not moved in time becomes degraded.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -28,19 +27,21 @@ use crate::{
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
 
-/// How long a copy may take, besides [`SLOWEST`].
+/// The base timeout of a copy. The transfer time at [`MIN_COPY_RATE`] is added to it.
 const COPY_DEADLINE: Duration = Duration::from_secs(3);
 
-/// The longest that it may take: as long as a node stays, usually.
+/// The maximum timeout of a copy, which is about how long a draining node keeps running.
+// RENAME LONGEST_COPY MAX_COPY_TIME
 const LONGEST_COPY: Duration = Duration::from_secs(20);
 
-/// Bytes a second below which it is not worth waiting for.
+/// The rate in bytes per second below which a copy is not worth waiting for.
+// RENAME SLOWEST MIN_COPY_RATE
 const SLOWEST: u64 = 8 << 20;
 
-/// What an answer takes on its way.
+/// Extra time for the reply to arrive.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Moves what is in the queue, for ever, at no more than `bytes_per_second`.
+/// Evacuates the objects in the queue at up to `bytes_per_second`. Never returns.
 pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second: u64) {
     let mut worker = Worker::new(queue.clone(), QueueKind::Draining);
     loop {
@@ -63,18 +64,18 @@ pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, bytes_per_second:
             }
         };
         let fair_share = bytes.saturating_mul(1_000_000) / bytes_per_second.max(1);
-        // Not held any longer: if it is evicted, its memory is to be freed.
+        // Drop the reference before sleeping, so that evicting the object frees its memory.
         drop(object);
         time::sleep(Duration::from_micros(fair_share).saturating_sub(clock::now() - started)).await;
     }
 }
 
-/// Moves the chunks of an object off members that are about to go; how many bytes that were.
+/// Moves an object's chunks off draining members, and returns the number of bytes moved.
 async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
     let class = cache.holders().class_of(object);
     let listed = || cache.nodes().list().classes().get(&class).copied();
     if !class.is_memory() && listed() < Some(object.code().width()) {
-        // Its class shrinks: no node is left for a chunk.
+        // The class is shrinking and has too few nodes for this code.
         return Box::pin(reencode(cache, object))
             .await
             .map(|_| object.size());
@@ -96,12 +97,12 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
     Ok(moved)
 }
 
-/// Moves a chunk to a member on which room has been taken for it. Returns the route, `direct` or
-/// `relayed`, or `None` if the object was overwritten or deleted meanwhile.
+/// Moves a chunk to a member on which space is reserved for it. Returns the route, `direct` or
+/// `relayed`, or `None` if the object was overwritten or deleted in the meantime.
 ///
 /// # Errors
 ///
-/// If the chunk stays where it is. The room is given back.
+/// Fails if the chunk was not moved. The reservation is then released.
 pub(super) async fn move_chunk(
     cache: &Cache,
     object: &Arc<Object>,
@@ -114,28 +115,28 @@ pub(super) async fn move_chunk(
         settle(cache, object, index, &target, false).await;
         return Ok(None);
     }
-    let (route, entered) = match reply {
+    let (route, registered) = match reply {
         Reply::Done { .. } => ("direct", settle(cache, object, index, &target, true).await),
         reply => {
             let (from, to) = (source.id, target.id);
-            debug!(%from, %to, ?reply, "chunk not copied from node to node");
+            debug!(%from, %to, ?reply, "direct chunk copy failed; rebuilding through the proxy");
             let restored = restore(cache, object, vec![(index, target)]).await?;
             ("relayed", !restored.is_empty())
         }
     };
-    if !entered && !object.is_dead() {
+    if !registered && !object.is_dead() {
         return Err(Error::Unreachable("the chunk could not be moved".into()));
     }
-    Ok(entered.then_some(route))
+    Ok(registered.then_some(route))
 }
 
-/// Who is to take a chunk from `source`.
+/// Chooses the member that receives a chunk from `source`.
 async fn target(
     cache: &Cache,
     object: &Arc<Object>,
     source: &Member,
 ) -> Result<Arc<Member>, Error> {
-    // As they are now: other chunks of the object may have moved just before.
+    // Look up the holders again: other chunks of the object may have just moved.
     let mut taken = taken_nodes(&holders(cache, object));
     if let Some(successor) = cache.nodes().availability().successor(source)
         && !taken.contains(&source.node)
@@ -143,7 +144,7 @@ async fn target(
         return Ok(successor);
     }
     if !source.is_draining() {
-        // Its name would be the same process again.
+        // The process keeps running, so placing on its node would choose `source` again.
         taken.push(source.node);
     }
     let placed = cache
@@ -155,7 +156,7 @@ async fn target(
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
 }
 
-/// Takes room on a target, evicting others only for what was used lately.
+/// Reserves space on `target`. Evicts other objects only if `object` was used recently.
 async fn reserve_capacity(
     cache: &Cache,
     object: &Arc<Object>,
@@ -171,7 +172,7 @@ async fn reserve_capacity(
         return Ok(());
     }
     if !object.reference_bit().is_set() {
-        let text = "no free room for a chunk that was not used lately";
+        let text = "no free space for a chunk of a cold object";
         return Err(Error::OutOfMemory(text.into()));
     }
     let share = Share::whole(target.clone(), bytes);
@@ -182,7 +183,7 @@ async fn reserve_capacity(
         .await
 }
 
-/// Has a member put its chunk on another one.
+/// Asks `source` to copy its chunk directly to `target`.
 async fn copy(
     cache: &Cache,
     object: &Arc<Object>,

@@ -1,5 +1,5 @@
-//! Looks after values that are written in pieces: merges them when they are idle, drops those that have
-//! lost a part, and deletes the parts that no value needs.
+//! Maintains values that are written in pieces: merges idle ones, drops those that have lost a
+//! part, and deletes unreferenced parts.
 
 use std::{
     sync::{Arc, Weak},
@@ -21,13 +21,13 @@ use crate::{
 const COLLECT_EVERY: Duration = Duration::from_millis(100);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause between rounds of merging. It grows while merges fail, as in a pool without room for them.
+/// The pause between merge rounds. It grows while merges fail, for example in a full pool.
 const MERGE_PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
-/// Parts that are deleted before waiting for the nodes.
+/// The number of parts to delete before waiting for the nodes.
 const BATCH: usize = 1_000;
 
-/// Runs for ever.
+/// Runs the three maintenance loops. Never returns.
 pub(crate) async fn run(cache: Cache) {
     tokio::join!(collect(&cache), check(&cache), merge(&cache));
 }
@@ -36,10 +36,10 @@ pub(crate) async fn run(cache: Cache) {
 async fn collect(cache: &Cache) {
     let (metadata, deletes) = (cache.metadata(), cache.deletes());
     // While the old head has a tombstone, the next leader may still find it and need its parts.
-    let may_go = |chain: &Chain| !metadata.tombstones.has(chain.key());
+    let can_delete = |chain: &Chain| !metadata.tombstones.has(chain.key());
     loop {
         time::sleep(COLLECT_EVERY).await;
-        let chains = metadata.chains.take_unused(may_go);
+        let chains = metadata.chains.take_unused(can_delete);
         chains.iter().for_each(|it| metadata.heads.forget(it.key()));
         let keys: Vec<_> = chains.iter().flat_map(|it| it.part_keys()).collect();
         for batch in keys.chunks(BATCH) {
@@ -50,14 +50,14 @@ async fn collect(cache: &Cache) {
                 }
             }
             for key in batch {
-                // This only paces the deletes. Their tombstones see to those that time out.
+                // This only paces the deletes. Tombstones keep track of those that time out.
                 let _ = deletes.until_done(key).await;
             }
         }
     }
 }
 
-/// Drops values that have lost a part with its nodes.
+/// Drops values that have lost a part to node failures.
 async fn check(cache: &Cache) {
     loop {
         time::sleep(CHECK_EVERY).await;
@@ -65,7 +65,7 @@ async fn check(cache: &Cache) {
         if chains.is_empty() {
             continue;
         }
-        // There may be a million parts.
+        // There may be a million parts, so check them on a blocking thread.
         let check_all = move || {
             for head in chains.iter().filter_map(|chain| head_of(&cache, chain)) {
                 check_parts(&cache, &head);
@@ -82,7 +82,7 @@ fn check_parts(cache: &Cache, head: &Arc<Object>) {
     }
 }
 
-/// Merges values that have had no new piece for a while.
+/// Merges values that have not received a new piece for a while.
 async fn merge(cache: &Cache) {
     let mut failures = 0;
     loop {

@@ -1,11 +1,9 @@
-//! A pool that was deleted: all its names are gone, and what it holds is let go. What is backed up
-//! stays in the store.
+//! Empties the pool after all its nodes have been deleted. Backed-up values stay in the store.
 //!
-//! Members whose names are gone are evacuated, but there is no node to move
-//! anything to, and each would wait for that for all of its grace, and its host
-//! with it. Names that are deleted to be created anew are back before long, and
-//! their nodes take over what the members hold. So they are waited for, and no
-//! longer than it takes Knative to tell a process that its pod is deleted.
+//! The members of deleted nodes are evacuated, but there is no target for their chunks. Each would
+//! wait for its whole termination grace period, and keep its host running. Nodes that are deleted
+//! and recreated come back quickly, though, and take over the chunks. So this task waits for them,
+//! but only as long as Knative takes to signal a process that its pod was deleted.
 
 use std::time::Duration;
 
@@ -14,13 +12,13 @@ use tracing::info;
 
 use crate::{cache::Cache, keys::tenant::Prefix};
 
-/// How often is looked.
+/// The interval between checks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// For how long there have to be no names: a container gets SIGTERM 30 s after its pod is deleted.
+/// How long the node list must stay empty. A container gets SIGTERM 30 s after its pod is deleted.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Looks whether the pool was deleted, for ever.
+/// Empties the pool whenever it has been deleted. Never returns.
 pub(crate) async fn run(cache: Cache) {
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -29,11 +27,11 @@ pub(crate) async fn run(cache: Cache) {
         let all = cache.metadata().catalog.tally(&Prefix::default());
         let objects = all.on_nodes;
         let is_deleted = cache.nodes().platform().empty_for() >= GRACE;
-        // A proxy that does not lead lets go of nothing that another run may need.
+        // A proxy that is not the leader must not free chunks that another leader may need.
         if !is_deleted || objects == 0 || cache.is_open().is_err() {
             continue;
         }
-        info!(objects, "all nodes were deleted: what they hold is let go");
+        info!(objects, "all nodes were deleted; releasing their chunks");
         cache.metadata().catalog.for_each(|object| {
             if object.residence.is_backed_up() {
                 cache.deletes().park(&object);

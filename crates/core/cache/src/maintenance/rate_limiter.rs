@@ -1,8 +1,8 @@
-//! Rate limiter: background work takes what clients leave of a rate.
+//! Limits background work to the bandwidth that clients leave unused.
 //!
-//! What clients move is taken off the rate that is allowed, so that repair goes
-//! fast while no client is served, and makes way as soon as one is. A part of the
-//! rate is always its own, or a busy cache would never be whole again.
+//! Client traffic is subtracted from the allowed rate, so repair runs at full speed on an idle
+//! cache and slows down as soon as clients are served. A fraction of the rate is always reserved,
+//! because a busy cache would otherwise never be repaired.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,16 +10,18 @@ use tokio::time::{self, Instant};
 
 use crate::metrics::Metrics;
 
-/// The part of the rate that clients cannot take away: one in so many.
+/// Background work always gets at least the rate divided by this number.
+// RENAME OWN_PART RESERVED_DIVISOR
 const OWN_PART: u64 = 4;
 
-/// What was moved longer ago than this is forgotten.
+/// Limits the client traffic that is carried over as debt to this long at the full rate.
+// RENAME LONGEST_DEBT MAX_DEBT
 const LONGEST_DEBT: Duration = Duration::from_secs(1);
 
-/// How often it is looked at what clients move.
+/// The interval at which client traffic is sampled.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The rate limiter of one of several that work side by side.
+/// The rate limiter for one of several concurrent workers.
 #[derive(Clone, Debug)]
 pub(crate) struct RateLimiter {
     metrics: Arc<Metrics>,
@@ -28,7 +30,7 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// For `workers` who together may move `bytes_per_second`.
+    /// Creates a limiter for `workers` that share `bytes_per_second`.
     pub(crate) fn new(metrics: Arc<Metrics>, bytes_per_second: u64, workers: u64) -> Self {
         Self {
             metrics,
@@ -37,7 +39,7 @@ impl RateLimiter {
         }
     }
 
-    /// Begins a piece of work.
+    /// Starts accumulating credit for one unit of work.
     pub(crate) fn begin(&self) -> Throttle<'_> {
         Throttle {
             limiter: self,
@@ -49,20 +51,20 @@ impl RateLimiter {
     }
 }
 
-/// A piece of work, and what it has earned since it began.
+/// The credit that a unit of work has accumulated since it started.
 #[derive(Debug)]
 pub(crate) struct Throttle<'a> {
     limiter: &'a RateLimiter,
-    /// Bytes.
+    /// Bytes earned so far.
     credit: u64,
-    /// Bytes that clients moved and that could not be taken off yet: they come in bursts.
+    /// Client bytes that have not been subtracted yet. Client traffic comes in bursts.
     debt: u64,
     at: Instant,
     served: u64,
 }
 
 impl Throttle<'_> {
-    /// Waits until `bytes` have been earned.
+    /// Waits until the credit reaches `bytes`.
     pub(crate) async fn throttle(mut self, bytes: u64) {
         loop {
             self.collect();
@@ -85,13 +87,15 @@ impl Throttle<'_> {
     }
 }
 
-/// What is left of `all` bytes when clients moved `served`; and what of those is yet to be taken off.
+/// Returns how many of `all` bytes remain for background work after clients transferred `served`
+/// bytes, and how many client bytes are carried over as debt.
 fn earned(all: u64, served: u64) -> (u64, u64) {
     let left = all.saturating_sub(served).max(all / OWN_PART);
     (left, served.saturating_sub(all - left))
 }
 
-/// Bytes of a time at a rate.
+/// Returns the number of bytes transferred in `time` at the given rate.
+// RENAME of bytes_in
 fn of(bytes_per_second: u64, time: Duration) -> u64 {
     let bytes = u128::from(bytes_per_second) * time.as_micros() / 1_000_000;
     u64::try_from(bytes).unwrap_or(u64::MAX)
@@ -102,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clients_move_is_taken_off_but_for_a_part() {
+    fn client_traffic_leaves_a_reserved_share() {
         assert_eq!(earned(1600, 0), (1600, 0));
         assert_eq!(earned(1600, 600), (1000, 0));
         assert_eq!(earned(1600, 5000), (400, 3800));
@@ -110,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_gets_done_at_any_rate() {
+    async fn work_completes_at_any_rate() {
         let metrics = Arc::new(Metrics::new(Default::default()));
         RateLimiter::new(metrics.clone(), 0, 4)
             .begin()
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_makes_way_while_clients_are_served_and_goes_on_when_they_are_not() {
+    async fn work_slows_down_while_clients_are_served() {
         let metrics = Arc::new(Metrics::new(Default::default()));
         let limiter = RateLimiter::new(metrics.clone(), 16_000, 1);
         let began = Instant::now();
@@ -139,12 +143,12 @@ mod tests {
             }
         };
         tokio::join!(working, serving);
-        let beside = began.elapsed();
+        let contended = began.elapsed();
         let second = Duration::from_secs(1);
         assert!(alone < second + 2 * TICK, "{alone:?}");
         assert!(
-            beside > 2 * second + second / 2 && beside < 4 * second,
-            "{beside:?}"
+            contended > 2 * second + second / 2 && contended < 4 * second,
+            "{contended:?}"
         );
     }
 }

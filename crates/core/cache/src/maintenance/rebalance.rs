@@ -1,7 +1,7 @@
 //! Moves chunks from full nodes to emptier ones, so that added memory is usable.
 //!
-//! A value needs room on as many nodes as it has chunks, so a few empty nodes are of little use while the
-//! others are full. Chunks move like those of a node that is drained.
+//! A value needs space on as many nodes as it has chunks, so a few empty nodes are of little use
+//! while the others are full. Chunks are moved the same way as during evacuation.
 
 use std::{
     future::ready,
@@ -22,21 +22,22 @@ use crate::{
     repair_queue::RepairQueue,
 };
 
-/// Chunks that move concurrently.
+/// The number of chunks that move concurrently.
 const PARALLEL: usize = 4;
 
-/// The pause after rounds in which nothing moved. A write that lacks room ends it.
+/// The pause after rounds in which nothing moved. A write that is blocked on space ends it early.
 const IDLE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
-/// The shortest such pause.
+/// The minimum pause after such a round.
+// RENAME REST MIN_PAUSE
 const REST: Duration = Duration::from_millis(20);
 
-/// Differences in free memory below this part of a node are left alone: one in ten, or one in 200 while a
-/// write lacks room.
+/// Differences in free memory below a node's capacity divided by this number are ignored: 10%
+/// normally, and 0.5% while a write is blocked on space.
 const TOLERANCE: u64 = 10;
 const TOLERANCE_WHEN_BLOCKED: u64 = 200;
 
-/// Runs for ever. Without a `limiter`, nothing moves.
+/// Rebalances the pool, unless `limiter` is `None`. Never returns.
 pub(crate) async fn run(cache: Cache, queue: Arc<RepairQueue>, limiter: Option<RateLimiter>) {
     let growth = &cache.writes().growth;
     let (mut scan, mut idle_rounds) = (Scan::default(), None);
@@ -84,7 +85,7 @@ impl Balance {
         let members = usable.filter_map(|node| node.member);
         let members: Vec<_> = members.filter(|it| !it.must_evacuate()).collect();
         let free: u64 = members.iter().map(|it| it.memory.free()).sum();
-        // An even pool would not have that much room either.
+        // Ignore the need if even a perfectly balanced pool could not meet it.
         let is_attainable = needed.saturating_mul(members.len() as u64) <= free;
         Self {
             members,
@@ -124,7 +125,7 @@ impl Balance {
             .min_by_key(|(_, holder)| holder.memory.free())
     }
 
-    /// Moves some chunks, and returns their size in bytes.
+    /// Moves a batch of chunks and returns their total size in bytes.
     async fn move_batch(&self, cache: &Cache, queue: &RepairQueue, scan: &mut Scan) -> u64 {
         let emptiest = self.members.iter().max_by_key(|it| it.memory.free());
         let is_uneven = emptiest
@@ -141,13 +142,13 @@ impl Balance {
             .await
     }
 
-    /// Chooses a chunk of `object` and a target that keeps the spread over hosts and zones.
+    /// Chooses a chunk of `object` and a target that preserves the spread over hosts and zones.
     fn plan(&self, cache: &Cache, object: &Object) -> Option<Move<'_>> {
         let (index, source) = self.source(object)?;
         let bytes = object.footprint(index);
         let others = holders(cache, object).into_iter().flatten();
         let others: Vec<_> = others.filter(|it| it.id != source.id).collect();
-        // An instance that is being replaced may hold a chunk under the name of a member.
+        // An instance that is being replaced may still hold a chunk on a candidate's node.
         let is_free = |it: &&Arc<Member>| others.iter().all(|other| other.node != it.node);
         let candidates: Vec<_> = self.members.iter().filter(is_free).collect();
         let is_better = |target: &Member| self.improves(source, target, bytes);
@@ -188,7 +189,7 @@ impl Balance {
     }
 }
 
-/// A chunk that should move.
+/// A planned chunk move.
 struct Move<'a> {
     index: usize,
     bytes: u64,

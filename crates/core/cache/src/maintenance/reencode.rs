@@ -1,4 +1,4 @@
-//! Rewrites values when the code of the pool has widened or narrowed, and finds out when it can narrow.
+//! Rewrites values after the pool's code has widened or narrowed, and detects when it can narrow.
 //!
 //! A wider code frees memory; a narrower one lets nodes scale to zero.
 
@@ -19,19 +19,20 @@ use crate::{
     metadata::catalog::Object,
 };
 
-/// Values that are rewritten concurrently.
+/// The number of values that are rewritten concurrently.
 const PARALLEL: usize = 2;
 
-/// How often all values are examined.
+/// The maximum interval between surveys of all values.
 const SURVEY_EVERY: Duration = Duration::from_secs(10);
 
-/// The pause after batches in which every value failed, as for lack of room.
+/// The pause after batches in which every value failed, for example for lack of space.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), SURVEY_EVERY);
 
-/// The code narrows only if the nodes would be no fuller than this, which is below where it widens.
+/// The code narrows only if node usage would stay within this percentage, which is below the
+/// threshold for widening.
 const NARROW_PERCENT: u64 = 50;
 
-/// Runs for ever. Without a `limiter`, only new values get another code.
+/// Re-encodes values. If `limiter` is `None`, only new values get the new code. Never returns.
 pub(crate) async fn run(cache: Cache, policy: Policy, limiter: Option<RateLimiter>) {
     let growth = &cache.writes().growth;
     let period = policy.calm.clamp(Duration::from_secs(1), SURVEY_EVERY);
@@ -87,11 +88,11 @@ async fn rewrite(cache: &Cache, object: Weak<Object>) -> Option<u64> {
     })
 }
 
-/// The codes that values get at one moment.
+/// A snapshot of the state that determines a value's code.
 struct Codes<'a> {
     cache: &'a Cache,
     width: usize,
-    /// Nodes that are awake or can be woken.
+    /// The number of nodes that are awake or can be woken.
     nodes: usize,
 }
 
@@ -105,7 +106,7 @@ impl<'a> Codes<'a> {
         }
     }
 
-    /// Returns the code of `object` in a pool of full width, if it is in memory.
+    /// Returns the code that `object` would have at full width, or `None` if it is not in memory.
     fn full(&self, object: &Object) -> Option<Code> {
         let is_in_memory = !object.residence.is_parked() && object.residence.level() == 0;
         let placement = &self.cache.writes().placement;
@@ -124,13 +125,13 @@ impl<'a> Codes<'a> {
     }
 }
 
-/// What the values in memory need.
+/// The result of examining all values in memory.
 struct Survey {
-    /// The width that it was made with.
+    /// The code width at the time of the survey.
     width: usize,
     widest: usize,
     has_outdated: bool,
-    /// The smallest width that would hold them.
+    /// The smallest width at which all values would fit.
     fits: usize,
 }
 
@@ -152,7 +153,7 @@ async fn apply_survey(cache: &Cache, policy: &Policy, is_first: bool) {
     });
 }
 
-/// Examines all values. Nodes may be filled to `percent`.
+/// Examines all values, assuming that nodes may be filled to `percent`.
 fn survey(cache: &Cache, percent: u64) -> Survey {
     let (codes, growth) = (Codes::of(cache), &cache.writes().growth);
     let (widths, supply) = (growth.widths(), growth.supply());

@@ -1,11 +1,12 @@
-//! Repair: objects that lack chunks get them back, in the background.
+//! Rebuilds the missing chunks of degraded objects in the background.
 //!
-//! A repair rebuilds the missing chunks from any k others on members that hold
-//! none of the object, and enters them if the object is still the value of its
-//! key. The most degraded objects come first. What is on members that are
-//! about to go is not missing yet: see `upkeep::evacuation`. Where the pool has become too
-//! small for an object's code for good, the object is written anew; so is one that was written while
-//! there were too few nodes for its parity, once there are enough.
+//! A repair reads any k chunks and rebuilds the missing ones on members that hold no chunk of the
+//! object. It registers them if the object is still the current value of its key. The most degraded
+//! objects come first. Chunks on draining members are not missing yet: see
+//! [`evacuation`](super::evacuation).
+//!
+//! An object is re-encoded instead if the pool has stayed too small for its code, or if it was
+//! written with reduced parity and there are now enough nodes for more.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +24,10 @@ use crate::{
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
 
-/// Repairs what is in the queue, for ever, at a pace in bytes of values; what could not bear a
-/// single further loss waits for nothing.
+/// Repairs the objects in the queue. Never returns.
 ///
-/// An object that there have been too few nodes for all along `reencode_after` is written anew.
+/// `limiter` counts value bytes, and does not apply to objects that cannot survive another loss. An
+/// object is re-encoded once the pool has been too small for its code for `reencode_after`.
 pub(crate) async fn run(
     cache: Cache,
     queue: Arc<RepairQueue>,
@@ -61,7 +62,7 @@ pub(crate) async fn run(
             }
         }
         let size = object.stored_size();
-        // Not held any longer: if it is evicted, its memory is to be freed.
+        // Drop the reference before waiting, so that evicting the object frees its memory.
         drop(object);
         if !urgent {
             work.throttle(size).await;
@@ -69,7 +70,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether the pool has become too small for an object's code, and there is one for it.
+/// Returns whether the pool has been too small for an object's code for `reencode_after`, and the
+/// object can be stored some other way.
 fn is_too_wide(cache: &Cache, object: &Object, reencode_after: Duration) -> bool {
     let (class, width) = (cache.holders().class_of(object), object.code().width());
     let usable = cache.nodes().availability().usable_in(class).len();
@@ -78,7 +80,7 @@ fn is_too_wide(cache: &Cache, object: &Object, reencode_after: Duration) -> bool
         && (usable > 0 || !class.is_memory())
 }
 
-/// Whether there are nodes for more parity than an object has.
+/// Returns whether there are enough nodes to give an object more parity than it has.
 fn gains_parity(cache: &Cache, object: &Object) -> bool {
     let class = cache.holders().class_of(object);
     let code = || {
@@ -91,7 +93,7 @@ fn gains_parity(cache: &Cache, object: &Object) -> bool {
         && code().is_ok_and(|code| code.parity() > object.code().parity())
 }
 
-/// An object that lacks parity stays in the queue until there are nodes for it.
+/// Fails if an object has reduced parity, which keeps it queued until there are enough nodes.
 fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
     if cache.holders().lacks_parity(object) {
         return Err(Error::Unreachable("too few nodes for its parity".into()));
@@ -99,17 +101,19 @@ fn has_all_parity(cache: &Cache, object: &Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes an object anew with the code that there are nodes for; it lacks no chunks then.
+/// Rewrites an object with a code that fits the available nodes. Returns 0, the number of chunks
+/// rebuilt in place.
 ///
-/// If its class has too few for any, it goes to memory; but a cold one drives no other out.
+/// If its class has too few nodes for any code, the object moves to memory. A cold object that does
+/// not fit there is parked or evicted, so that it does not evict others.
 pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     let (code, size) = (object.code(), object.size());
     let (placement, mut class) = (&cache.writes().placement, cache.holders().class_of(object));
     if placement.code_for(object.key(), class, Some(size)).is_err() {
         class = NodeClass::Memory;
-        let there = placement.code_for(object.key(), class, Some(size))?;
+        let new_code = placement.code_for(object.key(), class, Some(size))?;
         let may_stay = object.reference_bit().is_set()
-            || placement.has_room(class, there.width(), size / there.data() as u64 + 1);
+            || placement.has_room(class, new_code.width(), size / new_code.data() as u64 + 1);
         if !may_stay && (cache.deletes().park(object) || cache.deletes().discard(object, "evicted"))
         {
             return Ok(0);
@@ -117,50 +121,52 @@ pub(crate) async fn reencode(cache: &Cache, object: &Arc<Object>) -> Result<usiz
     }
     if migrate(cache, object, class).await? {
         cache.metrics().upkeep().reencoded();
-        info!(%code, size, "object written anew, as there are other nodes than for its code");
+        info!(%code, size, "object re-encoded for the available nodes");
     } else if !object.is_dead() {
-        return Err(Error::Unreachable("it has not moved".into()));
+        return Err(Error::Unreachable(
+            "the object could not be re-encoded".into(),
+        ));
     }
     Ok(0)
 }
 
-/// Who holds the chunks of an object, by index, as far as they are there.
+/// Returns the holder of each chunk by index, or `None` if the chunk or its member is lost.
 pub(crate) fn holders(cache: &Cache, object: &Object) -> Vec<Option<Arc<Member>>> {
     let member = |holder: Option<_>| holder.and_then(|id| cache.nodes().members().get(id));
     object.members().into_iter().map(member).collect()
 }
 
-/// The nodes that must not get another chunk of an object.
+/// Returns the nodes that must not get another chunk of an object.
 pub(crate) fn taken_nodes(holders: &[Option<Arc<Member>>]) -> Vec<usize> {
     let stays = |member: &&Arc<Member>| !member.must_evacuate();
     let staying = holders.iter().flatten().filter(stays);
     staying.map(|member| member.node).collect()
 }
 
-/// Rebuilds what an object lacks; how many chunks that were.
+/// Rebuilds an object's missing chunks and returns how many there were.
 async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
     let holders = holders(cache, object);
-    let degraded: Vec<usize> = (0..holders.len())
+    let missing: Vec<usize> = (0..holders.len())
         .filter(|&index| holders[index].is_none())
         .collect();
-    if degraded.is_empty() {
+    if missing.is_empty() {
         return Ok(0);
     }
     let (class, excluded) = (cache.holders().class_of(object), taken_nodes(&holders));
     if !class.is_memory() {
-        // A class that is silent must not keep this worker from values in memory.
+        // Fail early, so that an unresponsive class does not delay repairs of values in memory.
         cache
             .writes()
             .placement
             .code_for(object.key(), class, None)?;
     }
-    // Some chunks now are better than all of them later.
+    // If there are too few targets, repair some chunks now rather than all of them later.
     let mut targets = cache
         .writes()
         .placement
-        .place(class, degraded.len(), object.code().parity(), &excluded)
+        .place(class, missing.len(), object.code().parity(), &excluded)
         .await;
-    let mut count = degraded.len();
+    let mut count = missing.len();
     while targets.is_err() && count > 1 {
         count -= 1;
         targets = cache
@@ -169,7 +175,7 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
             .place(class, count, object.code().parity(), &excluded)
             .await;
     }
-    let targets: Vec<(usize, Arc<Member>)> = degraded.iter().copied().zip(targets?).collect();
+    let targets: Vec<(usize, Arc<Member>)> = missing.iter().copied().zip(targets?).collect();
 
     let share = |(index, target): &(usize, Arc<Member>)| {
         Share::whole(target.clone(), object.footprint(*index))
@@ -180,29 +186,31 @@ async fn repair(cache: &Cache, object: &Arc<Object>) -> Result<usize, Error> {
         .reservations
         .reserve_beside(object, &shares)
         .await?;
-    let entered = restore(cache, object, targets).await?;
+    let registered = restore(cache, object, targets).await?;
     let geometry = ObjectRef(object.clone()).geometry();
-    for index in &entered {
+    for index in &registered {
         cache
             .metrics()
             .upkeep()
             .repaired(geometry.chunk_len(*index));
     }
-    if entered.len() < degraded.len() {
+    if registered.len() < missing.len() {
         return Err(Error::Unreachable(format!(
             "{} of {} chunks repaired",
-            entered.len(),
-            degraded.len()
+            registered.len(),
+            missing.len()
         )));
     }
-    Ok(entered.len())
+    Ok(registered.len())
 }
 
-/// Rebuilds chunks on members on which room for them was taken; which of them were entered.
+/// Rebuilds chunks on members that have space reserved for them. Returns the indexes of the chunks
+/// that were registered.
 ///
 /// # Errors
 ///
-/// If the others cannot be read. What was taken is given back in any case.
+/// Fails if the other chunks cannot be read. Unused reservations are always released.
+// RENAME restore rebuild_chunks
 pub(crate) async fn restore(
     cache: &Cache,
     object: &Arc<Object>,
@@ -216,30 +224,32 @@ pub(crate) async fn restore(
         Ok(failed) => failed.clone(),
         Err(_) => ids.iter().map(|(index, _)| *index).collect(),
     };
-    let mut entered = Vec::new();
+    let mut registered = Vec::new();
     for (index, target) in targets {
         if settle(cache, object, index, &target, !failed.contains(&index)).await {
-            entered.push(index);
+            registered.push(index);
         }
     }
     rebuilt?;
-    Ok(entered)
+    Ok(registered)
 }
 
-/// Enters a chunk that was sent to a member, or frees what was; whether it was entered.
+/// Registers a chunk that was sent to `target`, or frees it if it is incomplete or no longer
+/// needed. Returns whether it was registered.
+// RENAME settle register_or_free
 pub(crate) async fn settle(
     cache: &Cache,
     object: &Arc<Object>,
     index: usize,
     target: &Member,
-    is_whole: bool,
+    is_complete: bool,
 ) -> bool {
     target.memory.count_chunk(true);
-    let entered = is_whole && cache.holders().enter(object, index, target).await;
-    if !entered {
+    let registered = is_complete && cache.holders().enter(object, index, target).await;
+    if !registered {
         let bytes = object.footprint(index);
         let chunk = object.chunk(index);
         cache.reclaimer().abandon(chunk, target.id, bytes);
     }
-    entered
+    registered
 }

@@ -1,8 +1,7 @@
-//! Scale-down: no more nodes than are needed, and what they cost.
+//! Empties surplus nodes and records how long nodes are awake.
 //!
-//! Looks once a second at who is awake, counts the time, and has the least
-//! filled node emptied when [`Consolidation`] says so, with the machinery of
-//! `upkeep::evacuation`.
+//! Once per second, this task updates the cost metrics and asks [`Consolidation`] whether to
+//! release the least used node. Its chunks are then moved by [`evacuation`](super::evacuation).
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +16,14 @@ use tracing::info;
 use super::consolidation::{Awake, Consolidation, Decision, Policy};
 use crate::cache::Cache;
 
-/// How often is looked.
+/// The interval between checks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long is believed how many nodes the widest object needs.
+/// How long the width of the widest object is cached.
+// RENAME FLOOR_HOLDS FLOOR_TTL
 const FLOOR_HOLDS: Duration = Duration::from_secs(10);
 
-/// Looks after the size of the pool, for ever.
+/// Scales the pool down as `policy` allows. Never returns.
 pub(crate) async fn run(cache: Cache, policy: Policy) {
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -52,7 +52,7 @@ pub(crate) async fn run(cache: Cache, policy: Policy) {
     }
 }
 
-/// What is known of how many nodes a class needs.
+/// The scale-down state of a class, and the cached width of its widest object.
 #[derive(Default)]
 struct ClassSize {
     consolidation: Consolidation,
@@ -71,7 +71,7 @@ impl ClassSize {
         let widest = match known {
             Some((_, widest)) => widest,
             None => {
-                // Every object is looked at: not on a thread that serves clients.
+                // This visits every object, so it must not run on a thread that serves clients.
                 let all = cache.clone();
                 let Ok(widest) = task::spawn_blocking(move || widest(&all, class)).await else {
                     return;
@@ -84,19 +84,19 @@ impl ClassSize {
         match self.consolidation.observe(now, policy, &awake, floor) {
             Decision::Nothing => {}
             Decision::Release(member) => {
-                info!(%member, awake = awake.len(), widest, "the pool needs fewer nodes: one is emptied");
+                info!(%member, awake = awake.len(), widest, "scaling down; emptying a node");
                 cache.metrics().upkeep().scaled_down();
                 cache.nodes().departures().set_surplus(member, true);
             }
             Decision::Keep(member) => {
-                info!(%member, "node could not be emptied, and is kept");
+                info!(%member, "node was not emptied in time; keeping it");
                 cache.nodes().departures().set_surplus(member, false);
             }
         }
     }
 }
 
-/// How many nodes the object of the widest code needs.
+/// Returns the number of nodes that the widest object in `class` needs.
 fn widest(cache: &Cache, class: NodeClass) -> usize {
     let mut widest = 0;
     cache.metadata().catalog.for_each(|object| {

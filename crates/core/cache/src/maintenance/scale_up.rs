@@ -10,7 +10,7 @@ use crate::cache::Cache;
 
 const TICK: Duration = Duration::from_millis(200);
 
-/// Runs for ever.
+/// Wakes as many nodes as the pool's growth requires. Never returns.
 pub(crate) async fn run(cache: Cache) {
     let (growth, availability) = (&cache.writes().growth, cache.nodes().availability());
     loop {

@@ -7,21 +7,22 @@ use crate::{
     metadata::catalog::{Catalog, Object},
 };
 
-/// Objects that are examined between two yields, and the most in a batch.
+/// The number of slots examined between yields, and the maximum number of objects in a batch.
 const STEP: usize = 256;
 
 /// A batch ends with the object that takes it past this many bytes.
 const BATCH_BYTES: u64 = 16 << 20;
 
-/// A position in the catalog. Each batch continues after the last, so a failing object blocks no other.
+/// A cursor into the catalog. Each batch continues after the previous one, so an object that keeps
+/// failing does not block the others.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     slot: usize,
 }
 
 impl Scan {
-    /// Returns the next objects for which `cost` returns a number of bytes, or none if there is no such
-    /// object. They are not held, so that deleting one frees its memory.
+    /// Returns the next objects for which `cost` returns a size in bytes. The batch is empty if
+    /// there are none. The references are weak, so deleting an object still frees its memory.
     pub(super) async fn batch(
         &mut self,
         catalog: &Catalog,

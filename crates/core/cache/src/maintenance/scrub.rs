@@ -1,8 +1,8 @@
-//! Scrubbing: what no client reads is read now and then, so that it is sound when one does.
+//! Periodically verifies data that clients do not read, so that it is intact when they do.
 //!
-//! Goes round all objects for ever, slowly, and reads each unit of those that
-//! were not used lately. A unit that is missing, or that does not match what its
-//! writer sealed it with, makes its chunk count as lost; repair makes it anew.
+//! The scrubber cycles slowly through all objects and reads every unit of those that were not used
+//! recently. If a unit is missing or does not match its writer's checksum, the chunk is treated as
+//! lost and repair rebuilds it.
 
 use std::{
     sync::{Arc, Weak},
@@ -22,26 +22,27 @@ use crate::{
     metadata::catalog::{Object, ObjectRef},
 };
 
-/// Objects that are looked up at once.
+/// The number of catalog slots to fetch at a time.
 const BATCH: usize = 100;
 
-/// Between two rounds, and while the cache may not answer.
+/// The pause between rounds, and while the cache is not serving requests.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// What an object costs besides its bytes, so that many small ones do not go by in a burst.
+/// The minimum cost of a unit in bytes, so that many small objects do not cause a burst.
+// RENAME LEAST_BYTES MIN_COST
 const LEAST_BYTES: u64 = 4 << 10;
 
-/// What a member answered for one unit.
+/// The result of checking one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Finding {
     Sound,
     Missing,
     Corrupt,
-    /// It did not answer: that says nothing of the unit.
+    /// The member did not reply, so the state of the unit is unknown.
     Unknown,
 }
 
-/// Scrubs for ever, at `bytes_per_second`; 0 is not at all.
+/// Scrubs continuously at `bytes_per_second`. Returns immediately if that is 0.
 pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
     if bytes_per_second == 0 {
         return;
@@ -57,15 +58,15 @@ pub(crate) async fn run(cache: Cache, bytes_per_second: u64) {
                 scrub(&cache, &object, bytes_per_second).await;
             }
             from = next;
-            // Parked objects take no time.
+            // Parked objects never reach an await point, so yield here.
             tokio::task::coop::consume_budget().await;
         }
     }
 }
 
-/// Reads what members hold of an object.
+/// Verifies all chunks of an object.
 ///
-/// It is not held meanwhile: if it is evicted, its memory is to be freed.
+/// Holds only a weak reference while waiting, so that evicting the object frees its memory.
 async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
     let Some(width) = object.upgrade().map(|object| object.code().width()) else {
         return;
@@ -91,17 +92,17 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
                 Finding::Corrupt => Some(Incident::Corrupt(chunk, member.id)),
                 Finding::Unknown => break,
             };
-            let upkeep = cache.metrics().upkeep();
-            upkeep.scrubbed(length as u64);
+            let metrics = cache.metrics().upkeep();
+            metrics.scrubbed(length as u64);
             let cost = (length as u64).max(LEAST_BYTES) * 1_000_000 / bytes_per_second;
-            // Members may have freed an object that is dead by now.
+            // If the object was removed in the meantime, its members may have freed the chunk.
             if let Some(incident) = incident
                 && let Some(found) = object.upgrade().map(ObjectRef)
                 && !found.0.is_dead()
                 && found.holder(index) == Some(member.id)
             {
-                warn!(%chunk, unit, member = %member.id, ?finding, "chunk given up by scrubbing");
-                upkeep.scrub_fault();
+                warn!(%chunk, unit, member = %member.id, ?finding, "scrub found a bad chunk; queuing it for repair");
+                metrics.scrub_fault();
                 cache.note(incident);
                 found.give_up(index, member.id);
                 break;
@@ -111,7 +112,8 @@ async fn scrub(cache: &Cache, object: &Weak<Object>, bytes_per_second: u64) {
     }
 }
 
-/// The chunk that a unit is of, and the unit's length, if the object is worth scrubbing still.
+/// Returns a unit's chunk and length, or `None` if the object was removed or used recently.
+// RENAME wanted unit_to_check
 fn wanted(object: &Weak<Object>, index: usize, unit: u32) -> Option<(ChunkId, usize)> {
     let is_idle = |object: &Arc<Object>| !object.is_dead() && !object.reference_bit().is_set();
     let object = object.upgrade().filter(is_idle)?;
@@ -119,8 +121,9 @@ fn wanted(object: &Weak<Object>, index: usize, unit: u32) -> Option<(ChunkId, us
     Some((chunk, ObjectRef(object).geometry().unit_len(unit, index)))
 }
 
+// RENAME look check_unit
 async fn look(cache: &Cache, member: &Member, chunk: ChunkId, unit: u32, length: usize) -> Finding {
-    // Clients come first, and no node is woken for this.
+    // Clients have priority: use only spare memory, and do not wake a node.
     let memory = cache.budget().reserve_spare(length);
     let (Some(link), Some(_memory)) = (member.link(), memory) else {
         return Finding::Unknown;
@@ -134,9 +137,10 @@ async fn look(cache: &Cache, member: &Member, chunk: ChunkId, unit: u32, length:
     )
 }
 
+// RENAME judge classify_reply
 fn judge(chunk: ChunkId, unit: u32, length: usize, reply: Reply) -> Finding {
     let is_sound =
-        |bytes: &Bytes, sealed| bytes.len() == length && checksum(chunk, unit, bytes) == sealed;
+        |bytes: &Bytes, expected| bytes.len() == length && checksum(chunk, unit, bytes) == expected;
     match reply {
         Reply::Done { bytes, checksum } if is_sound(&bytes, checksum) => Finding::Sound,
         Reply::Done { .. } => Finding::Corrupt,
@@ -152,8 +156,8 @@ mod tests {
     use super::*;
     use crate::{cache::fixture::OneNode, gc_queue::GcTask};
 
-    /// An object of two chunks on the same member, which gives the first unit of each, but the
-    /// second chunk's corrupt; scrubbed once.
+    /// Scrubs an object with two chunks on one member, which returns only the first unit of each
+    /// and corrupts the second chunk. Returns which chunks remain, and the metrics.
     async fn scrubbed(size: u64) -> (Vec<bool>, String) {
         let node = OneNode::new().await;
         let (cache, object) = (node.cache.clone(), node.object(size));
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_corrupt_chunk_is_given_up_to_repair_and_a_sound_one_is_not() {
+    async fn only_the_corrupt_chunk_is_queued_for_repair() {
         let (held, text) = scrubbed(1000).await;
         assert_eq!(held, [true, false]);
         assert!(text.contains("infinicache_proxy_scrub_faults_total 1\n"));
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_chunk_that_lacks_a_unit_is_given_up_too() {
+    async fn chunk_with_a_missing_unit_is_dropped() {
         let (held, text) = scrubbed(infinicache_erasure::UNIT_MAX as u64 + 1).await;
         assert_eq!(held, [false, false]);
         assert!(text.contains("infinicache_proxy_scrub_faults_total 2\n"));
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_object_is_not_held_while_it_is_scrubbed() {
+    async fn scrub_does_not_keep_the_object_alive() {
         let node = OneNode::new().await;
         let object = node.object(1000);
         node.pool.fall_silent();
@@ -193,14 +197,14 @@ mod tests {
         assert!(futures_util::poll!(&mut scrubbing).is_pending());
         object.retire();
         drop(object);
-        assert_eq!(weak.strong_count(), 0, "its memory is freed");
+        assert_eq!(weak.strong_count(), 0, "the object should be freed");
     }
 
     #[tokio::test]
-    async fn nothing_is_a_fault_of_an_object_that_is_removed_while_it_is_scrubbed() {
+    async fn object_removed_during_scrub_is_not_a_fault() {
         let node = OneNode::new().await;
         let object = node.object(1000);
-        // The corrupt chunk comes first then.
+        // Drop the intact chunk, so that the corrupt one is checked first.
         ObjectRef(object.clone()).give_up(0, node.member);
         let weak = Arc::downgrade(&object);
         let mut scrubbing = std::pin::pin!(scrub(&node.cache, &weak, 1 << 30));
@@ -212,23 +216,23 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_says_anything_of_a_unit() {
+    fn replies_are_classified() {
         let (epoch, sequence) = (1, 2);
         let write = WriteId { epoch, sequence };
         let chunk = ChunkId { write, index: 3 };
         let bytes = Bytes::from_static(b"unit");
-        let sealed = checksum(chunk, 5, &bytes);
+        let expected = checksum(chunk, 5, &bytes);
         let of = |bytes: &Bytes, unit| {
-            let (bytes, checksum) = (bytes.clone(), sealed);
+            let (bytes, checksum) = (bytes.clone(), expected);
             judge(chunk, unit, 4, Reply::Done { bytes, checksum })
         };
         assert_eq!(of(&bytes, 5), Finding::Sound);
         assert_eq!(of(&bytes, 6), Finding::Corrupt);
         assert_eq!(of(&Bytes::from_static(b"unix"), 5), Finding::Corrupt);
         assert_eq!(of(&bytes.slice(..3), 5), Finding::Corrupt);
-        let said = |reply| judge(chunk, 5, 4, reply);
-        assert_eq!(said(Reply::NotFound), Finding::Missing);
-        assert_eq!(said(Reply::Late), Finding::Unknown);
-        assert_eq!(said(Reply::Unreachable), Finding::Unknown);
+        let classify = |reply| judge(chunk, 5, 4, reply);
+        assert_eq!(classify(Reply::NotFound), Finding::Missing);
+        assert_eq!(classify(Reply::Late), Finding::Unknown);
+        assert_eq!(classify(Reply::Unreachable), Finding::Unknown);
     }
 }

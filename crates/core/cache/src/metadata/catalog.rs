@@ -1,15 +1,15 @@
-//! Which objects there are: the metadata that makes chunks into values.
+//! The index of all objects, which maps keys to their chunks.
 //!
-//! The [`Catalog`] answers three questions: what is the value of a key, which
-//! objects are to be evicted, and which have expired. It moves no bytes and
-//! waits for nothing; the caller that takes an object out of it deletes its chunks.
-//! The log of the backing store hears of a change before any reader can see it.
+//! The [`Catalog`] finds the value of a key, the objects to evict and the objects that have
+//! expired. It does no I/O: a caller that removes an object must delete its chunks. A change is
+//! submitted to the backing store's log before any reader can see it.
 //!
-//! - [`object`]: one object, and how it outlives its key while it is read; [`expiration`]: when it
-//!   expires; `reference_bit`: whether it was used; `residence`: whether it is outside the pool;
-//! - `ring`: all objects by last use, by expiry and by tenant; `tally`: how much there is;
-//! - [`flushes`]: which of them are gone for clients, but not deleted yet;
-//! - [`victims`]: which of them are to be evicted, and [`shortfall`]: for how many bytes.
+//! - [`object`]: one object, which outlives its key while it is being read;
+//! - [`expiration`], `reference_bit`, `residence`: an object's expiry time, last use and location;
+//! - `ring`: indexes objects by last use, expiry time and tenant;
+//! - `tally`: key and byte counts;
+//! - [`flushes`]: hides flushed objects until they are deleted;
+//! - [`victims`]: chooses the objects to evict, and [`shortfall`] tracks the bytes still needed.
 
 pub(crate) mod expiration;
 #[cfg(test)]
@@ -55,7 +55,7 @@ use crate::keys::{
     tenant::{PerTenant, Prefix},
 };
 
-/// All objects of the pool.
+/// The index of all objects in the cache.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     /// A map rather than a set, because a set cannot replace an entry in one step.
@@ -83,8 +83,9 @@ impl Default for Catalog {
 impl Catalog {
     /// Hides the objects that the result of `flush` covers, and calls `then`.
     ///
-    /// No object enters or leaves while the two run, so a version that `flush` draws is higher than that
-    /// of every object. Returns `None` without calling them if `prefix` is not empty and no tenant's.
+    /// No object is inserted or removed while the closures run, so a version that `flush` allocates
+    /// is higher than that of every object. Returns `None` without calling them if `prefix` is
+    /// neither empty nor a tenant's.
     pub(crate) fn begin_flush<T>(
         &self,
         prefix: &Prefix,
@@ -102,7 +103,7 @@ impl Catalog {
         Some((flush, result))
     }
 
-    /// Continues the flush of an earlier leader. Call it before any object is inserted.
+    /// Resumes a previous leader's flush. Must be called before any object is inserted.
     pub(crate) fn resume_flush(&self, flush: Flush) {
         self.removals.remove(flush.version);
         self.ring().begin_flush(Arc::new(flush));
@@ -118,7 +119,7 @@ impl Catalog {
         self.ring().flushed
     }
 
-    /// Forgets a flush, unless there are flushed objects.
+    /// Ends a flush, unless flushed objects remain.
     pub(crate) fn end_flush(&self, flush: &Arc<Flush>) {
         let ring = self.ring();
         if ring.flushed == 0 {
@@ -132,22 +133,22 @@ impl Catalog {
         !object.is_internal() && !self.is_flushed(object)
     }
 
-    /// Returns whether `object` only waits to be deleted after a flush.
+    /// Returns whether `object` was flushed and is waiting to be deleted.
     pub(crate) fn is_flushed(&self, object: &Object) -> bool {
         self.flushes.cover(object)
     }
 
-    /// The latest values that are gone.
+    /// Returns the record of the newest removed versions.
     pub(crate) fn removals(&self) -> &Arc<Removals> {
         &self.removals
     }
 
-    /// Who wants to hear of changes.
+    /// Returns the registry of key watchers and listeners.
     pub(crate) fn key_changes(&self) -> &KeyChanges {
         &self.key_changes
     }
 
-    /// Watches a key: from now on it can be told whether it has changed.
+    /// Starts watching a key for changes.
     pub(crate) fn watch(&self, key: &[u8], now_ms: u64) -> WatchedKey {
         self.key_changes.watch(key, || {
             let object = self.peek(key).filter(|it| !self.is_flushed(it))?;
@@ -156,9 +157,10 @@ impl Catalog {
         })
     }
 
-    /// The object of a key, which counts as used; an expired one is no object.
+    /// Returns the object of a key and marks it as used. Returns `None` if it expired or was
+    /// flushed.
     ///
-    /// Only one that may have expired is worth a look at the clock by which it does.
+    /// Calls `now_ms` only if the object has an expiry time, which saves reading the clock.
     pub(crate) fn get(&self, key: &[u8], now_ms: impl FnOnce() -> u64) -> Option<Arc<Object>> {
         let object = self.objects.get(key)?.key().0.clone();
         object.reference_bit().set();
@@ -167,12 +169,12 @@ impl Catalog {
         (!is_expired && !self.is_flushed(&object)).then_some(object)
     }
 
-    /// The object of a key, expired or not; it does not count as used.
+    /// Returns the object of a key, even if it expired or was flushed. Does not mark it as used.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<Arc<Object>> {
         Some(self.objects.get(key)?.key().0.clone())
     }
 
-    /// Makes room for so many more objects: a map that grows reads each key again.
+    /// Reserves capacity for `objects` more entries, because growing the map rehashes every key.
     pub(crate) fn reserve(&self, objects: usize) {
         let (shards, hasher) = (self.objects.shards(), self.objects.hasher());
         for shard in shards {
@@ -183,9 +185,7 @@ impl Catalog {
         }
     }
 
-    /// Makes `object` the one of its key; returns the one that was.
-    ///
-    /// There is no moment at which the key has neither.
+    /// Atomically makes `object` the current object of its key, and returns the previous one.
     pub(crate) fn insert(&self, object: Arc<Object>) -> Option<Arc<Object>> {
         self.ring().insert(&object);
         let previous = match self.objects.entry(ByKey(object.clone())) {
@@ -212,12 +212,14 @@ impl Catalog {
         previous
     }
 
-    /// Puts `moved`, which is the same value in another place, where `object` is; whether that still
-    /// was the one of its key. The caller holds the key's lock. No client can tell.
+    /// Replaces `object` with `moved`, the same value in another location. Returns `false` if
+    /// `object` is no longer current.
+    ///
+    /// The caller must hold the key's lock. Clients see no change.
     pub(crate) fn swap(&self, object: &Arc<Object>, moved: &Arc<Object>) -> bool {
         match self.objects.entry(ByKey(moved.clone())) {
             Entry::Occupied(entry) if Arc::ptr_eq(&entry.key().0, object) => {
-                // No backup is recorded meanwhile.
+                // The entry is locked, so no backup can be recorded concurrently.
                 let is_logged = object.residence.backup().is_some();
                 if let Some(copy) = object.residence.copy().filter(|_| is_logged) {
                     moved.residence.set_copy(copy);
@@ -232,42 +234,43 @@ impl Catalog {
         }
     }
 
-    /// Does something if `object` is the one of its key, which it stays meanwhile; whether it is.
+    /// Calls `act` if `object` is the current object of its key, and keeps it current during the
+    /// call. Returns whether `act` was called.
     pub(crate) fn while_current(&self, object: &Arc<Object>, act: impl FnOnce()) -> bool {
         let current = self.objects.get(object.key());
-        let is_it = current
+        let is_current = current
             .as_ref()
             .is_some_and(|it| Arc::ptr_eq(&it.key().0, object) && !self.is_flushed(object));
-        (is_it || fail_point("backup_if_current"))
+        (is_current || fail_point("backup_if_current"))
             .then(act)
             .is_some()
     }
 
-    /// Takes `object` out, if it still is the one of its key.
-    pub(crate) fn remove(&self, object: &Arc<Object>, why: Change) -> bool {
-        if why != Change::Evicted {
-            // Who finds no value knows by then that there was one.
+    /// Removes `object` if it is still the current object of its key, and returns whether it was.
+    pub(crate) fn remove(&self, object: &Arc<Object>, reason: Change) -> bool {
+        if reason != Change::Evicted {
+            // Record the removal first, so that it is visible to anyone who sees the key missing.
             self.removals.remove(object.version());
         }
-        let is_it = |candidate: &ByKey, (): &()| {
-            let is_it = Arc::ptr_eq(&candidate.0, object);
-            if is_it {
+        let is_current = |candidate: &ByKey, (): &()| {
+            let is_current = Arc::ptr_eq(&candidate.0, object);
+            if is_current {
                 withdraw(object);
             }
-            is_it
+            is_current
         };
-        let removed = self.objects.remove_if(object.key(), is_it).is_some();
+        let removed = self.objects.remove_if(object.key(), is_current).is_some();
         if removed {
             let is_visible = self.is_visible(object);
             self.ring().remove(object);
             if is_visible {
-                self.key_changes.changed(object.key(), why);
+                self.key_changes.changed(object.key(), reason);
             }
         }
         removed
     }
 
-    /// Sets when `object` expires: never, if `None`.
+    /// Sets the expiry time of `object`. `None` makes it persistent.
     pub(crate) fn set_expiry(&self, object: &Arc<Object>, at_ms: Option<u64>) {
         if let Some(backup) = object.residence.backup()
             && !fail_point("expiry_logged")
@@ -284,11 +287,11 @@ impl Catalog {
             .changed(object.key(), Change::Dated { expires });
     }
 
-    /// The objects that have to go to make room; none if none have to.
+    /// Returns the objects to evict to free the `wanted` space. Empty if no eviction is needed.
     ///
     /// # Errors
     ///
-    /// [`NotEnough`].
+    /// [`NotEnough`] if the evictable objects would not free enough.
     pub(crate) fn victims(
         &self,
         wanted: &Wanted,
@@ -297,7 +300,7 @@ impl Catalog {
         self.ring().victims(wanted, eviction_class)
     }
 
-    /// Takes `victim` out to make room, if it still is the object of its key.
+    /// Evicts `victim` if it is still the current object of its key, and returns whether it was.
     pub(crate) fn evict_one(&self, victim: &Arc<Object>) -> bool {
         let removed = self.remove(victim, Change::Evicted);
         if removed {
@@ -306,58 +309,61 @@ impl Catalog {
         removed
     }
 
-    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns
+    /// `true`.
     pub(crate) fn visit_coldest(&self, scope: Scope<'_>, visit: impl FnMut(&Arc<Object>) -> bool) {
         self.ring().visit_coldest(scope, visit);
     }
 
-    /// There are these tenants from now on, and no others: it is known what each of them has.
+    /// Replaces the set of prefixes whose usage is tracked.
     pub(crate) fn set_tenants<T>(&self, tenants: &PerTenant<T>) {
         self.ring().set_tenants(tenants);
     }
 
-    /// Whether the memory of `object` would be freed if it were taken out, and `others` who hold it
-    /// let go.
+    /// Returns whether removing `object` would free its memory, once `others` references known to
+    /// the caller are dropped.
     pub(crate) fn would_free(object: &Arc<Object>, others: usize) -> bool {
-        // The map and the ring hold it once each.
+        // The map and the ring each hold one reference.
         Arc::strong_count(object) <= 2 + others
     }
 
-    /// Takes out up to `limit` objects that have expired and `may_go`.
+    /// Removes and returns up to `limit` expired objects for which `can_remove` returns `true`.
     pub(crate) fn expire(
         &self,
         now_ms: u64,
         limit: usize,
-        may_go: impl Fn(&Object) -> bool,
+        can_remove: impl Fn(&Object) -> bool,
     ) -> Vec<Arc<Object>> {
         let expired = self.ring().expired(now_ms, limit);
         expired
             .into_iter()
-            .filter(|object| may_go(object) && self.remove(object, Change::Expired))
+            .filter(|object| can_remove(object) && self.remove(object, Change::Expired))
             .collect()
     }
 
-    /// How many objects there are.
+    /// Returns the number of objects.
     pub(crate) fn len(&self) -> usize {
         self.ring().len()
     }
 
-    /// How much a tenant has; without a prefix, how much there is.
+    /// Returns a tenant's usage, or the total usage if `prefix` is empty.
     pub(crate) fn tally(&self, prefix: &Prefix) -> Tally {
         self.ring().tally(prefix)
     }
 
-    /// How many keys there are that have not expired.
+    /// Returns the number of unexpired keys in a namespace.
+    // RENAME live count_live
     pub(crate) fn live(&self, keys: &KeySpace, now_ms: u64) -> u64 {
         let ring = self.ring();
         let all = ring.tally(&keys.prefix).databases[usize::from(keys.database.number())].keys;
         all - ring.overdue(keys, now_ms)
     }
 
-    /// Some objects, of a tenant if there is a prefix, beginning at slot `from`; and the slot to go on from, unless that was all.
+    /// Returns up to `count` objects starting at slot `from`, and the next slot, or `None` at the
+    /// end. A non-empty `prefix` restricts the walk to that tenant.
     ///
-    /// Who goes on until that was all meets each key that has had a value all the time: what
-    /// replaces an object takes its slot.
+    /// A full walk visits every key that existed throughout it, because a new object takes over the
+    /// slot of the one it replaces.
     pub(crate) fn walk(
         &self,
         prefix: &Prefix,
@@ -367,24 +373,26 @@ impl Catalog {
         self.ring().walk(prefix, from, count)
     }
 
-    /// How many slots there are; some may be free.
+    /// Returns the number of slots, including free ones.
     pub(crate) fn slots(&self) -> usize {
         self.ring().slots()
     }
 
-    /// The same, for those who take their time: what is evicted meanwhile frees its memory.
+    /// Walks all objects like [`Self::walk`], but returns weak references, so that a slow caller
+    /// does not keep evicted objects in memory.
+    // RENAME survey walk_weak
     pub(crate) fn survey(&self, from: usize, count: usize) -> (Vec<Weak<Object>>, Option<usize>) {
         let (objects, next) = self.walk(&Prefix::default(), from, count);
         let objects = objects.iter().map(Arc::downgrade).collect();
         (objects, next)
     }
 
-    /// Does something with every object, some at a time: they come and go meanwhile.
+    /// Calls `act` on every object, in batches. Objects can be inserted and removed concurrently.
     pub(crate) fn for_each(&self, mut act: impl FnMut(Arc<Object>)) {
-        const SOME: usize = 1_000;
+        const BATCH: usize = 1_000;
         let mut from = Some(0);
         while let Some(slot) = from {
-            let (objects, next) = self.walk(&Prefix::default(), slot, SOME);
+            let (objects, next) = self.walk(&Prefix::default(), slot, BATCH);
             objects.into_iter().for_each(&mut act);
             from = next;
         }
@@ -395,7 +403,7 @@ impl Catalog {
     }
 }
 
-/// Records that `object` is not the value of its key any more, if the log says that it is.
+/// Withdraws the backup of `object` from the log, if it has one.
 fn withdraw(object: &Object) {
     if let Some(backup) = object.residence.backup() {
         backup.withdraw(object.key(), object.version());
@@ -409,7 +417,7 @@ mod tests {
     use super::{shortfall::Shortfall, *};
 
     #[test]
-    fn a_watched_key_has_changed_whatever_becomes_of_its_value() {
+    fn watch_detects_every_kind_of_change() {
         let catalog = Catalog::default();
         let object = |expires_at| fixture::object("key", 10, (1, 2), expires_at);
         let is_changed = |change: &dyn Fn()| {
@@ -424,7 +432,7 @@ mod tests {
         assert!(is_changed(&|| catalog.set_expiry(&first, None)));
         assert!(is_changed(&|| drop(catalog.insert(object(Some(20))))));
         let expire = || assert_eq!(catalog.expire(50, 10, |_| true).len(), 1);
-        assert!(!is_changed(&expire), "it had expired before");
+        assert!(!is_changed(&expire), "the value expired before the watch");
         let last = object(None);
         assert!(is_changed(&|| drop(catalog.insert(last.clone()))));
         assert!(is_changed(&|| assert!(
@@ -436,18 +444,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_evicted_while_it_is_surveyed_frees_its_memory() {
+    fn weak_walk_does_not_keep_evicted_objects_alive() {
         let catalog = Catalog::default();
         catalog.insert(fixture::object("key", 10, (1, 2), None));
         let (surveyed, end) = catalog.survey(0, 10);
         assert_eq!((surveyed.len(), end), (1, None));
         assert!(surveyed[0].upgrade().is_some());
-        let lacking = Shortfall::new([(MemberId(0), 1)]);
+        let shortfall = Shortfall::new([(MemberId(0), 1)]);
         let wanted = Wanted {
             level: 0,
-            now: lacking.clone(),
-            in_all: lacking.clone(),
-            at_best: lacking,
+            now: shortfall.clone(),
+            in_all: shortfall.clone(),
+            at_best: shortfall,
         };
         let evicted = catalog.victims(&wanted, |_| EvictionClass::Now);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! The latest head of each value that is written in pieces, for eviction.
 //!
-//! A part is as recently used as its value. Eviction decides that under the lock of the ring, where it
-//! must not look into the catalog.
+//! A part counts as used whenever its value is. Eviction checks that while holding the ring lock,
+//! where it must not access the catalog's map.
 
 use std::sync::{Arc, Weak};
 
@@ -14,14 +14,14 @@ use super::catalog::Object;
 pub(crate) struct Heads(DashMap<Box<[u8]>, Weak<Object>>);
 
 impl Heads {
-    /// Remembers `object` if it is a head.
+    /// Records `object` if it is a head.
     pub(crate) fn insert(&self, object: &Arc<Object>) {
         if object.parts().is_some() {
             self.0.insert(object.key().into(), Arc::downgrade(object));
         }
     }
 
-    /// Forgets the head of `key` if it no longer exists.
+    /// Removes the entry for `key` if its head was dropped.
     pub(crate) fn forget(&self, key: &[u8]) {
         self.0.remove_if(key, |_, head| head.strong_count() == 0);
     }

@@ -1,8 +1,8 @@
-//! Changes of keys, for those who want to hear of them.
+//! Notifies watchers and listeners when keys change.
 //!
-//! `WATCH` asks of a few keys whether they have changed since ([`KeyChanges::watch`]). Client-side
-//! caching hears of each change as it happens ([`KeyListener`]). While no client asks for either, a
-//! change costs a look at one number.
+//! Optimistic transactions check whether a few keys have changed since they were watched.
+//! Client-side caching is notified of each change as it happens ([`KeyListener`]). While no client
+//! uses either, a change costs only a fence and an atomic load.
 
 use std::sync::{
     Arc, Weak,
@@ -19,52 +19,62 @@ use parking_lot::RwLock;
 use crate::keys::tenant::Prefix;
 
 tokio::task_local! {
-    /// Whose command this task runs, if a listener needs to know.
+    /// The author of the command that this task runs, if a listener needs it.
     static AUTHOR: Author;
 }
 
-/// Whose command it is that changes keys, and which.
+/// The client and command that change a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Author {
+    /// The client's ID.
     pub client: u64,
+    /// The command's name.
     pub command: &'static str,
 }
 
-/// What has changed a key.
+/// The cause of a change to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A command has stored a value. `is_new` if there was none before, `expires` if it is to
-    /// expire.
-    Stored { is_new: bool, expires: bool },
-    /// A command has removed its value.
+    /// A command stored a value.
+    Stored {
+        /// True if the key had no value before.
+        is_new: bool,
+        /// True if the value has an expiry time.
+        expires: bool,
+    },
+    /// A command deleted the value.
     Deleted,
-    /// A command has set when its value expires, or that it does not.
-    Dated { expires: bool },
-    /// Its time had come. Who watches the key knows that time.
+    /// A command set or removed the expiry time.
+    // RENAME Dated ExpiryChanged
+    Dated {
+        /// True if the value now has an expiry time.
+        expires: bool,
+    },
+    /// The value expired. Watchers are not notified, because they check the expiry time themselves.
     Expired,
-    /// There was no room for its value, or it was lost.
+    /// The value was evicted or lost.
     Evicted,
-    /// All keys are removed. Listeners hear of that once.
+    /// The key was removed by a flush. Listeners are notified once per flush, not per key.
     Flushed,
 }
 
-/// Hears of changes.
+/// A receiver of key change notifications.
 pub trait KeyListener: Send + Sync {
-    /// A key has changed; `author` is whose command did that, if the caller has [named
-    /// it](on_behalf_of).
+    /// Called after a key has changed. `author` is set if the change was made within
+    /// [`on_behalf_of`].
     fn changed(&self, key: &[u8], change: Change, author: Option<Author>);
 
-    /// All keys may be gone that begin with this, whichever their databases.
+    /// Called after a flush that may have removed any key with `prefix`, in any database.
     fn flushed(&self, prefix: &Prefix);
 }
 
-/// Who wants to hear of which changes. Clones are handles to the same.
+/// The registry of key watchers and listeners. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct KeyChanges(Arc<Watchers>);
 
 #[derive(Default)]
 struct Watchers {
-    /// How many want to hear of anything.
+    /// The number of live `Interest` guards.
     interested: AtomicUsize,
     keys: DashMap<Box<[u8]>, KeyWatchers>,
     listeners: RwLock<Vec<Weak<dyn KeyListener>>>,
@@ -73,25 +83,25 @@ struct Watchers {
 #[derive(Default)]
 struct KeyWatchers {
     count: usize,
-    /// How often the key has changed since the first of them came.
+    /// The number of changes since the key's first watcher registered.
     changes: Arc<AtomicU64>,
 }
 
-/// While it lives, listeners and watchers hear of changes.
+/// A guard that keeps change notifications enabled.
 pub struct Interest(KeyChanges);
 
-/// A key that is watched, until this is dropped.
+/// A watch on a key, which ends when dropped.
 pub(crate) struct WatchedKey {
     interest: Interest,
     key: Box<[u8]>,
     changes: Arc<AtomicU64>,
-    /// How many of them there were before.
+    /// The value of `changes` when the watch started.
     before: u64,
-    /// When its value expires, in milliseconds since 1970.
+    /// The value's expiry time, in milliseconds since the Unix epoch.
     expires_at: Option<u64>,
 }
 
-/// All keys with a prefix are being removed, until this is dropped.
+/// A guard for a flush in progress. Dropping it notifies the listeners.
 pub struct Flushing(KeyChanges, Prefix);
 
 /// Runs a command so that listeners learn the author of its changes.
@@ -100,21 +110,23 @@ pub async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Output {
 }
 
 impl KeyChanges {
-    /// `listener` hears of all changes while there is any [`Interest`].
+    /// Registers `listener`. It is notified of all changes while any [`Interest`] exists.
+    // RENAME tell add_listener
     pub fn tell(&self, listener: Weak<dyn KeyListener>) {
         let mut listeners = self.0.listeners.write();
         listeners.push(listener);
     }
 
-    /// The listener is to be told from now on.
+    /// Enables notifications until the returned guard is dropped.
     pub fn interest(&self) -> Interest {
         self.0.interested.fetch_add(1, Relaxed);
-        // Who reads after this either sees a change, or hears of it: see `changed`.
+        // Pairs with the fence in `changed`: a read after this point either sees a concurrent
+        // change, or is followed by a notification of it.
         fence(SeqCst);
         Interest(self.clone())
     }
 
-    /// Watches a key. `expires_at` finds out when its value expires, if it has one that does.
+    /// Starts watching a key. `expires_at` returns the expiry time of its current value, if any.
     pub(super) fn watch(&self, key: &[u8], expires_at: impl FnOnce() -> Option<u64>) -> WatchedKey {
         let changes = {
             let mut watchers = self.0.keys.entry(key.into()).or_default();
@@ -132,7 +144,7 @@ impl KeyChanges {
         }
     }
 
-    /// A key has changed; who looks at it sees that by now.
+    /// Reports a change to a key. Must be called after the change is visible to readers.
     pub fn changed(&self, key: &[u8], change: Change) {
         fence(SeqCst);
         if self.0.interested.load(Relaxed) > 0 {
@@ -156,15 +168,15 @@ impl KeyChanges {
         }
     }
 
-    /// Marks the watched keys as changed for which `is_changed` is true.
+    /// Marks the watched keys for which `is_changed` returns `true` as changed.
     pub(super) fn change_watched(&self, is_changed: impl Fn(&[u8]) -> bool) {
         for watched in self.0.keys.iter().filter(|it| is_changed(it.key())) {
             watched.changes.fetch_add(1, SeqCst);
         }
     }
 
-    /// The caller is about to remove all keys with a prefix: listeners hear of it once that is over,
-    /// however it ends.
+    /// Starts a flush of all keys with `prefix`. Listeners are notified when the guard is dropped,
+    /// even if the flush fails or is canceled.
     pub fn flushing(&self, prefix: Prefix) -> Flushing {
         Flushing(self.clone(), prefix)
     }
@@ -176,9 +188,9 @@ impl KeyChanges {
 }
 
 impl WatchedKey {
-    /// Whether the key has changed since it is watched, or its value has expired.
+    /// Returns whether the key has changed or its value has expired since the watch started.
     ///
-    /// Who holds the key's lock while asking knows that it stays so.
+    /// Hold the key's lock to keep other commands from changing it after the check.
     pub(crate) fn is_changed(&self, now_ms: u64) -> bool {
         self.changes.load(SeqCst) != self.before || self.expires_at.is_some_and(|at| at <= now_ms)
     }
@@ -221,11 +233,11 @@ mod tests {
 
     use super::*;
 
-    /// What a listener has heard.
+    /// A listener that records its notifications.
     #[derive(Default)]
-    struct Told(Mutex<Vec<String>>);
+    struct Recorder(Mutex<Vec<String>>);
 
-    impl KeyListener for Told {
+    impl KeyListener for Recorder {
         fn changed(&self, key: &[u8], _: Change, author: Option<Author>) {
             let client = author.map(|author| author.client);
             let line = format!("{} {client:?}", key.escape_ascii());
@@ -237,7 +249,7 @@ mod tests {
         }
     }
 
-    fn told() -> (KeyChanges, Arc<Told>) {
+    fn with_listener() -> (KeyChanges, Arc<Recorder>) {
         let (key_changes, listener) = (KeyChanges::default(), Arc::new(Told::default()));
         let weak = Arc::downgrade(&listener);
         key_changes.tell(weak);
@@ -245,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watched_key_has_changed_once_it_has_and_leaves_nothing_behind() {
+    fn watch_detects_changes_and_cleans_up() {
         let key_changes = KeyChanges::default();
         let first = key_changes.watch(b"a", || None);
         key_changes.changed(b"b", Change::Deleted);
@@ -262,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_expires_has_changed_at_its_time_whenever_it_is_removed() {
+    fn watch_detects_expiry_regardless_of_removal() {
         let key_changes = KeyChanges::default();
         let live = key_changes.watch(b"a", || Some(10));
         let expired_before = key_changes.watch(b"a", || None);
@@ -272,9 +284,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_listener_hears_who_changed_a_key_and_once_that_all_are_gone() {
-        let (key_changes, listener) = told();
-        key_changes.changed(b"unheard", Change::Deleted);
+    async fn listener_gets_authors_and_one_flush_event() {
+        let (key_changes, listener) = with_listener();
+        key_changes.changed(b"ignored", Change::Deleted);
         let interest = key_changes.interest();
         let author = Author {
             client: 7,
@@ -290,7 +302,7 @@ mod tests {
         key_changes.changed(b"a", Change::Flushed);
         drop(flushing);
         drop(interest);
-        key_changes.changed(b"unheard", Change::Deleted);
+        key_changes.changed(b"ignored", Change::Deleted);
         let expected = ["own Some(7)", "evicted None", "others None", "all"];
         assert_eq!(*listener.0.lock(), expected);
     }

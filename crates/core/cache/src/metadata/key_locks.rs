@@ -1,12 +1,11 @@
-//! Key locks: changes of a key happen one at a time, in order of arrival.
+//! Per-key locks that serialize changes in order of arrival.
 //!
-//! A command that changes a value by what it was, or several keys at once, holds their locks while
-//! it looks and writes. A reader waits for no lock, except for those of several keys: it sees their
-//! changes together.
+//! A read-modify-write or multi-key command holds the locks of its keys while it reads and writes.
+//! Readers wait only for multi-key locks, so that they see those changes atomically.
 //!
-//! Commands lock their keys in sorted order, so they cannot deadlock. A script may lock more keys while
-//! it runs, in any order. A command that is still collecting its locks has done nothing yet, so it
-//! releases them for such a script and starts again.
+//! Commands lock their keys in sorted order, so they cannot deadlock. A script may lock more keys
+//! while it runs, in any order. A command that is still collecting its locks has done nothing yet,
+//! so it releases them for such a script and starts again.
 
 use std::{
     collections::BTreeMap,
@@ -25,30 +24,29 @@ use tokio::{
     task::coop,
 };
 
-/// The locks, by key. A key that no command is changing takes no memory. Clones are handles to the
-/// same.
+/// The lock table. An unlocked key uses no memory. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyLocks(Arc<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
     keys: DashMap<Arc<[u8]>, KeyLock>,
-    /// How often several keys were locked at once, and let go.
+    /// The numbers of groups that have started and ended. They are equal while none is active.
     groups: AtomicU64,
     ended_groups: AtomicU64,
-    /// Keys that callers wait for who cannot release the locks they have.
+    /// The keys awaited by callers that cannot release the locks they already hold.
     wanted: watch::Sender<Vec<Arc<[u8]>>>,
 }
 
 #[derive(Debug, Default)]
 struct KeyLock {
     mutex: Arc<Mutex<()>>,
-    /// Commands that hold it or wait for it. Counted under the lock of the map, so that one of them
-    /// is the last.
+    /// The number of commands that hold or await the lock. Updated under the map's lock, so that
+    /// exactly one of them removes the entry.
     users: usize,
 }
 
-/// The right to change a key, until dropped.
+/// The lock on one key, released on drop.
 #[derive(Debug)]
 pub(crate) struct KeyGuard {
     locks: KeyLocks,
@@ -56,22 +54,22 @@ pub(crate) struct KeyGuard {
     guard: Option<OwnedMutexGuard<()>>,
 }
 
-/// The right to change some keys, until all clones are dropped; by default none.
+/// A set of key locks, released when the last clone is dropped. The default is empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldKeys(Option<Arc<HeldGuards>>);
 
 #[derive(Debug)]
 struct HeldGuards {
-    /// By key. They go before the group ends.
+    /// Sorted by key. Declared before `group`, so that they are released before the group ends.
     guards: Vec<KeyGuard>,
     /// Locks that [`KeyLocks::extend`] added.
     added: parking_lot::Mutex<BTreeMap<Arc<[u8]>, KeyGuard>>,
     group: Option<Group>,
-    /// Those that were held before.
+    /// The locks that the caller already held.
     earlier: HeldKeys,
 }
 
-/// Several keys are changed at once.
+/// A guard for a multi-key change that readers must see atomically.
 #[derive(Debug)]
 struct Group(KeyLocks);
 
@@ -98,7 +96,7 @@ impl KeyLocks {
         lock
     }
 
-    /// The lock of `key`, if no command has it or waits for it.
+    /// Locks `key` if no other command holds or awaits its lock.
     pub(crate) fn try_lock(&self, key: &[u8]) -> Option<KeyGuard> {
         tokio::task::unconstrained(self.lock(key)).now_or_never()
     }
@@ -106,6 +104,7 @@ impl KeyLocks {
     /// Locks the `keys` that are not `held` yet.
     ///
     /// Two callers that already hold locks can wait for each other, so both need a deadline.
+    // RENAME hold lock_all
     pub(crate) async fn hold(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
         let guards = self.lock_missing(keys, held).await;
         if guards.is_empty() && held.are_some() {
@@ -115,8 +114,8 @@ impl KeyLocks {
         held.with(guards, group)
     }
 
-    /// Locks `keys` for a sequence of commands. Readers wait until the locks are released, even for a
-    /// single key, so they see no intermediate value.
+    /// Locks `keys` for a sequence of commands. Readers wait until the locks are released, even for
+    /// a single key, so they see no intermediate value.
     pub(crate) async fn isolate(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
         if held.0.as_ref().is_some_and(|held| held.group.is_some()) {
             self.extend(keys, held).await;
@@ -157,13 +156,13 @@ impl KeyLocks {
     /// Adds the lock of `key` to `guards`, or empties them if a script wants one of them meanwhile.
     async fn lock_or_release(&self, key: &[u8], guards: &mut Vec<KeyGuard>) {
         let (mut locking, mut wanted) = (pin!(self.lock(key)), self.0.wanted.subscribe());
-        let is_in_the_way = |keys: &Vec<Arc<[u8]>>| keys.iter().any(|it| has_key(guards, it));
+        let blocks_script = |keys: &Vec<Arc<[u8]>>| keys.iter().any(|it| has_key(guards, it));
         tokio::select! {
             biased;
             guard = &mut locking => guards.push(guard),
-            _ = wanted.wait_for(is_in_the_way) => {
+            _ = wanted.wait_for(blocks_script) => {
                 guards.clear();
-                // Starting again before `key` is free would only get in the script's way again.
+                // Retrying before `key` is free would block the script again.
                 drop(locking.await);
             }
         }
@@ -179,17 +178,19 @@ impl KeyLocks {
         self.lock(key).await
     }
 
-    /// Returns the keys that are locked or waited for.
+    /// Returns the keys whose locks are held or awaited.
     pub(crate) fn locked(&self) -> Vec<Arc<[u8]>> {
         self.0.keys.iter().map(|it| it.key().clone()).collect()
     }
 
-    /// Whether a command changes `key`, or waits to.
+    /// Returns whether a command holds or awaits the lock of `key`.
     pub(crate) fn is_locked(&self, key: &[u8]) -> bool {
         self.0.keys.contains_key(key)
     }
 
-    /// A number that stays the same as long as no keys are changed together; `None` while some are.
+    /// Returns a number that changes with every multi-key change, or `None` while one is in
+    /// progress. Readers use it like a seqlock.
+    // RENAME quiet generation
     pub(crate) fn quiet(&self) -> Option<u64> {
         let ended = self.0.ended_groups.load(SeqCst);
         (self.0.groups.load(SeqCst) == ended).then_some(ended)
@@ -197,12 +198,13 @@ impl KeyLocks {
 }
 
 impl HeldKeys {
-    /// Whether some are held.
+    /// Returns whether the caller is already within a locked section.
+    // RENAME are_some has_any
     pub(crate) fn are_some(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Waits for the lock of `key`, unless it is one of these.
+    /// Locks `key`, or returns `None` if it is already in this set.
     pub(crate) async fn lock(&self, locks: &KeyLocks, key: &[u8]) -> Option<KeyGuard> {
         match self.0 {
             None => Some(locks.lock(key).await),
@@ -211,7 +213,7 @@ impl HeldKeys {
         }
     }
 
-    /// Whether `key` is one of these.
+    /// Returns whether `key` is in this set.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.0.as_ref().is_some_and(|held| {
             has_key(&held.guards, key)
@@ -276,7 +278,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn locks_of_one_key_follow_each_other_and_leave_nothing_behind() {
+    async fn lock_is_exclusive_and_cleans_up() {
         let key_locks = KeyLocks::default();
         let first = key_locks.lock(b"key").await;
         let second = tokio::spawn({
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_that_gives_up_waiting_holds_up_no_other() {
+    async fn canceled_waiter_does_not_block_others() {
         let key_locks = KeyLocks::default();
         let first = key_locks.lock(b"key").await;
         {
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_hold_keys_together_in_whichever_order_they_name_them() {
+    async fn multi_key_locks_work_in_any_order() {
         let key_locks = KeyLocks::default();
         let keys = |names: [&'static str; 3]| names.map(Bytes::from);
         let quiet = key_locks.quiet();
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_that_holds_some_keys_can_hold_more() {
+    async fn held_set_can_be_extended() {
         let key_locks = KeyLocks::default();
         let keys = ["a", "b"].map(Bytes::from);
         let some = key_locks.hold(&keys[..1], &HeldKeys::default()).await;
@@ -343,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_releases_its_locks_for_a_script_that_it_waits_for() {
+    async fn command_releases_its_locks_for_a_script() {
         let (key_locks, none) = (KeyLocks::default(), HeldKeys::default());
         let keys = ["a", "b"].map(Bytes::from);
         let script = key_locks.isolate(&keys[1..], &none).await;
@@ -365,11 +367,11 @@ mod tests {
     }
 
     #[test]
-    fn no_lock_is_left_of_commands_that_leave_at_the_same_time() {
+    fn concurrent_unlocks_leave_no_entries() {
         use futures_util::FutureExt;
 
         let (key_locks, together) = (KeyLocks::default(), std::sync::Barrier::new(2));
-        let come_and_go = || {
+        let lock_and_unlock = || {
             together.wait();
             for round in 0..200_000_u32 {
                 drop(key_locks.lock(&(round / 2).to_le_bytes()).now_or_never());
@@ -379,8 +381,8 @@ mod tests {
             }
         };
         std::thread::scope(|threads| {
-            threads.spawn(come_and_go);
-            come_and_go();
+            threads.spawn(lock_and_unlock);
+            lock_and_unlock();
         });
         assert_eq!(key_locks.0.keys.len(), 0);
     }

@@ -1,15 +1,16 @@
 //! Values that are being written in pieces.
 //!
-//! Such a value is a chain of internal objects, its parts: a copy of the value as it was, and then each
-//! piece that was written over it or behind it. The object of its key is an empty head that names the last
-//! part. Every piece commits a new head, so versions, expiry, deletion and recovery work as for any value.
+//! Such a value is a chain of internal objects called parts: a copy of the original value, followed
+//! by each piece that overwrote or extended it. The key's own object is an empty head that refers
+//! to the last part. Every piece commits a new head, so versions, expiry, deletion and recovery
+//! work as for any other value.
 //!
 //! ```text
 //! head ──▶ piece 3 ──▶ piece 2 ──▶ piece 1 ──▶ base
 //! ```
 //!
-//! The heads of a value share one [`Chain`]. Its parts are deleted once no head refers to it, including
-//! replaced heads that are still being read.
+//! The heads of a value share one [`Chain`]. Its parts are deleted once no head refers to it,
+//! including replaced heads that are still being read.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::keys::internal_key::{InternalKey, PartId};
 
-/// The least that a piece counts for, because each is an object with a label.
+/// The minimum cost of a piece in bytes, because each one is an object with a label.
+// RENAME LEAST_COST MIN_PIECE_COST
 pub(crate) const LEAST_COST: u64 = 1 << 10;
 
 /// A part of a value.
@@ -49,7 +51,7 @@ pub(crate) struct Parts {
     last: u64,
     size: u64,
     base_size: u64,
-    /// What the pieces count for together, with the zeros between them.
+    /// The total cost of the pieces in bytes, including the zero-filled gaps between them.
     cost: u64,
 }
 
@@ -88,9 +90,9 @@ impl Chains {
         lock(&self.0).iter().map(Arc::downgrade).collect()
     }
 
-    /// Removes and returns the chains that nothing refers to and that `may_go`.
-    pub(crate) fn take_unused(&self, may_go: impl Fn(&Chain) -> bool) -> Vec<Arc<Chain>> {
-        let is_unused = |chain: &mut Arc<Chain>| Arc::strong_count(chain) == 1 && may_go(chain);
+    /// Removes and returns the unreferenced chains for which `can_remove` returns `true`.
+    pub(crate) fn take_unused(&self, can_remove: impl Fn(&Chain) -> bool) -> Vec<Arc<Chain>> {
+        let is_unused = |chain: &mut Arc<Chain>| Arc::strong_count(chain) == 1 && can_remove(chain);
         lock(&self.0).extract_if(.., is_unused).collect()
     }
 }
@@ -124,7 +126,7 @@ impl Parts {
         self.last
     }
 
-    /// Returns whether a part of the same key is among these. Ids grow with time.
+    /// Returns whether a part of the same key belongs to this version. Ids increase over time.
     pub(crate) fn has(&self, part: PartId) -> bool {
         (self.first..=self.last).contains(&part.id)
     }
@@ -140,8 +142,8 @@ impl Parts {
 
     /// Returns whether the next piece may be added to this chain instead of starting another.
     ///
-    /// Merging whenever the pieces outweigh the base writes each byte twice more at most, as when a
-    /// vector doubles. A chain that ends with a failed piece is never continued.
+    /// Merging whenever the pieces outweigh the base rewrites each byte at most twice on average,
+    /// as when a vector doubles. A chain that ends with a failed piece is never continued.
     pub(crate) fn may_grow(&self) -> bool {
         self.cost < self.base_size && lock(&self.chain.parts).len() == self.count
     }
@@ -159,10 +161,10 @@ impl Parts {
         }
     }
 
-    /// Returns where the bytes of `range` are, in order. The newest part that has a byte wins.
+    /// Returns the extents that make up `range`, in order. The newest part that covers a byte wins.
     pub(crate) fn extents(&self, range: Range<u64>) -> Vec<Extent> {
         let mut extents = Vec::new();
-        // Ranges that no newer part has, as end by start.
+        // The ranges that no newer part covers, as a map from start to end.
         let mut holes =
             BTreeMap::from_iter((!range.is_empty()).then_some((range.start, range.end)));
         for part in lock(&self.chain.parts)[..self.count].iter().rev() {
@@ -194,7 +196,7 @@ impl Parts {
     }
 }
 
-/// Leaves out the key, which may be a secret.
+/// Omits the key, which may be a secret.
 impl fmt::Debug for Chain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Chain({} parts)", lock(&self.parts).len())
@@ -222,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn extents_give_each_byte_of_every_version_from_its_newest_part(
+        fn extents_use_the_newest_part_for_each_byte(
             base in 1..40u64,
             pieces in prop::collection::vec((0..60u64, 1..20u64), 0..12),
             (from, length) in (0..80usize, 0..80usize),
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_not_continued_after_a_failed_piece_and_is_unused_after_its_last_version() {
+    fn failed_piece_ends_chain_and_unused_chain_is_taken() {
         let chains = Chains::default();
         let first = chains.begin(b"key", part(1, 0, 1 << 20));
         assert!(first.may_grow());

@@ -1,8 +1,8 @@
-//! Quotas: how many bytes of values each tenant, or the keys of a policy, may have, in all databases, and how many there may
-//! be at all.
+//! Limits on the total size of values per tenant, per policy and for the whole cache. Each quota
+//! applies across all databases.
 //!
-//! What is being written counts from the moment it is there, so that a tenant makes room for it
-//! before others have to. What is stored, the [`catalog`](super::catalog) knows.
+//! A write counts toward its quotas as its bytes arrive, so a tenant evicts its own values before
+//! it displaces those of others. The [`catalog`](super::catalog) tracks the committed bytes.
 
 use std::{
     fmt,
@@ -22,12 +22,14 @@ use crate::keys::{
     tenant::{PerTenant, Prefix},
 };
 
-/// A limit of all values below which none fits: what one takes besides its bytes is about as much.
+/// No value fits under a global limit below this, which is roughly the overhead of one value.
+// RENAME LEAST_LIMIT MIN_LIMIT
 const LEAST_LIMIT: u64 = 1 << 10;
 
-/// All quotas. While there are none, they cost a look at one flag.
+/// All quotas. While there are none, a check costs one atomic load.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
+    // RENAME are_some has_any
     are_some: AtomicBool,
     limits: RwLock<QuotaLimits>,
 }
@@ -39,25 +41,26 @@ struct QuotaLimits {
     of_policies: PerTenant<Arc<Quota>>,
 }
 
-/// Whose a quota of a prefix is.
+/// The source of a prefix's quota.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum QuotaOwner {
     Tenant,
     Policy,
 }
 
-/// What a tenant may have, or all together.
+/// The size limit for a prefix or for the whole cache.
 #[derive(Debug)]
 pub(crate) struct Quota {
-    /// Whose it is; empty for that of all.
+    /// The prefix that the quota applies to. Empty for the global limit.
     pub(crate) prefix: Prefix,
-    /// Bytes of values; none if there is no bound.
+    /// The limit in value bytes, or `None` if unlimited.
+    // RENAME most max_bytes
     pub(crate) most: Option<u64>,
-    /// Bytes of values that are being written.
+    /// The bytes of writes in progress.
     incoming: Arc<AtomicU64>,
 }
 
-/// Bytes of a value that is being written, which count for a quota until this is dropped.
+/// A guard that counts a write in progress toward a quota.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     bytes: u64,
@@ -65,12 +68,12 @@ pub(crate) struct Incoming {
 }
 
 impl Quotas {
-    /// There are these quotas of one kind from now on. `count` hears of the prefixes of both kinds.
+    /// Replaces the quotas of one kind, and calls `track` with the prefixes of both kinds.
     pub(super) fn set(
         &self,
         of: QuotaOwner,
         quotas: PerTenant<Option<u64>>,
-        count: impl FnOnce(PerTenant<()>),
+        track: impl FnOnce(PerTenant<()>),
     ) {
         let mut limits = self.write();
         let table = match of {
@@ -79,27 +82,27 @@ impl Quotas {
         };
         *table = quotas
             .iter()
-            .map(|(prefix, most)| {
+            .map(|(prefix, limit)| {
                 (
                     prefix.clone(),
-                    Quota::after(table.get(prefix), prefix, *most),
+                    Quota::after(table.get(prefix), prefix, *limit),
                 )
             })
             .collect();
         let all = limits.of_tenants.iter().chain(limits.of_policies.iter());
-        count(all.map(|(prefix, _)| (prefix.clone(), ())).collect());
+        track(all.map(|(prefix, _)| (prefix.clone(), ())).collect());
         self.are_some.store(limits.are_some(), Release);
     }
 
-    /// All values together may have so many bytes from now on; `None` for what the nodes hold.
-    pub(crate) fn limit_all(&self, most: Option<u64>) {
+    /// Sets the limit on the total size of all values. With `None`, only node capacity limits it.
+    pub(crate) fn limit_all(&self, limit: Option<u64>) {
         let mut limits = self.write();
         let before = limits.of_all.take();
-        limits.of_all = most.map(|_| Quota::after(before.as_ref(), &Prefix::default(), most));
+        limits.of_all = limit.map(|_| Quota::after(before.as_ref(), &Prefix::default(), limit));
         self.are_some.store(limits.are_some(), Release);
     }
 
-    /// Bytes that all values together may have, if that is bounded.
+    /// Returns the limit on the total size of all values, if any.
     pub(crate) fn limit(&self) -> Option<u64> {
         if !self.are_some.load(Acquire) {
             return None;
@@ -107,13 +110,13 @@ impl Quotas {
         self.read().of_all.as_ref()?.most
     }
 
-    /// Whether no value fits, however many go.
+    /// Returns whether the global limit is too small for any value.
     pub(crate) fn refuse_all(&self) -> bool {
         self.limit().is_some_and(|limit| limit < LEAST_LIMIT)
     }
 
-    /// Those that count for a key, as it is stored: of policies, of its tenant, and of all. The narrowest makes
-    /// room first.
+    /// Returns the quotas that apply to a stored key: those of policies, of its tenant, and the
+    /// global one. The narrowest comes first, so that it evicts first.
     pub(crate) fn of(&self, stored: &[u8]) -> impl Iterator<Item = Arc<Quota>> + use<> {
         let mut quotas = Vec::new();
         if self.are_some.load(Acquire) {
@@ -132,7 +135,7 @@ impl Quotas {
         quotas.into_iter()
     }
 
-    /// Returns all quotas that have a bound, the narrowest kind first.
+    /// Returns all quotas that have a limit, the narrowest kind first.
     pub(crate) fn bounded(&self) -> Vec<Arc<Quota>> {
         let limits = self.read();
         let of_prefixes = limits.of_policies.iter().chain(limits.of_tenants.iter());
@@ -140,7 +143,7 @@ impl Quotas {
         all.filter(|it| it.most.is_some()).cloned().collect()
     }
 
-    /// Each tenant, and the bytes that it may have.
+    /// Returns each tenant's prefix and limit.
     pub(super) fn all(&self) -> Vec<(Prefix, Option<u64>)> {
         let limits = self.read();
         let quotas = limits.of_tenants.iter();
@@ -159,28 +162,30 @@ impl Quotas {
 }
 
 impl QuotaLimits {
+    // RENAME are_some has_any
     fn are_some(&self) -> bool {
         self.of_all.is_some() || !self.of_tenants.is_empty() || !self.of_policies.is_empty()
     }
 }
 
 impl Quota {
-    /// One that takes the place of another: what is being written counts on.
-    fn after(before: Option<&Arc<Self>>, prefix: &Prefix, most: Option<u64>) -> Arc<Self> {
+    /// Creates a quota that replaces `before`. Writes in progress keep counting toward it.
+    // RENAME after replacing
+    fn after(before: Option<&Arc<Self>>, prefix: &Prefix, limit: Option<u64>) -> Arc<Self> {
         let incoming = before.map(|quota| quota.incoming.clone());
         Arc::new(Self {
             prefix: prefix.clone(),
-            most,
+            most: limit,
             incoming: incoming.unwrap_or_default(),
         })
     }
 
-    /// Bytes that are being written.
+    /// Returns the bytes of writes in progress.
     pub(crate) fn incoming(&self) -> u64 {
         self.incoming.load(Acquire)
     }
 
-    /// A value that is being written, of which so many bytes have come.
+    /// Starts counting a write of which `bytes` have arrived.
     pub(crate) fn begin(&self, bytes: u64) -> Incoming {
         let all = self.incoming.clone();
         let mut incoming = Incoming { bytes: 0, all };
@@ -191,12 +196,12 @@ impl Quota {
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let most = self.most.unwrap_or(u64::MAX);
+        let limit = self.most.unwrap_or(u64::MAX);
         if self.prefix.is_empty() {
-            return write!(f, "all values may have, {most}");
+            return write!(f, "the cache's limit of {limit} bytes");
         }
         let tenant = self.prefix.as_str();
-        write!(f, "the quota of {tenant}, {most}")
+        write!(f, "the quota of {limit} bytes for prefix {tenant}")
     }
 }
 
@@ -205,7 +210,7 @@ impl Incoming {
         Arc::ptr_eq(&self.all, &quota.incoming)
     }
 
-    /// So many of its bytes have come.
+    /// Records that a total of `bytes` have arrived.
     pub(crate) fn grow_to(&mut self, bytes: u64) {
         let more = bytes.saturating_sub(self.bytes);
         self.all.fetch_add(more, AcqRel);

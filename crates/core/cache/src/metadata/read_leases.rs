@@ -1,9 +1,7 @@
-//! Read leases: remote reads that have begun, so that an overwrite does not take
-//! their bytes away.
+//! Keeps objects alive during remote reads, so that an overwrite does not free their chunks.
 //!
-//! A remote reader cannot hold an object as a local one does. The proxy holds it
-//! in its place, until the reader says that it is done, its connection ends, it has
-//! had time enough, or memory is short.
+//! A remote reader cannot hold a reference to an object as a local one does. The proxy holds one on
+//! its behalf until the reader releases it or disconnects, the lease expires, or memory runs low.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -15,15 +13,17 @@ use infinicache_wire::WriteId;
 
 use crate::metadata::catalog::ObjectRef;
 
-/// How long a remote read may take before its bytes may go.
+/// How long a lease protects a remote read.
 pub(crate) const READ_LEASE_TIME: Duration = infinicache_pool::ROUTE_LIFETIME;
 
-/// Leases that may be out at once; further reads go without.
+/// The maximum number of active leases. Further reads proceed without one.
+// RENAME MOST MAX_LEASES
 const MOST: usize = 100_000;
 
-/// The leases that are out, by number.
+/// The active leases, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct ReadLeases {
+    // RENAME out active
     out: DashMap<u64, ReadLease>,
     by_write: DashMap<WriteId, Vec<u64>>,
     last: AtomicU64,
@@ -37,7 +37,7 @@ struct ReadLease {
 }
 
 impl ReadLeases {
-    /// A remote read of `found` has begun; the number of its lease, unless too many are out.
+    /// Grants a lease on `found` and returns its ID, or `None` if there are too many leases.
     pub(crate) fn grant(&self, found: &ObjectRef, now: Instant) -> Option<u64> {
         if self.out.len() >= MOST {
             return None;
@@ -53,7 +53,7 @@ impl ReadLeases {
         Some(number)
     }
 
-    /// A remote read has ended.
+    /// Releases a lease.
     pub(crate) fn release(&self, lease: u64) {
         let Some((_, ended)) = self.out.remove(&lease) else {
             return;
@@ -64,45 +64,47 @@ impl ReadLeases {
             leases.is_empty()
         };
         self.by_write.remove_if_mut(&write, is_last);
-        // Letting go of an object can free its chunks: not under a map's lock.
+        // Dropping an object can free its chunks, which must not happen under a map's lock.
         drop(ended);
     }
 
-    /// Whether a remote read has not ended.
+    /// Returns whether a lease is still active.
+    // RENAME is_out is_active
     pub(crate) fn is_out(&self, lease: u64) -> bool {
         self.out.contains_key(&lease)
     }
 
-    /// How many leases of what `write` stored are out.
+    /// Returns the number of active leases on the object that `write` stored.
     pub(crate) fn count(&self, write: WriteId) -> usize {
         self.by_write.get(&write).map_or(0, |leases| leases.len())
     }
 
-    /// Returns the leases on what `write` stored, oldest first.
+    /// Returns the leases on the object that `write` stored, oldest first.
     pub(crate) fn of_write(&self, write: WriteId) -> Vec<u64> {
         let leases = self.by_write.get(&write);
         leases.map(|leases| leases.clone()).unwrap_or_default()
     }
 
-    /// Ends the leases of what `write` stored, because its memory is needed.
+    /// Revokes the leases on the object that `write` stored, because its memory is needed.
     pub(crate) fn revoke(&self, write: WriteId) {
         let leases = self.by_write.remove(&write);
         let leases = leases.into_iter().flat_map(|(_, leases)| leases);
         leases.for_each(|lease| drop(self.out.remove(&lease)));
     }
 
-    /// Ends the leases of deleted objects, because memory is short;
-    /// whether there were any.
+    /// Revokes the leases on deleted objects to free memory, and returns whether there were any.
+    // RENAME relieve revoke_deleted
     pub(crate) fn relieve(&self) -> bool {
         self.end(|lease| lease.found.0.is_dead())
     }
 
-    /// Ends what has had time enough.
+    /// Releases expired leases.
     pub(crate) fn sweep(&self, now: Instant) {
         self.end(|lease| lease.until <= now);
     }
 
-    /// Ends those that are `over`; whether there were any.
+    /// Releases the leases for which `over` returns `true`, and returns whether there were any.
+    // RENAME end release_if
     fn end(&self, over: impl Fn(&ReadLease) -> bool) -> bool {
         let out = self.out.iter();
         let over: Vec<u64> = out

@@ -1,57 +1,59 @@
-//! The latest values that are gone, with no other in their place.
+//! Tracks the newest versions that were removed without being replaced.
 //!
-//! A command that a run of the proxy did not answer may have set a value, and another may have
-//! removed it. If nothing that was committed since the command was sent has been removed, it did
-//! not. So the proxy tells members the latest removal of this run with each chunk that they let go of,
-//! and they tell the next run. What was evicted does not count: it may come back at any time.
+//! If a leader fails before replying to a write, a missing key is ambiguous: the write may have
+//! been applied and then deleted by another command. But if no version committed since the write
+//! was sent has been removed, the write was not applied. The leader therefore includes its newest
+//! removed version in every request to free a chunk, and members report it to the next leader.
+//! Evictions do not count, because an evicted value may reappear at any time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use infinicache_wire::Version;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The latest values that are gone.
+/// The newest removed versions, of this leader and of previous ones.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
-    /// The latest commit of this run that is.
+    /// The highest commit counter among this leader's removed values.
     own: AtomicU64,
-    /// Earlier runs had epochs below this one.
+    /// Previous leaders had epochs below this one.
     epoch: AtomicU64,
     earlier: Mutex<Earlier>,
 }
 
-/// What earlier runs have committed, and is gone.
+/// The removals among the values that previous leaders committed.
 #[derive(Debug, Default)]
 struct Earlier {
-    /// The latest version that is gone; none if this run does not know.
+    /// The newest removed version, or `None` if it is unknown.
     removed: Option<Version>,
-    /// The latest one whose place was taken by a value of this run.
+    /// The newest version that this leader replaced.
     replaced: Option<Version>,
 }
 
 impl Removals {
-    /// This run follows others, and hears what is gone of what they have committed, if that is known.
+    /// Starts a term after a takeover. `removed` is the newest version that previous leaders
+    /// removed, if known.
     pub(crate) fn begin(&self, epoch: u64, removed: Option<Version>) {
         self.earlier().removed = removed;
         self.epoch.store(epoch, Relaxed);
     }
 
-    /// A value is about to be removed.
+    /// Records that a value is about to be removed.
     pub(crate) fn remove(&self, version: Version) {
         let mut earlier = self.earlier();
-        let gone = if version.epoch < self.epoch.load(Relaxed) {
+        let newest = if version.epoch < self.epoch.load(Relaxed) {
             Some(version)
         } else {
             self.own.fetch_max(version.counter, Relaxed);
-            // It may have taken the place of any of those.
+            // This value may have replaced a previous leader's, which then counts as removed too.
             earlier.replaced.take()
         };
         if let Some(removed) = &mut earlier.removed {
-            *removed = gone.map_or(*removed, |gone| gone.max(*removed));
+            *removed = newest.map_or(*removed, |newest| newest.max(*removed));
         }
     }
 
-    /// A value is about to take the place of one.
+    /// Records that the value with `version` is about to be replaced.
     pub(crate) fn replace(&self, version: Version) {
         if version.epoch < self.epoch.load(Relaxed) {
             let replaced = &mut self.earlier().replaced;
@@ -59,13 +61,13 @@ impl Removals {
         }
     }
 
-    /// The latest commit of this run that is gone.
+    /// Returns the highest commit counter among this leader's removed values.
     pub(crate) fn own(&self) -> u64 {
         self.own.load(Relaxed)
     }
 
-    /// Whether all that earlier runs committed after a version is still there, or has been
-    /// replaced.
+    /// Returns whether every value that previous leaders committed after `version` is known to
+    /// still exist or to have been replaced.
     pub(crate) fn none_after(&self, version: Version) -> bool {
         let removed = self.earlier().removed;
         removed.is_some_and(|removed| removed <= version)
@@ -85,16 +87,19 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_follows_none_tells_what_is_gone_too() {
+    fn first_leader_tracks_removals() {
         let removals = Removals::default();
         removals.remove(version(1, 1));
         assert_eq!(removals.own(), 1);
     }
 
     #[test]
-    fn the_proxy_keeps_what_earlier_runs_have_committed_apart_from_what_this_one_has() {
+    fn own_and_inherited_removals_are_separate() {
         let removals = Removals::default();
-        assert!(!removals.none_after(version(1, 9)), "it is not known");
+        assert!(
+            !removals.none_after(version(1, 9)),
+            "removals are unknown before `begin`"
+        );
         removals.begin(2, Some(version(1, 5)));
         assert!(removals.none_after(version(1, 5)) && !removals.none_after(version(1, 4)));
         removals.replace(version(2, 9));
@@ -107,11 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_replaced_is_gone_once_a_value_of_this_run_is() {
+    fn replaced_value_counts_after_an_own_removal() {
         let removals = Removals::default();
         removals.begin(2, Some(version(1, 5)));
         removals.replace(version(1, 9));
-        assert!(removals.none_after(version(1, 5)), "a value is there");
+        assert!(
+            removals.none_after(version(1, 5)),
+            "the key still has a value"
+        );
         removals.remove(version(2, 3));
         assert!(removals.none_after(version(1, 9)) && !removals.none_after(version(1, 8)));
     }

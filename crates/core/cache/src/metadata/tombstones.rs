@@ -1,10 +1,12 @@
-//! Tombstones: deleted values, until too few of their chunks are left on members.
+//! Tracks deleted values until too few of their chunks remain to recover them.
 //!
-//! A chunk that is still on its member could be found by a later run of the
-//! proxy. So what was removed is remembered here until too few of its chunks are
-//! left for that, by key: a client may learn only then that the key has no value.
-//! Chunks that were dropped from a value that lives on are remembered too: they
-//! would have to go with it.
+//! A new leader rebuilds the catalog from the chunks on the members, and would resurrect a deleted
+//! value of which k chunks remain. A tombstone tracks those chunks until fewer than k are left, and
+//! only then may a client learn that the key has no value. Tombstones need not survive the leader,
+//! because no client has seen the delete while one exists.
+//!
+//! *Orphans* are chunks that were dropped from a live value but are not freed yet. Recovery would
+//! count them too, so deleting the value must also wait for them.
 
 use std::{
     sync::Arc,
@@ -20,7 +22,7 @@ use infinicache_wire::{ChunkId, MemberId, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The tombstones, by key and by write.
+/// The tombstones, indexed by key and by write, and the orphans of each write.
 #[derive(Debug, Default)]
 pub(crate) struct Tombstones {
     keys: DashMap<Box<[u8]>, Arc<KeyTombstones>>,
@@ -44,7 +46,8 @@ struct Tombstone {
 }
 
 impl Tombstones {
-    /// A value of `key` is deleted; each of `holders` may hold a complete chunk of it.
+    /// Adds a tombstone for a deleted value of `key`, and returns the quorum it waits for. `data`
+    /// is the value's k. Each of `holders` may hold a complete chunk.
     pub(crate) fn begin(
         &self,
         key: &[u8],
@@ -71,7 +74,7 @@ impl Tombstones {
         quorum
     }
 
-    /// Who has to hear of a change of a value: its holders, and those of its orphans.
+    /// Returns the quorum for a change to a value, which includes the holders of its orphans.
     pub(crate) fn quorum(
         &self,
         write: WriteId,
@@ -86,18 +89,19 @@ impl Tombstones {
         )
     }
 
-    /// A chunk was dropped from its value, and its member has yet to let go of it.
+    /// Records a chunk that was dropped from its value but that `member` has not freed yet.
+    // RENAME orphan add_orphan
     pub(crate) fn orphan(&self, chunk: ChunkId, member: MemberId) {
         let mut orphans = self.orphans.entry(chunk.write).or_default();
         orphans.push((chunk.index, member));
     }
 
-    /// Whether chunks were dropped from a value that their members have yet to let go of.
+    /// Returns whether a value has orphans.
     pub(crate) fn has_orphans(&self, write: WriteId) -> bool {
         self.orphans.contains_key(&write)
     }
 
-    /// A member let go of a chunk.
+    /// Records that `member` has freed a chunk.
     pub(crate) fn acknowledged(
         &self,
         chunk: ChunkId,
@@ -108,6 +112,7 @@ impl Tombstones {
             orphans.retain(|orphan| *orphan != (chunk.index, member));
             orphans.is_empty()
         });
+        // Clone the entry, so that the map is not locked when `collect` removes from it.
         let key_tombstones = self.writes.get(&chunk.write).map(|it| it.clone());
         let Some(key_tombstones) = key_tombstones else {
             return;
@@ -120,41 +125,47 @@ impl Tombstones {
         self.collect(&key_tombstones, may_be_member);
     }
 
-    /// Forgets what is gone; whether all of a key's values are.
+    /// Removes a key's tombstones whose quorum is reached, and returns whether none remain.
+    ///
+    /// Chunks on members for which `may_be_member` returns `false` do not count, because recovery
+    /// ignores them.
     pub(crate) fn collect(
         &self,
         key_tombstones: &KeyTombstones,
         may_be_member: impl Fn(MemberId) -> bool,
     ) -> bool {
         let mut tombstones = key_tombstones.tombstones();
-        let is_over = |it: &mut Tombstone| it.quorum.is_reached(&may_be_member);
-        let over: Vec<Tombstone> = tombstones.extract_if(.., is_over).collect();
-        // What was left of a value may have turned up later, and have a tombstone of its own.
-        for Tombstone { write, .. } in &over {
+        let is_reached = |it: &mut Tombstone| it.quorum.is_reached(&may_be_member);
+        let reached: Vec<Tombstone> = tombstones.extract_if(.., is_reached).collect();
+        // A write can have several tombstones, if more of its chunks turned up later.
+        for Tombstone { write, .. } in &reached {
             if !tombstones.iter().any(|it| it.write == *write) {
                 self.writes.remove(write);
             }
         }
-        let concluded = tombstones.is_empty();
-        let is_news = !over.is_empty();
+        let is_empty = tombstones.is_empty();
+        let has_progressed = !reached.is_empty();
+        // `begin` locks the map before the list, so release the list first. It may add a tombstone
+        // in between, which is why `remove_if` checks again.
         drop(tombstones);
-        if concluded {
+        if is_empty {
             self.keys
                 .remove_if(&key_tombstones.key, |_, it| it.tombstones().is_empty());
         }
-        // Not otherwise: those who wait look here themselves.
-        if is_news {
+        // Waiters call this function themselves, so notifying without progress would make them
+        // spin.
+        if has_progressed {
             key_tombstones.acknowledged.notify_waiters();
         }
-        concluded
+        is_empty
     }
 
-    /// The values of a key that are on their way out, if there are any.
+    /// Returns the tombstones of a key, if it has any.
     pub(crate) fn of(&self, key: &[u8]) -> Option<Arc<KeyTombstones>> {
         self.keys.get(key).map(|it| it.clone())
     }
 
-    /// Whether values of a key are on their way out.
+    /// Returns whether a key has tombstones.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.keys.contains_key(key)
     }
@@ -164,7 +175,7 @@ impl Tombstones {
         self.keys.iter().map(|it| it.key().clone()).collect()
     }
 
-    /// Keys whose values have been on their way out for longer than `limit`.
+    /// Returns the tombstones of the keys whose deletes have been pending for at least `limit`.
     pub(crate) fn overdue(&self, now: Instant, limit: Duration) -> Vec<Arc<KeyTombstones>> {
         self.keys
             .iter()
@@ -173,7 +184,7 @@ impl Tombstones {
             .collect()
     }
 
-    /// Forgets the orphans of a member that does not count any more.
+    /// Drops the orphans on a member that was removed from the view.
     pub(crate) fn forget(&self, member: MemberId) {
         self.orphans.retain(|_, orphans| {
             orphans.retain(|(_, orphan)| *orphan != member);
@@ -181,25 +192,25 @@ impl Tombstones {
         });
     }
 
-    /// How many values are on their way out.
+    /// Returns the number of values with tombstones.
     pub(crate) fn len(&self) -> usize {
         self.writes.len()
     }
 }
 
 impl KeyTombstones {
-    /// Told of every acknowledgement.
+    /// Returns the `Notify` that fires whenever one of the tombstones is removed.
     pub(crate) fn acknowledgements(&self) -> &Notify {
         &self.acknowledged
     }
 
-    /// Whether a value has been on its way out for longer than `limit`.
+    /// Returns whether a delete has been pending for at least `limit`.
     pub(crate) fn is_overdue(&self, now: Instant, limit: Duration) -> bool {
         let tombstones = self.tombstones();
         tombstones.iter().any(|it| now >= it.since + limit)
     }
 
-    /// Which chunks have not been let go, and by whom.
+    /// Returns the chunks that are not freed yet, with their members.
     pub(crate) fn chunks_left(&self) -> Vec<(ChunkId, MemberId)> {
         let tombstones = self.tombstones();
         let left = tombstones.iter().flat_map(|tombstone| {
@@ -210,7 +221,8 @@ impl KeyTombstones {
         left.collect()
     }
 
-    /// Who has not let go.
+    /// Returns the members that have not freed their chunks yet.
+    // RENAME left pending_members
     pub(crate) fn left(&self) -> Vec<MemberId> {
         let tombstones = self.tombstones();
         let mut left: Vec<MemberId> = tombstones
@@ -253,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_no_old_value_once_enough_members_have_let_go() {
+    fn tombstone_is_removed_below_k_chunks() {
         let tombstones = Tombstones::default();
         tombstones.begin(b"key", WRITE, 2, holders(), Instant::now());
         tombstones.acknowledged(chunk(0), MemberId(0), all);
@@ -267,20 +279,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn looking_in_vain_wakes_no_waiting_task() {
+    async fn collect_without_progress_wakes_no_waiter() {
         let tombstones = Tombstones::default();
         tombstones.begin(b"key", WRITE, 1, holders(), Instant::now());
         let key_tombstones = tombstones.of(b"key").unwrap();
-        let mut told = std::pin::pin!(key_tombstones.acknowledgements().notified());
-        told.as_mut().enable();
+        let mut notified = std::pin::pin!(key_tombstones.acknowledgements().notified());
+        notified.as_mut().enable();
         assert!(!tombstones.collect(&key_tombstones, all));
-        assert!(futures_util::poll!(&mut told).is_pending());
+        assert!(futures_util::poll!(&mut notified).is_pending());
         assert!(tombstones.collect(&key_tombstones, |_| false));
-        assert!(futures_util::poll!(told).is_ready());
+        assert!(futures_util::poll!(notified).is_ready());
     }
 
     #[test]
-    fn chunks_that_were_dropped_earlier_have_to_go_too() {
+    fn delete_waits_for_orphans() {
         let tombstones = Tombstones::default();
         tombstones.orphan(chunk(0), MemberId(9));
         tombstones.orphan(chunk(1), MemberId(9));
@@ -293,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_do_not_count_any_more_are_not_waited_for() {
+    fn delete_does_not_wait_for_removed_members() {
         let tombstones = Tombstones::default();
         tombstones.begin(b"key", WRITE, 1, holders(), Instant::now());
         let key_tombstones = tombstones.of(b"key").unwrap();
@@ -303,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn two_values_of_a_key_have_to_go_both() {
+    fn key_waits_for_all_its_tombstones() {
         let tombstones = Tombstones::default();
         let other = WriteId {
             sequence: 3,

@@ -1,4 +1,4 @@
-//! A worker of a queue: takes one object after another, and is slower while nothing succeeds.
+//! Takes objects from a repair queue, and backs off while they keep failing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,17 +9,17 @@ use tokio::time::{self, Instant};
 use super::{QueueKind, RepairQueue};
 use crate::metadata::catalog::Object;
 
-/// The pauses after failures.
+/// The backoff after consecutive failures.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
-/// Takes objects of one queue.
+/// A consumer of one queue.
 ///
-/// A pool without a target fails every object that waits. Each object backs off for itself, and
-/// a worker for all of them: there may be a million.
+/// If the pool has no target node, every queued object fails, and there may be a million. The
+/// worker therefore has its own backoff in addition to that of each object.
 pub(crate) struct Worker {
     queue: Arc<RepairQueue>,
     kind: QueueKind,
-    /// In a row.
+    /// The number of consecutive failures.
     failures: u32,
     not_before: Instant,
 }
@@ -34,19 +34,19 @@ impl Worker {
         }
     }
 
-    /// The most degraded object, for as long as it is not given back.
+    /// Waits for the most degraded object. The caller must then call `done` or `failed`.
     pub(crate) async fn next(&self) -> Arc<Object> {
         time::sleep_until(self.not_before).await;
         self.queue.next(self.kind).await
     }
 
-    /// What the object was taken for is done, or it is gone.
+    /// Records that an object was processed or no longer exists.
     pub(crate) fn done(&mut self, object: &Arc<Object>) {
         self.failures = 0;
         self.queue.done(object, self.kind);
     }
 
-    /// What the object was taken for failed: it is tried again later.
+    /// Records that processing an object failed, and schedules a retry.
     pub(crate) fn failed(&mut self, object: &Arc<Object>, error: &Error) {
         self.not_before = Instant::now() + BACKOFF.wait(self.failures);
         self.failures = self.failures.saturating_add(1);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn objects_for_which_nothing_can_be_done_are_not_tried_all_the_time() {
+    async fn worker_backs_off_when_all_objects_fail() {
         let (queue, _objects) = repair_queue();
         let mut worker = Worker::new(queue, QueueKind::Draining);
         let mut attempts = 0;
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_worker_that_succeeds_goes_on_at_once() {
+    async fn success_resets_the_backoff() {
         let (queue, objects) = repair_queue();
         let mut worker = Worker::new(queue.clone(), QueueKind::Draining);
         for object in &objects[..5] {

@@ -1,4 +1,4 @@
-//! Backups: values are copied from the nodes to the backing store, some at a time.
+//! Copies values from the nodes to the backing store, with limited concurrency.
 
 use std::{
     sync::{Arc, Weak},
@@ -27,10 +27,10 @@ use crate::{
     tier_options::TierOptions,
 };
 
-/// Backups of short values that run at once.
+/// The maximum number of concurrent backups, which is reached with small values.
 const PARALLEL: u64 = 32;
 
-/// How long a backup that failed keeps its place, and others from failing.
+/// How long a failed backup keeps its slot, which limits the rate of further failures.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// How long writes evict without waiting after the store's limits refused a value.
@@ -39,15 +39,16 @@ const NO_ROOM_PAUSE: Duration = Duration::from_millis(250);
 /// How often a backup that holds its object checks whether that was removed.
 const REMOVAL_CHECK: Duration = Duration::from_millis(50);
 
-/// The backups that are under way. They end when this is dropped.
+/// The backups in progress. Dropping this aborts them.
 pub(crate) struct Backups {
     cache: Cache,
     log: Arc<Log>,
     limits: tokio::sync::Mutex<StoreLimits>,
     pace: Arc<Pace>,
-    /// Bytes of the budget that they may hold, and those that they do not.
+    /// The bytes of the memory budget that backups may use. `unused` has a permit per free byte.
     share: u64,
     unused: Arc<Semaphore>,
+    // RENAME under_way in_progress
     under_way: TaskTracker,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -71,12 +72,12 @@ impl Backups {
         }
     }
 
-    /// Returns whether no backup is under way.
+    /// Returns whether no backup is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_empty()
     }
 
-    /// Starts the backups that writes wait for. Never returns.
+    /// Starts the backups that writes are waiting for. Never returns.
     pub(crate) async fn serve_requests(self: Arc<Self>) {
         let requests = requests(&self.cache);
         loop {
@@ -87,7 +88,7 @@ impl Backups {
         }
     }
 
-    /// Starts the backups of `objects` in order, as far as the store has room for them.
+    /// Starts the backups of `objects` in order, skipping those that do not fit in the store.
     pub(super) async fn begin_all(&self, objects: impl IntoIterator<Item = Weak<Object>>) {
         for object in objects {
             if let Some(claim) = object.upgrade().and_then(|it| BackupClaim::new(&it)) {
@@ -96,12 +97,12 @@ impl Backups {
         }
     }
 
-    /// Waits until one more backup may run, and starts it. Returns `false` if the store's limits leave
-    /// no room for it.
+    /// Waits for a free slot and starts a backup. Returns `false` if the value does not fit within
+    /// the store's limits.
     async fn begin(&self, claim: BackupClaim) -> bool {
         let size = claim.size;
         let held = size.clamp(self.share / PARALLEL, PART) as u32;
-        let room = self.unused.clone().acquire_many_owned(held).await;
+        let permits = self.unused.clone().acquire_many_owned(held).await;
         let mut limits = self.limits.lock().await;
         let write = claim.object.upgrade().filter(|it| !it.is_dead());
         let Some(write) = write.map(|it| it.write()).filter(|_| self.log.admits(size)) else {
@@ -114,11 +115,11 @@ impl Backups {
             return true;
         };
         let (cache, pace) = (self.cache.clone(), self.pace.clone());
-        let under_way = self.under_way.token();
+        let in_progress = self.under_way.token();
         let work = async move {
             match back_up(&cache, &claim.object, backup, &pace).await {
                 Ok(Some(copy)) => {
-                    drop(room);
+                    drop(permits);
                     if let ExternalCopy::Backup(backup) = &*copy
                         && backup.until_durable().await
                     {
@@ -127,12 +128,12 @@ impl Backups {
                 }
                 Err(error) if !is_removed(&claim.object) && !is_full(&error) => {
                     let error = format!("{error:#}");
-                    warn!(%write, size, error, "object is not backed up yet");
-                    drop(under_way);
+                    warn!(%write, size, error, "backup failed; will retry");
+                    drop(in_progress);
                     requests(&cache).pause(PAUSE);
                     time::sleep(PAUSE).await;
                 }
-                // The log reports a full store, and admits no such backup for a while.
+                // The log itself reports a full store, and rejects such backups for a while.
                 Ok(None) | Err(_) => {}
             }
             drop(claim);
@@ -158,7 +159,7 @@ fn is_full(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(TierError::Full(_)))
 }
 
-/// Uploads and records a backup. Returns it, unless the value has changed meanwhile.
+/// Uploads and records a backup. Returns `None` if the value changed in the meantime.
 async fn back_up(
     cache: &Cache,
     object: &Weak<Object>,
@@ -166,7 +167,7 @@ async fn back_up(
     pace: &Pace,
 ) -> anyhow::Result<Option<Arc<ExternalCopy>>> {
     let (sender, mut receiver) = mpsc::channel(1);
-    // A value that cannot be read ends early: that is no failure of the store.
+    // If the value cannot be read, the stream ends early. That is not a failure of the store.
     let stripes = stream::poll_fn(move |context| receiver.poll_recv(context));
     let writing = backup.write(stripes.flat_map(stream::iter).map(Ok).boxed());
     let (_, written) = tokio::join!(read(cache, object, pace, sender), writing);
@@ -178,7 +179,8 @@ async fn back_up(
     stall_point("record_backup").await;
     let (key, metadata) = (object.key(), cache.metadata());
     let _lock = metadata.key_locks.lock(key).await;
-    // Once this one is parked, nothing on the nodes covers earlier values.
+    // Older versions must be deleted first: once this one is parked, nothing on the nodes would
+    // hide them from recovery.
     cache.deletes().until_done(key).await?;
     metadata.catalog.while_current(&object, || {
         backup.record(key, object.version(), object.expiration().entry());
@@ -188,8 +190,8 @@ async fn back_up(
     Ok(object.residence.copy())
 }
 
-/// Sends the stripes of a value. It lets go of the object as soon as that is read or removed, so that a
-/// slow store never keeps memory of nodes from being freed.
+/// Sends the stripes of a value. Drops the object as soon as it is fully read or removed, so that a
+/// slow store never keeps node memory from being freed.
 async fn read(
     cache: &Cache,
     object: &Weak<Object>,
@@ -220,7 +222,7 @@ async fn read(
     }
 }
 
-/// Spreads the bytes of all backups over time.
+/// A rate limiter shared by all backups.
 struct Pace {
     bytes_per_second: u64,
     next: Mutex<Instant>,

@@ -1,4 +1,4 @@
-//! Demotion: before a class is full, the values that it would evict next migrate to the class behind it.
+//! Migrates the coldest values to the next node class before their current class fills up.
 
 use std::{
     collections::BTreeSet,
@@ -23,30 +23,32 @@ use crate::{
     metadata::catalog::Object,
 };
 
-/// The part of a member that is kept free for new values.
+/// The percentage of a member's capacity that is kept free for new values.
 const HEADROOM_PERCENT: u64 = 10;
 
-/// Bytes of a member for which values are chosen at once.
+/// The maximum number of bytes to free on a member per round.
 const BATCH_BYTES: u64 = 4 << 20;
 
-/// How often the proxy looks at members for which no write waits.
+/// The interval between checks while no write is waiting.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(250);
 
-/// After rounds in which the next class took nothing.
+/// The backoff after rounds in which nothing was demoted.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
-/// How values are demoted.
+/// The demotion task and its settings.
 #[derive(Clone)]
 pub(crate) struct Demotion {
     pub(crate) cache: Cache,
-    /// How long a write waits for it.
+    /// How long a write waits for demotion before it evicts.
     pub(crate) wait_limit: Duration,
-    /// Values of a class that move at once.
+    /// The number of concurrent migrations per class.
     pub(crate) parallel: usize,
 }
 
 impl Demotion {
-    /// Relieves each class that has another behind it, for ever. One may wait for the next.
+    /// Runs a demotion task for every class but the last. The tasks are separate, because one class
+    /// may have to wait for space in the next. Never returns.
     pub(crate) async fn run(self) {
         let (mut known, mut tasks) = (BTreeSet::new(), JoinSet::new());
         loop {
@@ -63,27 +65,28 @@ impl Demotion {
         }
     }
 
+    // RENAME relieve run_class
     async fn relieve(self, class: NodeClass) {
         let pressure = self.cache.writes().reservations.pressures.of(class);
         let mut failures = 0;
         loop {
-            let mut behind = self.cache.writes().placement.classes();
-            behind.retain(|it| *it > class);
-            // One round fails when a node dies.
-            let works = !behind.is_empty() && failures < 3;
+            let mut lower = self.cache.writes().placement.classes();
+            lower.retain(|it| *it > class);
+            // Tolerate a few failures: a single node failure is enough to fail a round.
+            let works = !lower.is_empty() && failures < 3;
             pressure.set_wait_limit(if works {
                 self.wait_limit
             } else {
                 Duration::ZERO
             });
-            let is_due = !behind.is_empty() && self.cache.is_open().is_ok();
+            let is_due = !lower.is_empty() && self.cache.is_open().is_ok();
             match is_due
                 .then(|| self.coldest(class, pressure.take_wanted()))
                 .flatten()
             {
                 None => drop(time::timeout(LOOK, pressure.waiting.notified()).await),
                 Some(cold) => {
-                    if self.demote_all(cold, &behind).await {
+                    if self.demote_all(cold, &lower).await {
                         failures = 0;
                     } else {
                         time::sleep(RETRY.wait(failures)).await;
@@ -94,10 +97,10 @@ impl Demotion {
         }
     }
 
-    /// What is to leave the fullest member, if that lacks its headroom or `wanted` bytes. It is not held:
-    /// if it is evicted, its memory is to be freed.
+    /// Returns the objects to demote from the fullest member, if it has less free space than its
+    /// headroom or `wanted` bytes. The references are weak, so that eviction still frees memory.
     fn coldest(&self, class: NodeClass, wanted: u64) -> Option<Vec<Weak<Object>>> {
-        let lacking = |member: &Member| {
+        let shortfall = |member: &Member| {
             let (memory, headroom) = (
                 &member.memory,
                 member.memory.planned() / 100 * HEADROOM_PERCENT,
@@ -114,24 +117,24 @@ impl Demotion {
             .into_iter();
         let members = usable
             .filter_map(|it| it.member)
-            .map(|it| (lacking(&it), it));
+            .map(|it| (shortfall(&it), it));
         let (bytes, fullest) = members.filter(|it| it.0 > 0).max_by_key(|it| it.0)?;
         let coldest = |bytes| self.cache.writes().reservations.coldest(&fullest, bytes);
         let cold = coldest(bytes.min(BATCH_BYTES)).or_else(|| coldest(1))?;
         Some(cold.iter().map(Arc::downgrade).collect())
     }
 
-    /// Goes on until one fails; whether any has left its members.
-    async fn demote_all(&self, cold: Vec<Weak<Object>>, behind: &[NodeClass]) -> bool {
+    /// Demotes objects until one fails, and returns whether any of them has left its members.
+    async fn demote_all(&self, cold: Vec<Weak<Object>>, lower: &[NodeClass]) -> bool {
         let has_failed = &AtomicBool::new(false);
         let demote = |object: Weak<Object>| async move {
             let Some(object) = object.upgrade() else {
                 return true;
             };
             if !has_failed.load(Relaxed)
-                && let Err(error) = self.demote(&object, behind).await
+                && let Err(error) = self.demote(&object, lower).await
             {
-                info!(?object, %error, "object not demoted");
+                info!(?object, %error, "cannot demote an object");
                 self.cache.metrics().tiers.demotion_failures.inc();
                 has_failed.store(true, Relaxed);
             }
@@ -144,11 +147,11 @@ impl Demotion {
             .await
     }
 
-    async fn demote(&self, object: &Arc<Object>, behind: &[NodeClass]) -> Result<bool, Error> {
-        // Only a later read brings it back.
+    async fn demote(&self, object: &Arc<Object>, lower: &[NodeClass]) -> Result<bool, Error> {
+        // Clear the bit, so that only a later read promotes the object again.
         object.reference_bit().clear();
         let mut outcome = Ok(false);
-        for class in behind {
+        for class in lower {
             outcome = migrate(&self.cache, object, *class).await;
             if outcome.is_ok() {
                 break;

@@ -1,11 +1,11 @@
-//! Fills: a key that misses gets its value from its origin, once for all who read it.
+//! Fetches missing values from their origins. Concurrent readers of a key share one fetch.
 //!
-//! A fill commits only while it has the key's fill token, which a delete takes back (the leases of
-//! Nishtala et al., "Scaling Memcache at Facebook", 2013). So what was fetched before a delete is not
-//! kept after it.
+//! A fill commits only while it holds the key's fill token, which a delete revokes (the leases of
+//! Nishtala et al., "Scaling Memcache at Facebook", 2013). A value that was fetched before a delete
+//! is therefore never cached after it.
 //!
-//! A long value is entered as a parked one, whose copy is at the origin: clients read its ranges from
-//! there, and a restore brings it to the nodes.
+//! A large value is inserted as a parked object whose copy is at the origin. Clients read ranges
+//! from there, and a restore copies it to the nodes.
 
 use std::{
     collections::BTreeMap,
@@ -32,38 +32,41 @@ use crate::{
     metadata::catalog::{Object, ObjectRef, expiration::Expiration},
 };
 
-/// Fills that run at once, and tokens that there are.
+/// The maximum number of concurrent fills.
 const PARALLEL: usize = 64;
+/// The maximum number of fill tokens, including those of waiting fills and cached misses.
+// RENAME MOST MAX_TOKENS
 const MOST: usize = 20_000;
 
-/// For how long it is believed that the origin has no value, while half of the tokens are free.
+/// How long a miss at the origin is cached, provided that half of the tokens are free.
 const NEGATIVE_TTL: Duration = Duration::from_secs(3);
 
-/// How long a client waits for a fill, which goes on without it; and for how many, as each may be
-/// invalidated.
+/// How long a client waits for a fill. The fill continues after the timeout.
 const DEADLINE: Duration = Duration::from_secs(50);
+/// The maximum number of fills that a client waits for, since each one can be revoked.
 const ATTEMPTS: usize = 8;
 
-/// The fills that are under way, and those that have just found nothing.
+/// The fills in progress, and recent misses.
 pub(crate) struct Fills {
     tokens: Mutex<BTreeMap<Bytes, Arc<FillToken>>>,
     running: Semaphore,
-    /// The second in which a failure was logged last.
+    /// The Unix time of the last logged failure, in seconds.
     warned: AtomicU64,
 }
 
 #[derive(Default)]
 struct FillToken {
-    /// Cancelled when it is taken back.
+    /// Canceled when the token is revoked.
     revoked: CancellationToken,
     ended: CancellationToken,
-    /// Whether its command holds the key.
+    /// True if the command that started the fill holds the key's lock.
     is_held: bool,
-    /// Why the key has got no value: [`Error::Miss`] if the origin has none.
+    /// The reason why the fill failed. [`Error::Miss`] if the origin does not have the key.
     failure: OnceLock<Error>,
 }
 
-/// A value that is ready to become its key's.
+/// A fetched value that is ready to be committed.
+// RENAME Filling FetchedValue
 enum Filling {
     AtOrigin(OriginObject),
     OnNodes(Box<Upload<Cache>>),
@@ -80,24 +83,25 @@ impl Default for Fills {
 }
 
 impl Fills {
-    /// The value of a key that has just missed.
+    /// Fills a key after a miss, and returns its value.
     pub(super) async fn read_through(
         self: &Arc<Self>,
         cache: &Cache,
         key: &[u8],
     ) -> Result<Option<ObjectRef>, Error> {
-        // An event loop polls once, for what is at hand. A fill that it began would run there.
+        // An event loop polls this future once, in case the result is ready. Yield first, or the
+        // fill would be spawned on that event loop.
         tokio::task::yield_now().await;
         for _ in 0..ATTEMPTS {
             let token = self.join(cache, key)?;
-            // A fill that has the locks of a command ends with it.
+            // A fill that uses a command's locks must end with that command.
             let _own = cache
                 .held()
                 .contains(key)
                 .then(|| token.revoked.drop_guard_ref());
             let ended = time::timeout(DEADLINE, token.ended.cancelled()).await;
             ended.map_err(|_| {
-                Error::Unreachable("the value is still on its way from the origin".into())
+                Error::Unreachable("the value is still being fetched from the origin".into())
             })?;
             match (token.failure.get(), cache.metadata().find(key)) {
                 (_, Some(found)) => return Ok(Some(found)),
@@ -109,19 +113,19 @@ impl Fills {
             }
         }
         Err(Error::Unreachable(
-            "the origin does not give the value".into(),
+            "cannot fetch the value from the origin".into(),
         ))
     }
 
-    /// Takes the token of a key back. The caller takes the key's lock next: by then the fill has
-    /// committed, or never will.
+    /// Revokes a key's token. The caller must take the key's lock next: once it has the lock, the
+    /// fill has either committed or never will.
     pub(crate) fn revoke(&self, key: &[u8]) {
         if let Some(token) = self.tokens().get(key) {
             token.revoked.cancel();
         }
     }
 
-    /// Takes back the tokens of the keys that are `wanted`, and waits until none of them can commit.
+    /// Revokes the tokens of all keys that match `wanted`, and waits until none of them can commit.
     pub(crate) async fn revoke_all(&self, cache: &Cache, wanted: impl Fn(&[u8]) -> bool) {
         let keys: Vec<Bytes> = self
             .tokens()
@@ -138,13 +142,15 @@ impl Fills {
     fn join(self: &Arc<Self>, cache: &Cache, key: &[u8]) -> Result<Arc<FillToken>, Error> {
         let (mut tokens, is_held) = (self.tokens(), cache.held().contains(key));
         match tokens.get(key).filter(|it| !it.revoked.is_cancelled()) {
-            // Another's fill would wait for the lock that this command holds.
+            // Another command's fill would wait for the lock that this command holds.
             Some(token) if is_held && !token.is_held && !token.ended.is_cancelled() => {
                 token.revoked.cancel();
             }
             Some(token) => return Ok(token.clone()),
             None if tokens.len() >= MOST => {
-                return Err(Error::Unreachable("too many keys wait for origins".into()));
+                return Err(Error::Unreachable(
+                    "too many origin fetches are pending".into(),
+                ));
             }
             None => {}
         }
@@ -190,12 +196,13 @@ impl Fills {
     async fn fill(&self, cache: Cache, key: &Bytes, token: &FillToken) -> Result<(), Error> {
         let preparing = async {
             let running = self.running.acquire().await;
-            // The fill before may have ended between the miss and the token.
+            // A previous fill may have finished between the miss and the creation of this token.
             if cache.metadata().peek(key).is_some() {
                 return Ok(None);
             }
             let filling = fetch(&cache, key).await?;
-            // The command that holds the key may wait for a fill of its own.
+            // Release the permit first: the command that holds the key may need one for its own
+            // fill.
             drop(running);
             Ok::<_, Error>(Some((filling, cache.hold(slice::from_ref(key)).await)))
         };
@@ -216,7 +223,7 @@ impl Fills {
     fn warn(&self, error: &Error) {
         let second = clock::unix_ms() / 1000;
         if self.warned.swap(second, Relaxed) != second {
-            warn!(%error, "a key is not filled from its origin");
+            warn!(%error, "cannot fill a key from its origin");
         }
     }
 
@@ -241,7 +248,7 @@ async fn fetch(cache: &Cache, key: &[u8]) -> Result<Filling, Error> {
     }
 }
 
-/// Makes a value that of a key which `cache` holds.
+/// Commits a fetched value. `cache` must hold the key's lock.
 async fn commit(cache: Cache, key: &[u8], filling: Filling) -> Result<(), Error> {
     let copy = match filling {
         Filling::OnNodes(upload) => {
@@ -281,7 +288,7 @@ mod tests {
     use crate::cache::fixture::OneNode;
 
     #[tokio::test]
-    async fn a_look_for_what_is_at_hand_begins_no_fill() {
+    async fn first_poll_does_not_start_a_fill() {
         let (one, fills) = (OneNode::new().await, Arc::new(Fills::default()));
         let mut reading = pin!(fills.read_through(&one.cache, b"key"));
         assert!(poll!(&mut reading).is_pending());

@@ -1,4 +1,4 @@
-//! The final backup: the last proxy of a cache backs up what is only on nodes before it stops.
+//! Backs up the values that exist only on nodes before the cache's last proxy stops.
 
 use std::{
     cmp::Reverse,
@@ -19,15 +19,15 @@ use super::{
 };
 use crate::{cache::Cache, capacity::backup_requests::awaits_backup, metadata::catalog::Object};
 
-/// How long a leader goes on serving to learn whether its peers were told to stop with it.
+/// How long a stopping leader keeps serving to learn whether its peers are stopping too.
 const PEER_NOTICE: Duration = Duration::from_millis(250);
 
-/// How long backups are retried after the last one finished: while the store fails, and while it has
-/// no room.
+/// How long to keep retrying after the last successful backup while the store is failing.
 const RETRY_FAILING: Duration = Duration::from_secs(10);
+/// How long to keep retrying after the last successful backup while the store is full.
 const RETRY_FULL: Duration = Duration::from_secs(3);
 
-/// The final backup of one run of the proxy.
+/// The final backup of one leader term.
 pub(crate) struct FinalBackup {
     pub(crate) cache: Cache,
     pub(crate) log: Arc<Log>,
@@ -56,7 +56,7 @@ impl Remaining {
         remaining
     }
 
-    /// The same, on a thread that serves no clients.
+    /// Lists the remaining values on a blocking thread.
     async fn list(cache: &Cache) -> Self {
         let cache = cache.clone();
         let listing = task::spawn_blocking(move || Self::of(&cache));
@@ -65,21 +65,21 @@ impl Remaining {
 }
 
 impl FinalBackup {
-    /// Waits briefly for all peers to stop too. Call it while clients are still served, so that it adds
-    /// nothing to their pause in a handover.
+    /// Waits briefly for all peers to start stopping too. Call this while clients are still being
+    /// served, so that it does not lengthen their pause during a handover.
     pub(crate) async fn await_peers(&self) {
         let mut proxies = self.cache.settings().proxies.clone();
         let _ = time::timeout(PEER_NOTICE, proxies.wait_for(|it| all_stop(it))).await;
     }
 
-    /// Backs up what awaits a backup, unless another proxy can take over, and logs what is left.
-    /// Clients can write until `drained` is cancelled.
+    /// Backs up the remaining values, unless another proxy can take over, and logs the result.
+    /// Clients can write until `drained` is canceled.
     pub(crate) async fn run(&self, drained: &CancellationToken) {
         let reason = tokio::select! {
             biased;
             () = self.successor_exists() => return,
-            _ = self.cache.nodes().termination().over() => "this proxy no longer leads",
-            () = time::sleep(self.timeout) => "--final-backup-timeout has passed",
+            _ = self.cache.nodes().termination().over() => "this proxy is no longer the leader",
+            () = time::sleep(self.timeout) => "--final-backup-timeout expired",
             result = self.back_up(drained) => match result {
                 Ok(()) => "",
                 Err(reason) => reason,
@@ -95,7 +95,7 @@ impl FinalBackup {
         if self.is_recovering() {
             warn!(
                 event = "final_backup_skipped",
-                "stopping before the nodes were listed; values without a backup are lost with them"
+                "stopping before recovery finished; values without a backup will be lost with the nodes"
             );
         } else if objects.is_empty() {
             let stored = self.log.usage();
@@ -111,12 +111,12 @@ impl FinalBackup {
                 values = objects.len(),
                 bytes,
                 reason,
-                "values are not backed up, and are lost when the nodes stop"
+                "some values have no backup and will be lost when the nodes stop"
             );
         }
     }
 
-    /// Completes when a proxy that is not stopping is known, and the nodes stay for it.
+    /// Completes when there is a proxy that is not stopping, unless the pool was deleted.
     async fn successor_exists(&self) {
         let mut proxies = self.cache.settings().proxies.clone();
         let is_pool_deleted = !self.cache.nodes().platform().empty_for().is_zero();
@@ -175,13 +175,13 @@ impl FinalBackup {
         if self.log.is_full() {
             (RETRY_FULL, "the store is full")
         } else if is_failing || !self.log.admits(0) {
-            (RETRY_FAILING, "the store does not respond")
+            (RETRY_FAILING, "the store is not responding")
         } else if self.cache.is_open().is_err() {
-            (RETRY_FAILING, "too few nodes respond")
+            (RETRY_FAILING, "too few nodes are responding")
         } else {
             (
                 RETRY_FULL,
-                "the store is at its limits, or nodes do not return the values",
+                "the store has reached its limits, or the values cannot be read from the nodes",
             )
         }
     }
@@ -191,7 +191,8 @@ impl FinalBackup {
     }
 }
 
-/// The list includes this proxy, and is empty if it has no peers.
+/// Returns whether all proxies are stopping. The list includes this proxy, and is empty if it has
+/// no peers.
 fn all_stop(proxies: &[ProxyStatus]) -> bool {
     proxies.iter().all(|it| it.is_draining)
 }

@@ -1,4 +1,4 @@
-//! Jobs: what a policy asks for of all its keys together. They get a quota, nodes ahead, and an end.
+//! Applies the policy settings that cover a whole prefix: quotas, node warm-up and end times.
 
 use std::{
     sync::Arc,
@@ -16,17 +16,19 @@ use tracing::{info, warn};
 use super::policy_file::PolicyFile;
 use crate::{cache::Cache, keys::tenant::Prefix, metadata::catalog::ObjectRef};
 
-/// How often the file is checked for a replacement, and jobs for their end.
+/// The interval between checks for a replaced policy file and for jobs that have ended.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(50);
 
-/// After values could not be dropped, or given a time to live.
+/// The delay before retrying after a failure to delete values or set their TTL.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// A write that was committing when its line appeared has finished after this time.
+/// The time by which writes that were committing when their policy appeared have finished.
 const LATE_COMMITS: Duration = Duration::from_secs(2);
 
 type Job = (Prefix, KeyPolicy);
 
+// RENAME counted current_jobs
 fn counted(cache: &Cache) -> Vec<Job> {
     let all = cache
         .metadata()
@@ -38,7 +40,7 @@ fn counted(cache: &Cache) -> Vec<Job> {
         .collect()
 }
 
-/// Reads the policy file again. Clones take turns, so that an older text never replaces a newer one.
+/// Reloads the policy file. Clones share a lock, so older contents never replace newer ones.
 #[derive(Clone)]
 pub(crate) struct Reloader(Arc<Mutex<Cache>>);
 
@@ -51,7 +53,7 @@ impl Reloader {
     ///
     /// # Errors
     ///
-    /// If the file is unusable. The previous policies stay in effect.
+    /// Fails if the file is unreadable or invalid. The previous policies stay in effect.
     pub(crate) fn reload(&self) -> anyhow::Result<bool> {
         let cache = self.0.lock();
         let refreshed = cache.metadata().policies.refresh();
@@ -65,7 +67,8 @@ impl Reloader {
 
 /// Applies a replaced policy file immediately, and starts and ends jobs. Never returns.
 pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) {
-    // Lines without an end may be much older than this run, and their keys may have been made persistent.
+    // Policies without an end time may be much older than this term, and clients may have made
+    // their keys persistent. Do not apply their TTL retroactively.
     let mut dated = counted(&cache);
     dated.retain(|(_, policy)| policy.until.is_none());
     let mut jobs = Jobs {
@@ -79,7 +82,7 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
         time::sleep(LOOK).await;
         let reloader = reloader.clone();
         let checking = task::spawn_blocking(move || {
-            // The periodic reload reports an unusable file.
+            // The periodic reload reports an invalid file.
             let is_new = file.lock_if_replaced() && reloader.reload().is_ok();
             (file, is_new)
         });
@@ -99,7 +102,7 @@ pub(crate) async fn run(cache: Cache, mut file: PolicyFile, reloader: Reloader) 
 struct Jobs {
     cache: Cache,
     known: Vec<Job>,
-    /// The prefixes whose earlier values were given a time to live.
+    /// The prefixes whose existing values have been given the policy's TTL.
     dated: Vec<Prefix>,
     retry_at: Option<Instant>,
     tasks: JoinSet<()>,
@@ -110,7 +113,7 @@ impl Jobs {
         while self.tasks.try_join_next().is_some() {}
         let (cache, jobs) = (self.cache.clone(), counted(&self.cache));
         let metadata = cache.metadata();
-        // Before values are dated, which counts as a use.
+        // Evict before setting TTLs, which counts as a use and would change the eviction order.
         while jobs != self.known && cache.writes().reservations.evict_over_quota() {
             tokio::task::yield_now().await;
         }
@@ -131,8 +134,8 @@ impl Jobs {
             }
             if policy.ttl.is_some() && !self.dated.contains(prefix) {
                 self.dated.push(prefix.clone());
-                let dating = date_earlier_values(cache.clone(), prefix.clone());
-                self.tasks.spawn(task::scoped(dating));
+                let applying = date_earlier_values(cache.clone(), prefix.clone());
+                self.tasks.spawn(task::scoped(applying));
             }
         }
         self.dated
@@ -142,11 +145,14 @@ impl Jobs {
 
     async fn end(&mut self, prefix: &Prefix, keys: u64) {
         if let Err(error) = self.cache.clear(prefix, None).await {
-            warn!(prefix = prefix.as_str(), %error, "a job has ended, and still has values");
+            warn!(prefix = prefix.as_str(), %error, "cannot delete the values of an ended job; will retry");
             self.retry_at = Some(clock::now() + RETRY);
             return;
         }
-        info!(prefix = prefix.as_str(), keys, "a job has ended");
+        info!(
+            prefix = prefix.as_str(),
+            keys, "job ended; its values were deleted"
+        );
     }
 }
 
@@ -157,10 +163,11 @@ async fn warm(cache: Cache, prefix: Prefix, bytes: u64) {
         .placement
         .warm(prefix.as_bytes(), bytes)
         .await;
-    info!(prefix, ?nodes, "nodes are woken for a job");
+    info!(prefix, ?nodes, "woke nodes for a job");
 }
 
-/// Gives the values that were written before their line was read the time to live of that line.
+/// Applies a policy's TTL to the values that were written before the policy was loaded.
+// RENAME date_earlier_values backfill_ttl
 async fn date_earlier_values(cache: Cache, prefix: Prefix) {
     let written_before_ms = cache.metadata().now_ms() + 1;
     for pause in [Duration::ZERO, LATE_COMMITS] {
@@ -172,16 +179,16 @@ async fn date_earlier_values(cache: Cache, prefix: Prefix) {
     }
 }
 
+// RENAME date_all backfill_ttl_once
 async fn date_all(cache: &Cache, prefix: &Prefix, written_before_ms: u64) -> Result<(), Error> {
     let metadata = cache.metadata();
     let expiry = |ObjectRef(object): ObjectRef| {
         let (written_ms, expiry) = (object.version().counter / 1000, object.expiration().entry());
         // A sequence above 0 means that a client has changed the expiry.
-        let is_undated =
-            expiry.at_ms == 0 && expiry.sequence == 0 && written_ms < written_before_ms;
+        let needs_ttl = expiry.at_ms == 0 && expiry.sequence == 0 && written_ms < written_before_ms;
         let ttl = metadata
             .policies
-            .of(object.key(), |it| it.ttl.filter(|_| is_undated))?;
+            .of(object.key(), |it| it.ttl.filter(|_| needs_ttl))?;
         Some(written_ms.saturating_add(ttl.as_millis() as u64))
     };
     let mut from = Some(0);

@@ -1,4 +1,4 @@
-//! A new run reads the log of the backing store, once it knows what the nodes hold.
+//! Loads the backing store's log into the catalog after a new leader has recovered the nodes.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use tracing::{error, info};
 
 use crate::{cache::Cache, metadata::catalog::Object};
 
-/// Enters what the log says, cancels `opened`, and appends to it; why this run has to end.
+/// Merges the log into the catalog, cancels `opened`, and runs the log writer. Returns the reason
+/// why the leader must step down.
 pub(crate) async fn run(
     cache: &Cache,
     log: &Arc<Log>,
@@ -23,11 +24,12 @@ pub(crate) async fn run(
     let (writer, index) = match LogWriter::open(log).await {
         Ok(opened) => opened,
         Err(error) => {
-            error!(event = "store_log_unusable", %error, "the log of the backing store cannot be opened");
+            error!(event = "store_log_unusable", %error, "cannot open the backing store's log");
             return StepDown::StoreUnusable;
         }
     };
-    // Each later leader opens the log after this moment, and fences this one before it changes anything.
+    // Confirm the lease again. Any later leader then opens the log after this point, and so fences
+    // this one before changing anything.
     if !fail_point("log_opened_by_leader") {
         nodes.membership().until_may_answer().await;
     }
@@ -49,7 +51,7 @@ pub(crate) async fn run(
 fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     let catalog = &cache.metadata().catalog;
     cache.nodes().clock().not_before(index.time_ms);
-    // No member hears that a parked value is removed.
+    // Members do not see removals of parked values, so take those from the log.
     catalog.removals().remove(index.withdrawn);
     catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
     for (key, entry) in index.entries {
@@ -57,7 +59,9 @@ fn merge(cache: &Cache, log: &Arc<Log>, index: Index) {
     }
 }
 
-/// Where nodes and log differ, a change was under way that no client has heard of.
+/// Merges one log entry into the catalog. The newer version wins: if the nodes and the log differ,
+/// a change was in progress that no client has seen acknowledged.
+// RENAME enter merge_entry
 fn enter(cache: &Cache, key: &[u8], entry: IndexEntry, backup: Backup) {
     let catalog = &cache.metadata().catalog;
     let on_nodes = catalog.peek(key).filter(|it| it.version() >= entry.version);

@@ -1,4 +1,4 @@
-//! Parking: round after round the proxy looks at each object, and moves it a tier down if that is due.
+//! Periodically visits every object, and backs it up or parks it when that is due.
 
 use std::{
     cmp::Reverse,
@@ -18,16 +18,16 @@ use crate::{
     tier_options::TierOptions,
 };
 
-/// A value that is at its origin alone is forgotten when it was not read for so long.
+/// The idle time after which a value that exists only at its origin is dropped from the catalog.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
-/// Goes round for ever.
+/// Runs a parking round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
     loop {
         let end = time::Instant::now() + round(&cache);
         if cache.is_open().is_ok() {
             stall_point("park").await;
-            // Every object is looked at: not on a thread that serves clients.
+            // This visits every object, so it must not run on a thread that serves clients.
             let (all, by) = (cache.clone(), options.clone());
             let due = task::spawn_blocking(move || look(&all, &by))
                 .await
@@ -40,8 +40,9 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
     }
 }
 
-/// Parks what is due; returns what is to be backed up, the longest overdue first. These objects are not
-/// held: if one is evicted, its memory is to be freed.
+/// Parks the objects that are due, and returns those that need a backup, most overdue first. The
+/// references are weak, so that eviction still frees memory.
+// RENAME look park_due
 fn look(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     // The nodes of a deleted pool are about to stop.
     let is_pool_deleted = !cache.nodes().platform().empty_for().is_zero();
@@ -52,7 +53,7 @@ fn look(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             return;
         }
         let (residence, size) = (&object.residence, object.size());
-        // It is counted in whole seconds, and may be almost one less.
+        // Idle time has a resolution of one second, so the true value may be almost a second less.
         let idle = object
             .reference_bit()
             .idle()
@@ -83,10 +84,10 @@ fn look(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             }
         }
     });
-    let figures = &cache.metrics().tiers;
-    figures.backed_up.set(backed_up.objects);
-    figures.backed_up_bytes.set(backed_up.bytes);
-    figures.backup_lag.set(longest.as_secs());
+    let metrics = &cache.metrics().tiers;
+    metrics.backed_up.set(backed_up.objects);
+    metrics.backed_up_bytes.set(backed_up.bytes);
+    metrics.backup_lag.set(longest.as_secs());
     due.sort_by_key(|(lag, _)| Reverse(*lag));
     due.into_iter().map(|(_, object)| object).collect()
 }

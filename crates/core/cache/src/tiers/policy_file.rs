@@ -1,8 +1,8 @@
-//! Tells `infinicache job` when its change of the policy file is in effect.
+//! Signals to `infinicache job` that its change to the policy file is in effect.
 //!
-//! The leader holds a shared lock on the file. The command replaces the file, and waits for an exclusive
-//! lock on the old one. The leader releases that after it has locked and applied the new one. This needs
-//! neither the address of the proxy nor write access for it.
+//! The leader holds a shared lock on the file. The command replaces the file and waits for an
+//! exclusive lock on the old one, which the leader releases after it has locked and applied the new
+//! one. The command does not need the proxy's address, and the proxy does not need write access.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -14,9 +14,9 @@ use std::{
 #[derive(Debug)]
 pub(crate) struct PolicyFile {
     path: PathBuf,
-    /// The file that `path` named last, with its device and inode.
+    /// The file that was last found at `path`, with its device and inode.
     current: Option<(File, (u64, u64))>,
-    /// The one before it, until the current one is in effect.
+    /// The previous file, which stays locked until the current one is in effect.
     previous: Option<File>,
 }
 
@@ -29,7 +29,8 @@ impl PolicyFile {
         }
     }
 
-    /// Locks the file if it was replaced since the last call, and returns whether it was. Blocks on I/O.
+    /// Locks the file if it was replaced since the last call, and returns whether it was. Blocks on
+    /// I/O.
     pub(crate) fn lock_if_replaced(&mut self) -> bool {
         let id = |it: fs::Metadata| (it.dev(), it.ino());
         let known = self.current.as_ref().map(|(_, id)| *id);
@@ -44,7 +45,8 @@ impl PolicyFile {
         let Ok((id, file)) = opened else {
             return false;
         };
-        // A command probes the lock. Where locks are not supported, the file is followed without one.
+        // A command may be probing the lock, so retry later. If locks are unsupported, continue
+        // without one.
         if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
             return false;
         }

@@ -1,7 +1,8 @@
-//! Promotion: a value that is read returns to the first class of its key.
+//! Moves recently read values back to the first node class for their key.
 //!
-//! So does one that is nearer than its policy says, or has another code: the policy may be new, and a
-//! front places a value before the leader knows its key.
+//! It also moves values that are in a faster class or have a different code than their policy
+//! specifies. That happens when the policy is new, or because a front places a value before the
+//! leader knows its key.
 
 use std::{
     sync::{Arc, Weak},
@@ -19,16 +20,20 @@ use crate::{
     metadata::catalog::Object,
 };
 
-/// A read of longer ago than this and a round promotes nothing.
+/// A read causes a promotion only if it is no older than this plus one round.
+// RENAME LATELY RECENT
 const LATELY: Duration = Duration::from_secs(5);
 
-/// Values that a round takes on at most.
+/// The number of candidates after which a round stops searching.
+// RENAME MOST BATCH
 const MOST: usize = 1_024;
 
-/// How much longer than a migration the pause after it is: a scan must not keep the nodes busy.
+/// The pause after a migration, as a multiple of its duration, so that a client that reads every
+/// key does not keep the nodes busy.
+// RENAME REST PAUSE_FACTOR
 const REST: u32 = 3;
 
-/// Goes round for ever.
+/// Runs a promotion round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache) {
     let mut from = 0;
     loop {
@@ -44,7 +49,7 @@ pub(crate) async fn run(cache: Cache) {
         if !is_needed || cache.is_open().is_err() {
             continue;
         }
-        // Every object may be looked at: not on a thread that serves clients.
+        // This may visit every object, so it must not run on a thread that serves clients.
         let all = cache.clone();
         let misplaced;
         (misplaced, from) = task::spawn_blocking(move || look(&all, from, round))
@@ -56,30 +61,31 @@ pub(crate) async fn run(cache: Cache) {
                 && let Some(class) = destination(&cache, &object, round)
                 && let Err(error) = migrate(&cache, &object, class).await
             {
-                debug!(?object, %class, %error, "object stays where it is");
+                debug!(?object, %class, %error, "cannot migrate an object");
             }
             time::sleep((clock::now() - began).min(LATELY) * REST).await;
         }
     }
 }
 
-/// What is to move of the objects from a slot on, and the slot at which the next round begins.
+/// Returns the objects to move, starting at slot `from`, and the slot for the next round.
+// RENAME look find_misplaced
 fn look(cache: &Cache, from: usize, round: Duration) -> (Vec<Weak<Object>>, usize) {
     let (mut misplaced, mut next) = (Vec::new(), Some(from));
     while let Some(slot) = next.filter(|_| misplaced.len() < MOST) {
         let objects;
         (objects, next) = cache.metadata().catalog.survey(slot, MOST);
-        let is_to_move = |it: Arc<Object>| destination(cache, &it, round).is_some();
+        let should_move = |it: Arc<Object>| destination(cache, &it, round).is_some();
         misplaced.extend(
             objects
                 .into_iter()
-                .filter(|it| it.upgrade().is_some_and(is_to_move)),
+                .filter(|it| it.upgrade().is_some_and(should_move)),
         );
     }
     (misplaced, next.unwrap_or(0))
 }
 
-/// The class in which an object is to be written anew, if it is.
+/// Returns the class in which an object should be rewritten, or `None` if it can stay as it is.
 fn destination(cache: &Cache, object: &Object, round: Duration) -> Option<NodeClass> {
     let (key, size, used) = (
         object.key(),

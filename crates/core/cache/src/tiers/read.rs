@@ -1,4 +1,4 @@
-//! A value on its way out, from whichever tier has it.
+//! Reads a value from whichever tier has it.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -12,14 +12,16 @@ use crate::{
     metadata::{catalog::Object, key_changes::Change},
 };
 
-/// A value on its way to a client.
+/// A reader that streams a value from any tier.
 pub enum TieredReader {
+    /// Reads from the nodes.
     Nodes(ObjectReader),
+    /// Reads from the backing store or an origin.
     External(Box<ExternalReader>),
 }
 
 impl TieredReader {
-    /// Bytes that it gives in all.
+    /// Returns the total number of bytes that the reader yields.
     pub fn len(&self) -> u64 {
         match self {
             Self::Nodes(reader) => reader.len(),
@@ -27,7 +29,11 @@ impl TieredReader {
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next bytes, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rest of the value cannot be read from its tier.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         match self {
             Self::Nodes(reader) => reader.next().await,
@@ -47,7 +53,7 @@ impl TieredReader {
     }
 }
 
-/// A value on its way from the backing store, or from its origin.
+/// A reader that streams a value from the backing store or its origin.
 pub struct ExternalReader {
     cache: Cache,
     object: Arc<Object>,
@@ -57,7 +63,7 @@ pub struct ExternalReader {
 }
 
 impl ExternalReader {
-    /// Reads an object that is parked or backed up; returns `None` if it is neither.
+    /// Creates a reader for a parked or backed-up object. Returns `None` if it is neither.
     pub(super) fn new(
         cache: &Cache,
         blocks: &Arc<BlockCache>,
@@ -85,7 +91,7 @@ impl ExternalReader {
         }
     }
 
-    /// Reads until `length` bytes are here, or all.
+    /// Reads until `length` bytes are buffered or the range ends.
     async fn fill(&mut self, length: usize) -> Result<(), TierError> {
         while self.pieces.len() < length
             && let Some(block) = self.blocks.next().await.inspect_err(|it| self.failed(it))?
@@ -95,10 +101,10 @@ impl ExternalReader {
         Ok(())
     }
 
-    /// A parked value whose copy is gone is its key's no more.
+    /// Handles a read error: removes a parked value whose copy is missing or corrupt.
     fn failed(&self, error: &TierError) {
         let Self { cache, object, .. } = self;
-        // A later run may have deleted it.
+        // If this proxy no longer leads, a newer leader may have deleted the copy.
         let is_gone =
             matches!(error, TierError::Gone | TierError::Corrupt(_)) && cache.is_open().is_ok();
         if !is_gone
@@ -115,14 +121,15 @@ impl ExternalReader {
         }
     }
 
-    /// The log has the details, which name what no client has to know.
+    /// Returns the error for clients. It omits the details, which name internal locations and are
+    /// logged instead.
     fn unreachable(&self) -> Error {
         let tier = self
             .object
             .residence
             .backup()
             .map_or("origin", |_| "backing store");
-        Error::Unreachable(format!("the {tier} does not give the value"))
+        Error::Unreachable(format!("cannot read the value from the {tier}"))
     }
 }
 

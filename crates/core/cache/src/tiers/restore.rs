@@ -1,4 +1,4 @@
-//! Restores: a parked value that is read comes back to the nodes, as the same version.
+//! Copies a parked value back to the nodes when it is read. Its version does not change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,19 +17,22 @@ use crate::{
     metadata::catalog::{Object, ObjectRef},
 };
 
-/// Restores that run at once, and those that wait too. More are left to a later read.
+/// The maximum number of concurrent restores.
 const PARALLEL: usize = 8;
+/// The maximum number of running and queued restores. Any others are left to a later read.
+// RENAME MOST MAX_PENDING
 const MOST: usize = 1_024;
 
-/// How long a client waits for one that reads from the nodes itself.
+/// How long a client that reads directly from the nodes waits for a restore.
 const DEADLINE: Duration = Duration::from_secs(50);
 
-/// Set when a restore has ended: to why, if the nodes have no room for the value.
+/// `Some` once a restore has ended. Holds an error message if the value did not fit on the nodes.
 type RestoreEnd = Option<Result<(), String>>;
 
-/// The restores that are under way.
+/// The restores in progress.
 pub(crate) struct Restores {
     pub(super) blocks: Arc<BlockCache>,
+    // RENAME under_way in_progress
     under_way: Mutex<BTreeMap<WriteId, watch::Sender<RestoreEnd>>>,
     running: Semaphore,
 }
@@ -45,12 +48,13 @@ impl Default for Restores {
 }
 
 impl Restores {
-    /// The value of a key on the nodes, which is `found` unless that is parked.
+    /// Returns `found` if it is on the nodes. If it is parked, restores it and returns the key's
+    /// current value.
     ///
     /// # Errors
     ///
-    /// [`Error::Unreachable`] if it is not there in time. The restore goes on.
-    /// [`Error::OutOfMemory`] if it does not fit.
+    /// [`Error::Unreachable`] if the restore does not finish in time. It continues in the
+    /// background. [`Error::OutOfMemory`] if the value does not fit.
     pub(crate) async fn on_nodes(
         self: &Arc<Self>,
         cache: &Cache,
@@ -74,32 +78,33 @@ impl Restores {
         };
         if is_elsewhere || cache.is_open().is_err() {
             return Err(Error::Unreachable(
-                "the value is not back on the nodes yet".into(),
+                "the value has not been restored to the nodes yet".into(),
             ));
         }
         Ok(found)
     }
 
-    /// Restores `parked`, unless that is under way; what tells of its end.
+    /// Starts restoring `parked` unless that is already in progress. Returns a receiver for the
+    /// result, or `None` if too many restores are pending.
     pub(super) fn begin(
         self: &Arc<Self>,
         cache: &Cache,
         parked: &Arc<Object>,
     ) -> Option<watch::Receiver<RestoreEnd>> {
-        let (mut under_way, write) = (self.under_way(), parked.write());
-        if !under_way.contains_key(&write) && under_way.len() < MOST {
-            under_way.insert(write, watch::Sender::default());
+        let (mut pending, write) = (self.under_way(), parked.write());
+        if !pending.contains_key(&write) && pending.len() < MOST {
+            pending.insert(write, watch::Sender::default());
             let run = self.clone().run(cache.without_locks(), parked.clone());
             task::spawn(run.instrument(debug_span!("restore", %write, size = parked.size())));
         }
-        under_way.get(&write).map(watch::Sender::subscribe)
+        pending.get(&write).map(watch::Sender::subscribe)
     }
 
     async fn run(self: Arc<Self>, cache: Cache, parked: Arc<Object>) {
         let _running = self.running.acquire().await;
         let restored = self.restore(&cache, &parked).await;
         if let Err(error) = &restored {
-            info!(object = ?parked, %error, "object stays parked");
+            info!(object = ?parked, %error, "cannot restore a parked object");
         }
         if let Some(ended) = self.under_way().remove(&parked.write()) {
             ended.send_replace(Some(match restored {
@@ -127,6 +132,7 @@ impl Restores {
         Ok(())
     }
 
+    // RENAME under_way lock_in_progress
     fn under_way(&self) -> MutexGuard<'_, BTreeMap<WriteId, watch::Sender<RestoreEnd>>> {
         self.under_way.lock()
     }

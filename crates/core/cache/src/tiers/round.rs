@@ -1,10 +1,10 @@
-//! How often background tasks visit all objects.
+//! The interval at which background tasks visit all objects.
 
 use std::time::Duration;
 
 use crate::cache::Cache;
 
-/// A round lasts a second, and one more for so many objects.
+/// A round lasts one second, plus one second per this many objects.
 const OBJECTS_PER_SECOND: usize = 50_000;
 
 /// Returns the interval between two visits of all objects.

@@ -1,4 +1,4 @@
-//! Eviction from the backing store: for its configured limits, and for a log that has no space.
+//! Evicts values from the backing store to enforce its limits, or to free space for its log.
 
 use std::{
     cmp::Reverse,
@@ -13,40 +13,44 @@ use tracing::warn;
 use super::round::round;
 use crate::{cache::Cache, metadata::catalog::Object, tier_options::TierOptions};
 
-/// The least space that a file takes on a volume.
+/// The minimum space that a file uses on a volume, in bytes.
 const BLOCK: u64 = 4096;
 
-/// `--store-max-bytes` and `--store-max-objects`.
+/// Enforces `--store-max-bytes` and `--store-max-objects`.
 pub(super) struct StoreLimits {
+    // RENAME most limits
     most: StoreUsage,
-    /// The last list of parked values, and when it was made. Making it visits every object.
+    /// The cached list of parked values and its creation time. Building it visits every object.
     parked: Option<(Instant, ParkedValues)>,
 }
 
 impl StoreLimits {
     pub(super) fn new(options: &TierOptions) -> Self {
-        let most = StoreUsage {
+        let max = StoreUsage {
             objects: options.store_max_objects,
             bytes: options.store_max_bytes.0,
         };
-        Self { most, parked: None }
+        Self {
+            most: max,
+            parked: None,
+        }
     }
 
-    /// Evicts parked values until one of `size` bytes fits; returns whether it does. Nothing is evicted
-    /// if that would not be enough.
+    /// Evicts parked values until a value of `size` bytes fits, and returns whether it does. Evicts
+    /// nothing if that would not free enough.
     pub(super) async fn make_room(&mut self, cache: &Cache, log: &Log, size: u64) -> bool {
-        let most = self.most;
-        let fits_without = |gone: StoreUsage| {
+        let max = self.most;
+        let fits_without = |evicted: StoreUsage| {
             let usage = log.usage();
-            usage.objects.saturating_sub(gone.objects) < most.objects
-                && usage.bytes.saturating_sub(gone.bytes) + size <= most.bytes
+            usage.objects.saturating_sub(evicted.objects) < max.objects
+                && usage.bytes.saturating_sub(evicted.bytes) + size <= max.bytes
         };
         let fits = || fits_without(StoreUsage::default());
         if fits() {
             return true;
         }
         let is_usable = |(listed, parked): &(Instant, ParkedValues)| {
-            // One that is too short is renewed sooner: values may have been parked since.
+            // Refresh a list that is too short sooner: more values may have been parked since.
             let divisor = if fits_without(parked.usage) { 1 } else { 10 };
             clock::now() < *listed + round(cache) / divisor
         };
@@ -64,7 +68,7 @@ impl StoreLimits {
     }
 }
 
-/// The values that are in the store alone, each with its stamp and size, the least recently used last.
+/// The values that exist only in the store, with their stamps and sizes, least recently used last.
 struct ParkedValues {
     objects: Vec<(Weak<Object>, u64, u64)>,
     usage: StoreUsage,
@@ -86,7 +90,8 @@ impl ParkedValues {
         Self { objects, usage }
     }
 
-    /// Evicts the next one, unless it was used since it was listed. Returns `false` if none is left.
+    /// Evicts the coldest value, unless it was used since it was listed. Returns `false` if the
+    /// list is empty.
     fn evict_next(&mut self, cache: &Cache) -> bool {
         let Some((object, stamp, size)) = self.objects.pop() else {
             return false;
@@ -102,10 +107,11 @@ impl ParkedValues {
     }
 }
 
-/// Settles the changes of expiry for which a full store has no space. Never returns.
+/// Resolves expiry changes that cannot be logged because the store is full. Never returns.
 ///
-/// A value on nodes gives up its backup. For a parked value, other values free space for a new reserve;
-/// if the log stays blocked, that value is evicted, since the store must not keep its old expiry.
+/// A value on nodes loses its backup. For a parked value, other values are withdrawn to free space
+/// for a new reserve. If the log stays blocked, the parked value is evicted, because the store must
+/// not keep its old expiry.
 pub(crate) async fn unblock_log(cache: Cache, log: Arc<Log>) {
     let mut has_freed_at = None;
     loop {
@@ -114,7 +120,8 @@ pub(crate) async fn unblock_log(cache: Cache, log: Arc<Log>) {
         let objects = keys.iter().filter_map(|key| catalog.peek(key));
         let (parked, on_nodes): (Vec<_>, Vec<_>) = objects.partition(|it| it.residence.is_parked());
         let mut withdrawn = on_nodes.iter().filter(|it| withdraw(&cache, it)).count();
-        // Once for each time that the log blocks: if it did not help, others are taking the space.
+        // Free space only once per blockage. If that did not help, something else is taking the
+        // space.
         let durable = Some(log.durable_records());
         if !parked.is_empty() && has_freed_at != durable {
             has_freed_at = durable;
@@ -136,8 +143,8 @@ pub(crate) async fn unblock_log(cache: Cache, log: Arc<Log>) {
     }
 }
 
-/// Withdraws as many values as a reserve takes: first those that are also on nodes, and the least
-/// recently used first. Returns how many.
+/// Withdraws enough values to make space for the log's reserve, and returns how many. Values that
+/// are also on nodes come first, each group in LRU order.
 fn free_reserve(cache: &Cache, log: &Log) -> usize {
     let mut stored = Vec::new();
     cache.metadata().catalog.for_each(|it| {
@@ -160,9 +167,10 @@ fn free_reserve(cache: &Cache, log: &Log) -> usize {
     count
 }
 
-/// Removes a value from the store, which evicts it if it is parked. Returns whether it still was current.
+/// Removes a value from the store, which evicts it if it is parked. Returns whether it was still
+/// current.
 ///
-/// It takes no key lock: a command that waits for the log may hold that.
+/// Does not take the key's lock, because a command that is waiting for the log may hold it.
 fn withdraw(cache: &Cache, object: &Arc<Object>) -> bool {
     let catalog = &cache.metadata().catalog;
     if !object.residence.is_parked() {
@@ -173,7 +181,7 @@ fn withdraw(cache: &Cache, object: &Arc<Object>) -> bool {
             }
         });
     }
-    // Earlier values of the key were gone before its backup was recorded.
+    // Older versions of the key were deleted before this backup was recorded, so none can reappear.
     let is_evicted = catalog.evict_one(object);
     if is_evicted {
         cache.deletes().delete_in_background(object, "evicted");

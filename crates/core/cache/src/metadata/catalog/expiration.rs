@@ -1,20 +1,20 @@
-//! When an object expires.
+//! The expiry time of an object.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use infinicache_wire::inventory::Expiry;
 
-/// The time at which an object expires, if it does.
+/// An optional expiry time, with a sequence number that orders changes to it.
 #[derive(Debug, Default)]
 pub(crate) struct Expiration {
-    /// Milliseconds since 1970; 0 is never.
+    /// Milliseconds since the Unix epoch, or 0 for no expiry.
     at_ms: AtomicU64,
-    /// How often that was changed.
+    /// The number of times the expiry was changed.
     sequence: AtomicU32,
 }
 
 impl Expiration {
-    /// As a command, or the members, have it.
+    /// Creates an expiration from a write's options or from recovered state.
     pub(crate) fn new(at_ms: Option<u64>, sequence: u32) -> Self {
         Self {
             at_ms: AtomicU64::new(at_ms.unwrap_or(0)),
@@ -22,12 +22,12 @@ impl Expiration {
         }
     }
 
-    /// When the object expires, in milliseconds since 1970.
+    /// Returns the expiry time in milliseconds since the Unix epoch.
     pub(crate) fn at_ms(&self) -> Option<u64> {
         Some(self.at_ms.load(Relaxed)).filter(|&at| at > 0)
     }
 
-    /// The last change, for members to keep.
+    /// Returns the current expiry in the form that members store.
     pub(crate) fn entry(&self) -> Expiry {
         Expiry {
             sequence: self.sequence.load(Relaxed),
@@ -35,11 +35,12 @@ impl Expiration {
         }
     }
 
+    // RENAME is_over is_expired
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         self.at_ms().is_some_and(|at| at <= now_ms)
     }
 
-    /// The change that would come next. A key has one at a time.
+    /// Returns the entry for the next change. The key's lock prevents concurrent changes.
     pub(super) fn next(&self, at_ms: Option<u64>) -> Expiry {
         Expiry {
             sequence: self.sequence.load(Relaxed) + 1,
@@ -47,7 +48,7 @@ impl Expiration {
         }
     }
 
-    /// Changes it: by the ring alone, which keeps objects by it.
+    /// Changes the expiry. Only the ring may call this, because it indexes objects by expiry time.
     pub(super) fn set(&self, at_ms: Option<u64>) {
         let next = self.next(at_ms);
         self.at_ms.store(next.at_ms, Relaxed);

@@ -7,6 +7,7 @@ use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 
 use super::{ChunkReclaimer, Object, expiration::Expiration};
 
+// RENAME Nobody NoopReclaimer
 struct Nobody;
 
 impl ChunkReclaimer for Nobody {
@@ -18,7 +19,7 @@ impl ChunkReclaimer for Nobody {
     fn repair(&self, _: Arc<Object>) {}
 }
 
-/// An object of `size` bytes on members 0, 1, 2 and so on, whose chunks are not reclaimed.
+/// Returns an object of `size` bytes on members 0, 1, 2 and so on. Its chunks are never reclaimed.
 pub(crate) fn object(
     name: &str,
     size: u64,
@@ -28,7 +29,8 @@ pub(crate) fn object(
     kept(name, size, code, expires_at, Arc::new(Nobody))
 }
 
-/// The same, looked after by `reclaimer`.
+/// Returns an object like [`object`] does, whose chunks are reclaimed by `reclaimer`.
+// RENAME kept object_with_reclaimer
 pub(crate) fn kept(
     name: &str,
     size: u64,

@@ -16,7 +16,7 @@ use crate::keys::internal_key::FlushScope;
 pub(crate) struct Flush {
     pub(crate) scope: FlushScope,
     pub(crate) version: Version,
-    /// Whether an earlier leader began it.
+    /// True if a previous leader started the flush.
     pub(crate) is_recovered: bool,
     /// The internal object that records it on the nodes. Holding it prevents its eviction.
     pub(crate) marker: OnceLock<Arc<Object>>,
@@ -25,16 +25,19 @@ pub(crate) struct Flush {
 impl Flush {
     fn covers(&self, object: &Object) -> bool {
         let version = object.version();
-        // A value from the backing store may have a higher epoch, from a proxy whose clock was ahead.
+        // A value from the backing store may have a higher epoch, from a proxy whose clock was
+        // ahead.
         let is_inherited = !self.is_recovered && version.epoch != self.version.epoch;
         (version < self.version || is_inherited) && self.scope.contains(object.key())
     }
 }
 
-/// The flushes in progress. They change only under the lock of the ring, whose counts depend on them.
+/// The flushes in progress. They change only under the ring lock, because the ring's counts depend
+/// on them.
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
-    /// Spares reads the lock while the list is empty.
+    /// True if the list is not empty. Lets reads skip the lock in the common case.
+    // RENAME are_some has_any
     are_some: AtomicBool,
     all: RwLock<Vec<Arc<Flush>>>,
 }

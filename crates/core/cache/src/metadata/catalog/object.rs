@@ -1,8 +1,8 @@
-//! One object: what is known of a committed value.
+//! The metadata of one committed value.
 //!
-//! An object is taken out of the catalog when it is replaced, deleted, expired,
-//! evicted or lost. A read keeps it alive by holding it; the
-//! chunks are freed on the nodes when the last holder lets go.
+//! An object leaves the catalog when it is replaced, deleted, expired, evicted or lost. Readers
+//! keep it alive by holding a reference. Its chunks are freed on the nodes when the last reference
+//! is dropped.
 
 use std::{
     borrow::Borrow,
@@ -25,34 +25,34 @@ use sha2::{Digest, Sha256};
 use super::{expiration::Expiration, reference_bit::ReferenceBit, residence::Residence};
 use crate::{keys::database::Database, metadata::parts::Parts};
 
-/// Stands for no member in a list of holders, which is kept small.
+/// Marks a missing chunk in a list of holders. Smaller than using `Option<MemberId>`.
+// RENAME NOBODY NO_MEMBER
 const NOBODY: MemberId = MemberId(u32::MAX);
 
-/// Reclaims the chunks that objects leave behind.
+/// Frees the chunks that objects no longer need, and accounts for their memory.
 pub(crate) trait ChunkReclaimer: Send + Sync {
-    /// An object was retired that takes `bytes` on `member`: they are freed once it is read no more.
+    /// Records that a retired object uses `bytes` on `member`, which are freed after its last read.
     fn retired(&self, member: MemberId, bytes: u64);
 
-    /// The same bytes are not to be freed there: the chunk was lost, or moved.
+    /// Reverts [`Self::retired`] for a chunk that was lost or moved.
     fn unretired(&self, member: MemberId, bytes: u64);
 
-    /// A retired object is read no more: `chunk` of `member` is not needed, which took `bytes`
-    /// there.
+    /// Frees `chunk`, which uses `bytes` on `member`, after the last read of a retired object.
     fn free(&self, chunk: ChunkId, member: MemberId, bytes: u64);
 
-    /// A member let go of a retired object's chunk that took `bytes`.
+    /// Records that `member` has freed a retired object's chunk of `bytes`.
     fn freed(&self, member: MemberId, bytes: u64);
 
-    /// `chunk` of `member` is not needed any more, but its object lives on without it.
+    /// Frees `chunk` on `member` although its object still exists.
     fn abandon(&self, chunk: ChunkId, member: MemberId, bytes: u64);
 
-    /// The object lacks a chunk.
+    /// Queues a degraded object for repair.
     fn repair(&self, object: Arc<Object>);
 }
 
 /// A committed value.
 ///
-/// What every read needs comes first and stays in this order, in two lines of the processor's cache.
+/// The fields that every read needs come first, in this order, so that they fit in two cache lines.
 #[repr(C)]
 pub(crate) struct Object {
     key: Box<[u8]>,
@@ -60,12 +60,12 @@ pub(crate) struct Object {
     geometry: Geometry,
     write: WriteId,
     reference_bit: ReferenceBit,
-    /// Where it is in the ring.
+    /// The object's slot in the ring.
     pub(super) slot: AtomicU32,
     version: Version,
     holders: Mutex<Box<[MemberId]>>,
     pub(crate) residence: Residence,
-    /// Where the bytes are, if this is the head of a value that is written in pieces.
+    /// The parts that hold the data, if this is the head of a value that is written in pieces.
     parts: Option<Box<Parts>>,
     dead: AtomicBool,
     reclaimer: Arc<dyn ChunkReclaimer>,
@@ -97,7 +97,8 @@ impl Object {
         })
     }
 
-    /// An object that was found on its members.
+    /// Creates an object that recovery found on the members.
+    // RENAME found from_recovered
     pub(crate) fn found(
         recovered: RecoveredObject<MemberId>,
         reclaimer: Arc<dyn ChunkReclaimer>,
@@ -116,7 +117,7 @@ impl Object {
         object
     }
 
-    /// An object whose bytes are outside the pool.
+    /// Creates an object whose data is outside the pool.
     pub(crate) fn parked(
         key: &[u8],
         write: WriteId,
@@ -125,7 +126,7 @@ impl Object {
         expiration: Expiration,
         reclaimer: Arc<dyn ChunkReclaimer>,
     ) -> Arc<Self> {
-        let geometry = Geometry::new(copy.size(), Code::new(1, 0).expect("one chunk is a code"));
+        let geometry = Geometry::new(copy.size(), Code::new(1, 0).expect("1+0 is a valid code"));
         let mut object = Self::new(
             key.into(),
             write,
@@ -135,7 +136,9 @@ impl Object {
             expiration,
             reclaimer,
         );
-        Arc::get_mut(&mut object).expect("it is new").residence = Residence::parked(copy);
+        Arc::get_mut(&mut object)
+            .expect("a new object is not shared")
+            .residence = Residence::parked(copy);
         object
     }
 
@@ -143,7 +146,7 @@ impl Object {
         &self.key
     }
 
-    /// Returns the position that it has or had in the catalog.
+    /// Returns the object's current or last slot in the catalog.
     pub(crate) fn slot(&self) -> usize {
         self.slot.load(Relaxed) as usize
     }
@@ -157,14 +160,16 @@ impl Object {
         self.parts().map_or(self.stored_size(), Parts::size)
     }
 
-    /// Returns the bytes in its own chunks, without parity. A head has none.
+    /// Returns the bytes in the object's own chunks, without parity. This is 0 for a head.
     pub(crate) fn stored_size(&self) -> u64 {
         self.geometry.size()
     }
 
     /// Makes a new, empty object the head of `parts`, if there are any.
     pub(crate) fn with_parts(mut self: Arc<Self>, parts: Option<Parts>) -> Arc<Self> {
-        Arc::get_mut(&mut self).expect("it is new").parts = parts.map(Box::new);
+        Arc::get_mut(&mut self)
+            .expect("a new object is not shared")
+            .parts = parts.map(Box::new);
         self
     }
 
@@ -182,14 +187,13 @@ impl Object {
         Database::is_internal(&self.key)
     }
 
-    /// Bytes of a node's memory that a chunk takes.
+    /// Returns the bytes of node memory that a chunk uses.
     pub(crate) fn footprint(&self, index: usize) -> u64 {
         let (bytes, unit) = (self.geometry.chunk_len(index), self.geometry.unit());
         infinicache_wire::footprint(bytes, unit as u64, label::length(&self.key))
     }
 
-    /// How many chunks it has when it is whole, how many of them are enough, and how many it can
-    /// spare.
+    /// Returns the erasure code.
     pub(crate) fn code(&self) -> Code {
         self.geometry.code()
     }
@@ -205,17 +209,17 @@ impl Object {
         }
     }
 
-    /// When it expires.
+    /// Returns the object's expiry time.
     pub(crate) fn expiration(&self) -> &Expiration {
         &self.expiration
     }
 
-    /// When it was last used.
+    /// Returns the record of the object's last use.
     pub(crate) fn reference_bit(&self) -> &ReferenceBit {
         &self.reference_bit
     }
 
-    /// From now on it is deleted; its chunks are freed when it is read no more.
+    /// Marks the object as deleted. Its chunks are freed when the last reference is dropped.
     pub(crate) fn retire(&self) {
         let holders = self.holders();
         if self.dead.swap(true, Relaxed) {
@@ -232,7 +236,7 @@ impl Object {
         self.dead.load(Relaxed)
     }
 
-    /// Which members hold its chunks, by index.
+    /// Returns the holder of each chunk by index, or `None` for a missing chunk.
     pub(crate) fn members(&self) -> Vec<Option<MemberId>> {
         self.holders()
             .iter()
@@ -240,14 +244,14 @@ impl Object {
             .collect()
     }
 
-    /// Which member holds which of its chunks.
+    /// Returns the index and holder of each chunk that is not missing.
     pub(crate) fn held_by(&self) -> Vec<(u8, MemberId)> {
         let mut held = Vec::with_capacity(self.code().width());
         self.each_holder(|index, member| held.push((index as u8, member)));
         held
     }
 
-    /// Does something with the index and the member of each of its chunks.
+    /// Calls `act` with the index and holder of each chunk that is not missing.
     pub(crate) fn each_holder(&self, mut act: impl FnMut(usize, MemberId)) {
         for (index, &member) in self.holders().iter().enumerate() {
             if member != NOBODY {
@@ -256,7 +260,7 @@ impl Object {
         }
     }
 
-    /// Bytes of the memory of `member` that its chunks take.
+    /// Returns the bytes that the object's chunks use on `member`.
     pub(crate) fn bytes_on(&self, member: MemberId) -> u64 {
         let mut bytes = 0;
         self.each_holder(|index, holder| {
@@ -267,12 +271,12 @@ impl Object {
         bytes
     }
 
-    /// Whether one of its chunks is on `member`.
+    /// Returns whether `member` holds one of the chunks.
     pub(crate) fn is_held_by(&self, member: MemberId) -> bool {
         self.holders().contains(&member)
     }
 
-    /// How many chunks it has; fewer than `data` of its code are a loss.
+    /// Returns the number of remaining chunks. With fewer than k, the value is lost.
     pub(crate) fn chunks_left(&self) -> usize {
         self.holders()
             .iter()
@@ -280,12 +284,13 @@ impl Object {
             .count()
     }
 
-    /// Whether it has fewer chunks than its code.
+    /// Returns whether any chunk is missing.
+    // RENAME lacks_chunks is_degraded
     pub(crate) fn lacks_chunks(&self) -> bool {
         self.chunks_left() < self.code().width()
     }
 
-    /// `member` is gone, and all that it held; whether the object lost a chunk by it.
+    /// Marks the chunks on `member` as missing, and returns whether there were any.
     pub(crate) fn lose(&self, member: MemberId) -> bool {
         let mut holders = self.holders();
         let mut lost = false;
@@ -302,7 +307,7 @@ impl Object {
         lost
     }
 
-    /// Enters a chunk's new holder; returns the one that it had.
+    /// Sets the holder of a chunk and returns the previous one.
     pub(crate) fn move_to(&self, index: usize, member: MemberId) -> Option<MemberId> {
         let mut holders = self.holders();
         let previous = std::mem::replace(&mut holders[index], member);
@@ -317,11 +322,14 @@ impl Object {
         previous
     }
 
-    /// `member` let go of a chunk of an object that was retired: nothing is left to be freed.
+    /// Records that `member` has freed a chunk of this retired object, so that dropping the object
+    /// does not free it again.
+    // RENAME was_freed mark_freed
     pub(crate) fn was_freed(&self, index: usize, member: MemberId) {
         {
             let mut holders = self.holders();
-            // It may have moved since: that is another chunk, and not freed. Or the object is parked.
+            // The chunk may have moved since, and the new copy is not freed. Or the object is
+            // parked.
             if holders.get(index) != Some(&member) {
                 return;
             }
@@ -335,7 +343,7 @@ impl Object {
     }
 }
 
-/// Returns what the label of an object with this key and these parts calls it.
+/// Returns the label kind for an object with this key and these parts.
 pub(crate) fn label_kind(key: &[u8], parts: Option<&Parts>) -> label::Kind {
     match parts {
         Some(parts) => label::Kind::Head(parts.last()),
@@ -344,7 +352,7 @@ pub(crate) fn label_kind(key: &[u8], parts: Option<&Parts>) -> label::Kind {
     }
 }
 
-/// A read refers to an object and follows its chunks as they move.
+/// A reference to an object. It keeps the value readable and follows its chunks as they move.
 #[derive(Clone, Debug)]
 pub struct ObjectRef(pub(crate) Arc<Object>);
 
@@ -402,7 +410,7 @@ impl Drop for Object {
     }
 }
 
-/// As logs name it. A key may be a secret, so they have the beginning of its SHA-256.
+/// Shows a prefix of the key's SHA-256 hash instead of the key, which may be a secret.
 impl fmt::Debug for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digest = Sha256::digest(Database::key(&self.key));
@@ -415,7 +423,7 @@ impl fmt::Debug for Object {
     }
 }
 
-/// An object that is found by its key.
+/// A wrapper that hashes and compares objects by key.
 #[derive(Debug)]
 pub(super) struct ByKey(pub(super) Arc<Object>);
 

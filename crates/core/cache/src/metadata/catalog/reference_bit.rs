@@ -1,4 +1,4 @@
-//! When an object was last used.
+//! Tracks when an object was last used.
 
 use std::{
     cell::Cell,
@@ -12,22 +12,23 @@ use std::{
 use infinicache_host::clock;
 use infinicache_wire::Version;
 
-/// When an object was last used or created, and whether it was used since eviction last considered it.
+/// The time of an object's creation or last use, and a bit that is set if it was used since
+/// eviction last considered it.
 #[derive(Debug)]
 pub(crate) struct ReferenceBit {
-    /// Orders objects for eviction: the lowest stamp goes first.
+    /// The eviction order: the lowest stamp is evicted first.
     stamp: AtomicU64,
-    /// The bit, and above it the second of the last use.
+    /// Bit 0 is the reference bit. The other bits hold the time of the last use, in seconds.
     used: AtomicU32,
 }
 
 const BIT: u32 = 1;
 
-/// Stamps of this process start here, above those of objects that it has only found.
+/// The lowest stamp that this process assigns. Recovered objects have lower ones.
 const FIRST_STAMP: u64 = 1 << 62;
 
 impl ReferenceBit {
-    /// That of an object that is made now.
+    /// Creates the state of a new object.
     pub(super) fn new() -> Self {
         Self {
             stamp: next_stamp().into(),
@@ -41,18 +42,18 @@ impl ReferenceBit {
         self.used.store(second() | BIT, Relaxed);
     }
 
-    /// The object was used when `other` was.
+    /// Copies the last use from `other`.
     pub(crate) fn inherit(&self, other: &Self) {
         self.stamp.store(other.stamp(), Relaxed);
         self.used.store(other.used.load(Relaxed), Relaxed);
     }
 
-    /// Ranks the object no lower than `stamp`. Returns whether it ranked lower.
+    /// Raises the stamp to at least `stamp`, and returns whether it changed.
     pub(crate) fn raise(&self, stamp: u64) -> bool {
         self.stamp.fetch_max(stamp, Relaxed) < stamp
     }
 
-    /// Orders an object that an earlier proxy wrote by the time of that write. Its reads are unknown.
+    /// Ranks a recovered object by its write time, because its reads are unknown.
     pub(crate) fn rank_by_write(&self, version: Version) {
         self.stamp.store(version.counter.min(FIRST_STAMP), Relaxed);
     }
@@ -66,12 +67,12 @@ impl ReferenceBit {
         self.used.load(Relaxed) & BIT != 0
     }
 
-    /// For how long the object has not been used, in whole seconds.
+    /// Returns the time since the last use, in whole seconds.
     pub(crate) fn idle(&self) -> Duration {
         Self::between(self.used.load(Relaxed), second())
     }
 
-    /// The clock may have been set back meanwhile.
+    /// Returns the time from `used` to `now`, or zero if the clock was set back.
     fn between(used: u32, now: u32) -> Duration {
         let seconds = now.wrapping_sub(used & !BIT).cast_signed().max(0) >> 1;
         Duration::from_secs(seconds.unsigned_abs().into())
@@ -83,8 +84,8 @@ impl ReferenceBit {
     }
 }
 
-/// Returns nanoseconds of the monotonic clock, strictly increasing on each thread. A shared counter would
-/// make all reads contend for one cache line.
+/// Returns nanoseconds of the monotonic clock, strictly increasing on each thread. A shared counter
+/// would make all reads contend for one cache line.
 fn next_stamp() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     thread_local!(static LAST: Cell<u64> = const { Cell::new(0) });
@@ -95,7 +96,7 @@ fn next_stamp() -> u64 {
     stamp
 }
 
-/// This second, where the last one is kept. It begins anew every 68 years.
+/// Returns the current Unix time in the format of `used`. It wraps around every 68 years.
 fn second() -> u32 {
     (clock::unix_seconds() as u32) << 1
 }
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clearing_the_bit_keeps_the_time_of_the_last_use() {
+    fn clear_keeps_the_time_of_last_use() {
         let bit = ReferenceBit::new();
         assert!(!bit.is_set());
         bit.set();

@@ -1,4 +1,4 @@
-//! Where the bytes of an object are, besides or instead of the nodes.
+//! Tracks whether an object's data is on the nodes, outside the pool, or both.
 
 use std::{
     ops::Deref,
@@ -12,14 +12,14 @@ use infinicache_tiers::{Backup, ExternalCopy};
 use infinicache_wire::NodeClass;
 use parking_lot::{Mutex, MutexGuard};
 
-/// By default, on the nodes alone.
+/// The location of an object's data. The default is on the nodes only.
 ///
 /// ```text
 /// on nodes ── back up ──▶ on nodes, and in the store ── park ──▶ in the store
 ///                                     ▲─────────────── restore ──────┘
 /// ```
 ///
-/// Parking, restoring and migrating give the key another object, of the same version.
+/// Parking, restoring and migrating replace the object with a new one of the same version.
 #[derive(Debug, Default)]
 pub(crate) struct Residence {
     copy: Mutex<Option<Arc<ExternalCopy>>>,
@@ -38,12 +38,12 @@ impl Deref for BackupRef {
     fn deref(&self) -> &Backup {
         match &*self.0 {
             ExternalCopy::Backup(backup) => backup,
-            ExternalCopy::Origin(_) => unreachable!("it is made of backups only"),
+            ExternalCopy::Origin(_) => unreachable!("a BackupRef always refers to a backup"),
         }
     }
 }
 
-/// Marks an object as read by its backup, until this is dropped.
+/// A guard that marks an object as being read for its backup.
 pub(crate) struct BackupRead<'a>(&'a AtomicBool);
 
 impl Drop for BackupRead<'_> {
@@ -53,7 +53,7 @@ impl Drop for BackupRead<'_> {
 }
 
 impl Residence {
-    /// Not on the nodes.
+    /// Returns the residence of an object that exists only as `copy`.
     pub(super) fn parked(copy: Arc<ExternalCopy>) -> Self {
         Self {
             copy: Mutex::new(Some(copy)),
@@ -62,12 +62,12 @@ impl Residence {
         }
     }
 
-    /// Whether the object has no chunks, and needs none.
+    /// Returns whether the object exists only outside the pool, and so has no chunks.
     pub(crate) fn is_parked(&self) -> bool {
         self.is_parked
     }
 
-    /// The [level](NodeClass::level) of the class that holds its chunks.
+    /// Returns the [level](NodeClass::level) of the class that holds the chunks.
     pub(crate) fn level(&self) -> u8 {
         self.level.load(Relaxed)
     }
@@ -84,23 +84,24 @@ impl Residence {
         self.lock_copy().get_or_insert(copy);
     }
 
-    /// Forgets the withdrawn backup of an object on nodes, so that it can get another.
+    /// Clears the withdrawn backup of an object on nodes, so that it can be backed up again.
     pub(crate) fn clear_copy(&self) {
         *self.lock_copy() = None;
     }
 
-    /// What the log names, or is about to.
+    /// Returns the backup that is recorded in the log or about to be.
     pub(crate) fn backup(&self) -> Option<BackupRef> {
         let copy = self.copy()?;
         matches!(*copy, ExternalCopy::Backup(_)).then(|| BackupRef(copy))
     }
 
-    /// Whether the value outlives its chunks.
+    /// Returns whether the value has a durable backup, and so survives the loss of its chunks.
     pub(crate) fn is_backed_up(&self) -> bool {
         self.backup().is_some_and(|it| it.is_durable())
     }
 
-    /// Takes the exclusive right to back the object up. Fails if it has a copy, or the right is taken.
+    /// Claims the exclusive right to back up the object. Returns `false` if it already has a copy
+    /// or is already claimed.
     pub(crate) fn claim_backup(&self) -> bool {
         let copy = self.lock_copy();
         copy.is_none() && !self.is_claimed_for_backup.swap(true, Relaxed)
@@ -115,7 +116,8 @@ impl Residence {
         BackupRead(&self.is_read_for_backup)
     }
 
-    /// Returns whether its backup holds the object. A backup lets go when the object is removed.
+    /// Returns whether a backup holds a reference to the object. The backup drops it when the
+    /// object is removed.
     pub(crate) fn is_read_for_backup(&self) -> bool {
         self.is_read_for_backup.load(Relaxed)
     }

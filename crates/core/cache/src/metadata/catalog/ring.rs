@@ -1,7 +1,7 @@
-//! All objects by last use, by expiry and by tenant.
+//! Indexes all objects by last use, expiry time and tenant.
 //!
-//! Objects sit in slots, which scans walk. Those on nodes are also in queues for eviction, one for each
-//! level of classes and one for each tenant: see `recency`.
+//! Each object occupies a slot, and scans iterate over the slots. Objects on nodes are also in
+//! eviction queues, one per class level and one per tenant: see `recency`.
 
 mod recency;
 
@@ -30,20 +30,21 @@ use crate::keys::{
 pub(super) struct Ring {
     slots: Vec<Option<Arc<Object>>>,
     free: Vec<u32>,
-    /// For each slot, the stamp under which its object is in the queues.
+    /// The stamp under which each slot's object is queued.
     queued: Vec<u64>,
     levels: [Queue; NodeClass::LEVELS],
-    /// By time, then by slot.
+    /// Expiry times and slots, earliest first.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
     tenants: PerTenant<Holding>,
     pub(super) flushes: Arc<Flushes>,
-    /// How many objects they cover.
+    /// The number of objects that `flushes` cover.
     pub(super) flushed: u64,
 }
 
-/// What a tenant has: its objects are found without a look at those of others.
+/// The index of one tenant's objects, which avoids scanning those of other tenants.
 #[derive(Debug, Default)]
+// RENAME Holding TenantIndex
 struct Holding {
     slots: BTreeSet<u32>,
     queue: Queue,
@@ -71,7 +72,8 @@ impl Ring {
         self.leave(object, slot);
     }
 
-    /// `object`, which is in the ring, goes to the slot of `previous`, which leaves it.
+    /// Removes `previous` and moves `object`, which must be in the ring, to its slot.
+    // RENAME take_place replace
     pub(super) fn take_place(&mut self, object: &Arc<Object>, previous: &Arc<Object>) {
         let (Some(from), Some(to)) = (self.slot_of(object), self.slot_of(previous)) else {
             return self.remove(previous);
@@ -94,7 +96,8 @@ impl Ring {
         self.enter(object, slot);
     }
 
-    /// An object that is in this slot counts from now on.
+    /// Adds the object in `slot` to all indexes and counts.
+    // RENAME enter index
     fn enter(&mut self, object: &Object, slot: u32) {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.insert((at, slot));
@@ -110,7 +113,8 @@ impl Ring {
         });
     }
 
-    /// The same object does not count any more.
+    /// Removes the object in `slot` from all indexes and counts.
+    // RENAME leave unindex
     fn leave(&mut self, object: &Object, slot: u32) {
         if let Some(at) = object.expiration().at_ms() {
             self.expiring.remove(&(at, slot));
@@ -126,13 +130,14 @@ impl Ring {
         });
     }
 
-    /// Returns whether the keys with `prefix` are counted separately.
+    /// Returns whether usage is tracked for `prefix`.
+    // RENAME counts is_tracked
     pub(super) fn counts(&self, prefix: &Prefix) -> bool {
         prefix.is_empty() || self.tenants.get(prefix).is_some()
     }
 
-    /// Starts a flush that covers every object in its scope, in a time that depends only on the number
-    /// of tenants.
+    /// Starts a flush that covers every object in its scope. Takes time proportional to the number
+    /// of tenants, not of objects.
     pub(super) fn begin_flush(&mut self, flush: Arc<Flush>) {
         let (prefix, database) = (&flush.scope.prefix, flush.scope.database);
         let flushed = self.tally(prefix).only(database);
@@ -141,12 +146,12 @@ impl Ring {
         for (tenant, Holding { tally, .. }) in self.tenants.iter_mut() {
             if tenant.overlaps(prefix) {
                 let is_within = tenant.len() >= prefix.len();
-                let gone = if is_within {
+                let removed = if is_within {
                     tally.only(database)
                 } else {
                     flushed
                 };
-                tally.subtract_keys(&gone);
+                tally.subtract_keys(&removed);
             }
         }
         self.flushes.change(|all| all.push(flush));
@@ -175,7 +180,7 @@ impl Ring {
         }
     }
 
-    /// There are these tenants from now on, and no others.
+    /// Replaces the set of tracked prefixes, and indexes the existing objects of new ones.
     pub(super) fn set_tenants<T>(&mut self, tenants: &PerTenant<T>) {
         let mut before = std::mem::take(&mut self.tenants);
         let mut is_new = false;
@@ -203,7 +208,8 @@ impl Ring {
         }
     }
 
-    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns `true`.
+    /// Visits the objects on nodes within `scope`, least recently used first, while `visit` returns
+    /// `true`.
     pub(super) fn visit_coldest(
         &mut self,
         scope: Scope<'_>,
@@ -242,14 +248,14 @@ impl Ring {
         }
     }
 
-    /// An object was evicted.
+    /// Counts an eviction for the object's tenants.
     pub(super) fn count_eviction(&mut self, object: &Object) {
         self.change_tenants(object, |tenant| {
             tenant.tally.evicted += 1;
         });
     }
 
-    /// What is in a slot that is taken.
+    /// Returns the object in a slot, if any.
     pub(super) fn at(&self, slot: usize) -> Option<&Arc<Object>> {
         self.slots.get(slot)?.as_ref()
     }
@@ -260,15 +266,16 @@ impl Ring {
             .collect()
     }
 
-    /// Keys that have expired.
+    /// Returns the number of keys in a namespace that have expired but are not removed yet.
+    // RENAME overdue count_expired
     pub(super) fn overdue(&self, keys: &KeySpace, now_ms: u64) -> u64 {
         let due = self.expiring.range(..=(now_ms, u32::MAX));
         let objects = due.filter_map(|(_, slot)| self.at(*slot as usize));
-        let of_it = objects.filter(|it| keys.key(it.key()).is_some() && !self.flushes.cover(it));
-        of_it.count() as u64
+        let matching = objects.filter(|it| keys.key(it.key()).is_some() && !self.flushes.cover(it));
+        matching.count() as u64
     }
 
-    /// What a tenant has; all there is if there is no prefix.
+    /// Returns a tenant's usage, or the total usage if `prefix` is empty.
     pub(super) fn tally(&self, prefix: &Prefix) -> Tally {
         if prefix.is_empty() {
             return self.tally;
@@ -303,7 +310,8 @@ impl Ring {
         self.slots.len() - self.free.len()
     }
 
-    /// The same among the objects of a tenant.
+    /// Walks the objects of one tenant.
+    // RENAME walk_of walk_tenant
     fn walk_of(
         &self,
         prefix: &Prefix,
@@ -343,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_expire_in_order_and_an_expiry_can_be_changed_and_taken_back() {
+    fn expiry_is_ordered_and_can_be_changed() {
         let mut ring = Ring::default();
         let (early, late) = (object("early", Some(10)), object("late", Some(20)));
         ring.insert(&late);
@@ -360,15 +368,15 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_the_place_of_another_is_found_in_its_slot() {
+    fn replacement_takes_over_the_slot() {
         let (mut ring, objects) = ring(&["a", "b", "c"]);
         ring.remove(&objects[1]);
         let new = object("a", Some(10));
         ring.insert(&new);
         ring.take_place(&new, &objects[0]);
-        let (met, _) = ring.walk(&Prefix::default(), 0, 3);
-        let met: Vec<_> = met.iter().map(|object| object.key()[0]).collect();
-        assert_eq!(met, b"ac");
+        let (visited, _) = ring.walk(&Prefix::default(), 0, 3);
+        let visited: Vec<_> = visited.iter().map(|object| object.key()[0]).collect();
+        assert_eq!(visited, b"ac");
         assert!(Arc::ptr_eq(&ring.expired(10, 1)[0], &new));
         let counted = |keys, expiring| KeyCount { keys, expiring };
         assert_eq!(
@@ -383,18 +391,18 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_meets_every_object_once() {
+    fn walk_visits_every_object_once() {
         let (mut ring, objects) = ring(&["a", "b", "c", "d", "e"]);
         ring.remove(&objects[1]);
         let (first, next) = ring.walk(&Prefix::default(), 0, 3);
         let (second, end) = ring.walk(&Prefix::default(), next.unwrap(), 3);
         assert_eq!(end, None);
-        let met: Vec<_> = first
+        let visited: Vec<_> = first
             .iter()
             .chain(&second)
             .map(|object| object.key()[0])
             .collect();
-        assert_eq!(met, b"acde");
+        assert_eq!(visited, b"acde");
     }
 
     fn prefix(text: &str) -> Prefix {
@@ -406,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_tenant_has_is_known_whether_it_was_there_before_it_or_came_after() {
+    fn tenant_usage_includes_preexisting_objects() {
         let (mut ring, objects) = ring(&["a:1", "b:1", "c", "a:2"]);
         ring.set_tenants(&tenants(&["a:"]));
         let last = object("b:2", Some(10));
@@ -416,25 +424,28 @@ mod tests {
         let new = object("a:2", None);
         ring.insert(&new);
         ring.take_place(&new, &objects[3]);
-        let had = |ring: &Ring, text: &str| {
+        let usage = |ring: &Ring, text: &str| {
             let tally = ring.tally(&prefix(text));
             let (objects, end) = ring.walk(&prefix(text), 0, 10);
             assert_eq!(end, None);
             let keys = objects.iter().map(|it| it.key().escape_ascii().to_string());
             (tally.keys(), tally.bytes, keys.collect::<Vec<_>>())
         };
-        assert_eq!(had(&ring, "a:"), (1, 10, vec!["a:2".into()]));
-        assert_eq!(had(&ring, "b:"), (2, 20, vec!["b:1".into(), "b:2".into()]));
+        assert_eq!(usage(&ring, "a:"), (1, 10, vec!["a:2".into()]));
+        assert_eq!(
+            usage(&ring, "b:"),
+            (2, 20, vec!["b:1".into(), "b:2".into()])
+        );
         assert_eq!(ring.tally(&prefix("b:")).databases[0].expiring, 1);
         let (_, next) = ring.walk(&prefix("b:"), 0, 1);
         let (rest, end) = ring.walk(&prefix("b:"), next.unwrap(), 1);
         assert_eq!((rest[0].key(), end), (&b"b:2"[..], None));
         ring.set_tenants(&tenants(&["a:"]));
-        assert_eq!(had(&ring, "b:"), (0, 0, vec![]));
+        assert_eq!(usage(&ring, "b:"), (0, 0, vec![]));
     }
 
     #[test]
-    fn objects_are_visited_by_last_use_within_their_scope() {
+    fn objects_are_visited_in_lru_order_per_scope() {
         let (mut ring, objects) = ring(&["b:1", "a:1", "b:2", "a:2", "a:3"]);
         ring.set_tenants(&tenants(&["a:", "b:"]));
         let far = object("a:4", None);

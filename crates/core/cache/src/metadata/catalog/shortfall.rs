@@ -1,10 +1,10 @@
-//! What eviction has to free: so many bytes on each of some members.
+//! Tracks how many bytes eviction must free on each member.
 
 use infinicache_wire::MemberId;
 
 use super::object::Object;
 
-/// Bytes that are needed on members, and what has been found of them.
+/// The bytes needed on each member, and the bytes found so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shortfall(Vec<OnMember>);
 
@@ -16,7 +16,7 @@ struct OnMember {
 }
 
 impl Shortfall {
-    /// Members on which nothing is needed do not count.
+    /// Creates a shortfall, ignoring members that need 0 bytes.
     pub(crate) fn new(needed: impl IntoIterator<Item = (MemberId, u64)>) -> Self {
         let needed = needed.into_iter().filter(|(_, needed)| *needed > 0);
         let on_member = |(member, needed)| OnMember {
@@ -27,18 +27,18 @@ impl Shortfall {
         Self(needed.map(on_member).collect())
     }
 
-    /// Whether enough has been found on every member.
+    /// Returns whether enough bytes were found on every member.
     pub(crate) fn is_met(&self) -> bool {
         self.0.iter().all(|it| it.found >= it.needed)
     }
 
-    /// A member on which more is needed than was found.
+    /// Returns a member that still needs more bytes.
     pub(crate) fn unmet_on(&self) -> Option<MemberId> {
         let unmet = self.0.iter().find(|it| it.found < it.needed);
         unmet.map(|it| it.member)
     }
 
-    /// Whether `object` holds something on a member on which more is needed than was found.
+    /// Returns whether `object` has a chunk on a member that still needs more bytes.
     pub(crate) fn needs(&self, object: &Object) -> bool {
         let is_unmet = |it: &OnMember, member| it.member == member && it.found < it.needed;
         let mut needs = false;
@@ -46,7 +46,8 @@ impl Shortfall {
         needs
     }
 
-    /// Adds what `object` holds if some of it is needed; whether it is.
+    /// Counts the chunks of `object` as found if any of them is needed, and returns whether one
+    /// was.
     pub(crate) fn add(&mut self, object: &Object) -> bool {
         let needs = self.needs(object);
         if needs {

@@ -1,35 +1,36 @@
-//! How much there is of some objects.
+//! Key, object and byte counts.
 
 use super::object::Object;
 use crate::keys::database::Database;
 
-/// How much there is of some objects.
+/// Usage statistics for a set of objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// By the number of the database.
+    /// Key counts, indexed by database number.
     pub databases: [KeyCount; Database::COUNT],
-    /// Bytes of the values that are on nodes.
+    /// The total size of the values on nodes, in bytes.
     pub bytes: u64,
-    /// Objects that are on nodes, including internal and flushed ones.
+    /// The number of objects on nodes, including internal and flushed ones.
     pub(crate) on_nodes: u64,
-    /// Objects that are not.
+    /// The number of parked objects.
     pub(crate) parked: u64,
-    /// Bytes of their values.
+    /// The total size of the parked values, in bytes.
     pub(crate) parked_bytes: u64,
-    /// Objects of a tenant that were evicted.
+    /// The number of evicted objects. Counted only for tenants.
     pub evicted: u64,
 }
 
-/// How many keys a database has.
+/// The key counts of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
+    /// The number of keys.
     pub keys: u64,
-    /// Those of them that expire.
+    /// The number of keys with an expiry time.
     pub expiring: u64,
 }
 
 impl Tally {
-    /// How many keys there are in all databases.
+    /// Returns the number of keys in all databases.
     pub fn keys(&self) -> u64 {
         self.databases.iter().map(|count| count.keys).sum()
     }
@@ -65,7 +66,7 @@ impl Tally {
         }
     }
 
-    /// Returns the same with the keys of one database only, or of all.
+    /// Returns a copy that counts only the keys of `database`, or of all databases for `None`.
     pub(crate) fn only(mut self, database: Option<Database>) -> Self {
         for (number, count) in (0..).zip(&mut self.databases) {
             if database.is_some_and(|it| it.number() != number) {
@@ -88,7 +89,8 @@ impl Tally {
     }
 }
 
-/// Returns what an object counts for in quotas. A head counts for its whole value, and the parts for nothing.
+/// Returns the bytes that count toward quotas. A head counts for its whole value, and parts count
+/// as 0.
 fn value_bytes(object: &Object) -> u64 {
     if object.is_internal() {
         0

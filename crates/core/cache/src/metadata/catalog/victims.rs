@@ -1,10 +1,11 @@
-//! Which objects are to be evicted.
+//! Chooses the objects to evict.
 //!
-//! The least recently used go first, whatever their size. How many go is decided for a whole write at
-//! once: if what may go cannot make enough room on every one of its members, nothing does.
+//! Objects are evicted in LRU order, regardless of size. The decision covers a whole write: if the
+//! evictable objects cannot free enough space on all of its members, nothing is evicted.
 //!
-//! A small value is on few members, so a write seldom lacks room exactly there, and it would outlive large
-//! values that were used later. Therefore some colder values on other full members go with the victims.
+//! A small value is stored on few members, so a write rarely needs space exactly there, and the
+//! value would outlive large values that were used more recently. To prevent that, some colder
+//! values on other full members are evicted along with the victims.
 
 use std::sync::Arc;
 
@@ -16,53 +17,56 @@ use super::{
     shortfall::Shortfall,
 };
 
-/// The most colder values that go with the victims of one write.
+/// The maximum number of colder values that are evicted along with one write's victims.
+// RENAME MOST_COLDER MAX_COLDER
 const MOST_COLDER: usize = 256;
 
-/// They go until they have as many bytes as the victims, or this many.
+/// Colder values are evicted up to the victims' total size or this many bytes, whichever is more.
+// RENAME LEAST_COLDER_BYTES MIN_COLDER_BYTES
 const LEAST_COLDER_BYTES: u64 = 64 << 10;
 
-/// Whether an object may be evicted.
+/// The conditions under which an object may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EvictionClass {
-    /// In its turn.
+    /// Evicted in LRU order.
     Now,
-    /// In its turn, but only for room that is lacking: its members are not full.
+    /// Evicted in LRU order, but only if its space is needed, because its members are not full.
     IfNeeded,
-    /// If none of those that may go in their turn will do.
+    /// Evicted only if the `Now` and `IfNeeded` objects are not enough.
     Last,
-    /// If there is no other way, but then before the others, which would not help.
+    /// The value that the write replaces. Evicted only as a last resort, but then before the
+    /// others, which would not be enough.
     Replaced,
-    /// Not at this moment: its memory would not be freed, or something else keeps it for a while.
+    /// Not evictable yet: its memory would not be freed, or it is temporarily pinned.
     Later,
     Never,
 }
 
-/// The room that is to be made.
+/// The space that eviction must free.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
-    /// That of the class in which it is.
+    /// The level of the class in which the space is needed.
     pub(crate) level: u8,
-    /// What is lacking at this moment.
+    /// The space that is needed now.
     pub(crate) now: Shortfall,
-    /// What will be lacking in the end: nothing is evicted for something that cannot fit.
+    /// The space that the whole write needs. Nothing is evicted for a write that cannot fit.
     pub(crate) in_all: Shortfall,
-    /// The same, if all that readers hold of removed objects comes back.
+    /// The space that the whole write needs once readers have released all removed objects.
     pub(crate) at_best: Shortfall,
 }
 
-/// What may be evicted does not make enough room.
+/// The error returned when the evictable objects do not free enough space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotEnough {
-    /// On a member where it does not.
+    /// A member on which space is still missing.
     pub(crate) on: MemberId,
-    /// There would be enough if what is held for a while went too.
+    /// True if there will be enough once temporarily pinned objects are released.
     pub(crate) soon: bool,
 }
 
-/// What may be evicted, least recently used first.
+/// The evictable objects, least recently used first.
 struct Candidates {
-    /// Each with whether it may go although its room is not needed.
+    /// Each object has a flag that is true if it may be evicted even if its space is not needed.
     in_turn: Vec<(Arc<Object>, bool)>,
     last: Vec<Arc<Object>>,
     replaced: Option<Arc<Object>>,
@@ -71,11 +75,11 @@ struct Candidates {
 }
 
 impl Ring {
-    /// The victims that have to go so that enough is freed; none if none have to.
+    /// Returns the objects to evict to free the `wanted` space. Empty if no eviction is needed.
     ///
     /// # Errors
     ///
-    /// [`NotEnough`]; nothing has changed then.
+    /// [`NotEnough`] if the evictable objects would not free enough.
     pub(super) fn victims(
         &mut self,
         wanted: &Wanted,
@@ -139,7 +143,7 @@ impl Ring {
 }
 
 impl Candidates {
-    /// Returns as many as free what is lacking now, and some of those that are colder.
+    /// Returns enough objects to free the space that is needed now, plus some colder ones.
     fn choose(self, wanted: &Wanted) -> Vec<Arc<Object>> {
         let mut short = wanted.now.clone();
         let mut victims = Vec::from_iter(self.replaced.filter(|it| short.add(it)));
@@ -179,7 +183,7 @@ mod tests {
         ring
     }
 
-    /// Objects of these sizes, a byte each if not said otherwise, on as many members as told.
+    /// Returns an object for each pair of size and number of members.
     fn objects(sizes: &[(u64, usize)]) -> Vec<Arc<Object>> {
         let object = |(number, &(size, width)): (usize, &(u64, usize))| {
             fixture::object(&number.to_string(), size, (1, width - 1), None)
@@ -187,14 +191,14 @@ mod tests {
         sizes.iter().enumerate().map(object).collect()
     }
 
-    /// So much is lacking on members 0, 1 and so on.
-    fn lacking(bytes: &[u64]) -> Wanted {
-        let lacking = Shortfall::new((0..).map(MemberId).zip(bytes.iter().copied()));
+    /// Returns a request for these numbers of bytes on members 0, 1 and so on.
+    fn need(bytes: &[u64]) -> Wanted {
+        let need = Shortfall::new((0..).map(MemberId).zip(bytes.iter().copied()));
         Wanted {
             level: 0,
-            now: lacking.clone(),
-            in_all: lacking.clone(),
-            at_best: lacking,
+            now: need.clone(),
+            in_all: need.clone(),
+            at_best: need,
         }
     }
 
@@ -204,52 +208,50 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_goes_first() {
+    fn least_recently_used_is_evicted_first() {
         let objects = objects(&[(10, 1), (100_000, 1), (10, 1), (100_000, 1)]);
         let mut ring = ring(&objects);
         objects[1].reference_bit().set();
         objects[0].reference_bit().set();
         let evict = |()| {
-            let victims = ring
-                .victims(&lacking(&[1]), |_| EvictionClass::Now)
-                .unwrap();
+            let victims = ring.victims(&need(&[1]), |_| EvictionClass::Now).unwrap();
             victims.iter().for_each(|victim| ring.remove(victim));
             names(&victims).concat()
         };
         assert_eq!([(); 4].map(evict), ["2", "3", "1", "0"]);
         assert_eq!((ring.len(), ring.tally(&Prefix::default()).bytes), (0, 0));
-        let none = ring.victims(&lacking(&[1]), |_| EvictionClass::Now);
+        let none = ring.victims(&need(&[1]), |_| EvictionClass::Now);
         let (on, soon) = (MemberId(0), false);
         assert_eq!(none.unwrap_err(), NotEnough { on, soon });
     }
 
     #[test]
-    fn small_values_go_before_a_large_one_that_was_used_later() {
+    fn small_cold_values_are_evicted_before_large_ones() {
         let objects = objects(&[(10, 1), (10, 1), (100_000, 1), (10, 1)]);
         let mut ring = ring(&objects);
-        let victims = ring.victims(&lacking(&[100_000]), |_| EvictionClass::Now);
+        let victims = ring.victims(&need(&[100_000]), |_| EvictionClass::Now);
         assert_eq!(names(&victims.unwrap()), ["0", "1", "2"]);
     }
 
     #[test]
-    fn a_colder_value_on_other_members_goes_too_if_they_are_full() {
+    fn colder_value_on_other_full_members_is_evicted() {
         let objects = objects(&[(10, 1), (100_000, 2), (10, 1)]);
         let mut ring = ring(&objects);
-        let mut victims = |class| names(&ring.victims(&lacking(&[0, 1]), |_| class).unwrap());
+        let mut victims = |class| names(&ring.victims(&need(&[0, 1]), |_| class).unwrap());
         assert_eq!(victims(EvictionClass::Now), ["1", "0"]);
         assert_eq!(victims(EvictionClass::IfNeeded), ["1"]);
     }
 
     #[test]
-    fn nothing_goes_if_one_member_lacks_more_than_may_go() {
+    fn nothing_is_evicted_if_one_member_falls_short() {
         let objects = objects(&[(1000, 1), (1000, 2)]);
         let mut ring = ring(&objects);
         let held = |object: &Arc<Object>| match object.key() {
             b"1" => EvictionClass::Later,
             _ => EvictionClass::Now,
         };
-        let lacking = lacking(&[500, 500]);
-        let found = ring.victims(&lacking, held).unwrap_err();
+        let need = need(&[500, 500]);
+        let found = ring.victims(&need, held).unwrap_err();
         let (on, soon) = (MemberId(1), true);
         assert_eq!(found, NotEnough { on, soon });
         let never = |object: &Arc<Object>| match held(object) {
@@ -257,12 +259,12 @@ mod tests {
             other => other,
         };
         let soon = false;
-        let found = ring.victims(&lacking, never).unwrap_err();
+        let found = ring.victims(&need, never).unwrap_err();
         assert_eq!(found, NotEnough { on, soon });
     }
 
     #[test]
-    fn what_is_replaced_goes_only_if_it_must_and_then_first() {
+    fn replaced_value_is_evicted_only_as_last_resort() {
         let objects = objects(&[(1000, 1), (1000, 1), (1000, 1)]);
         let mut ring = ring(&objects);
         let eviction_class = |object: &Arc<Object>| match object.key() {
@@ -270,21 +272,21 @@ mod tests {
             _ => EvictionClass::Now,
         };
         let mut victims = |bytes| {
-            let victims = ring.victims(&lacking(&[bytes]), eviction_class).unwrap();
+            let victims = ring.victims(&need(&[bytes]), eviction_class).unwrap();
             names(&victims).concat()
         };
         let both = objects[0].footprint(0) + objects[1].footprint(0);
         assert!(!victims(both).contains('2'));
         let wanted = Wanted {
-            now: lacking(&[1]).now,
-            ..lacking(&[both + 1])
+            now: need(&[1]).now,
+            ..need(&[both + 1])
         };
         let victims = ring.victims(&wanted, eviction_class).unwrap();
-        assert_eq!(names(&victims), ["2"], "for now it is enough");
+        assert_eq!(names(&victims), ["2"], "one object meets the current need");
     }
 
     #[test]
-    fn what_remote_reads_hold_goes_last() {
+    fn objects_with_remote_reads_are_evicted_last() {
         let objects = objects(&[(1000, 1), (1000, 1)]);
         let mut ring = ring(&objects);
         objects[1].reference_bit().set();
@@ -292,13 +294,11 @@ mod tests {
             b"0" => EvictionClass::Last,
             _ => EvictionClass::Now,
         };
-        let victims = ring.victims(&lacking(&[1]), eviction_class).unwrap();
+        let victims = ring.victims(&need(&[1]), eviction_class).unwrap();
         assert_eq!(names(&victims), ["1"]);
         let two = objects[0].footprint(0) + 1;
         assert_eq!(
-            ring.victims(&lacking(&[two]), eviction_class)
-                .unwrap()
-                .len(),
+            ring.victims(&need(&[two]), eviction_class).unwrap().len(),
             2
         );
     }
@@ -314,7 +314,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn victims_are_enough_and_each_was_needed_in_its_turn(
+        fn victims_are_sufficient_and_necessary(
             made in prop::collection::vec((1u64..5000, 1usize..4, any::<bool>(), eviction_class()), 0..20),
             bytes in prop::collection::vec(0u64..12_000, 3),
             more in prop::collection::vec(0u64..6_000, 3),
@@ -328,25 +328,25 @@ mod tests {
                 made[number].3
             };
             let all: Vec<u64> = bytes.iter().zip(&more).map(|(now, more)| now + more).collect();
-            let wanted = Wanted { now: lacking(&bytes).now, ..lacking(&all) };
+            let wanted = Wanted { now: need(&bytes).now, ..need(&all) };
             let meets = |short: &Shortfall, objects: &mut dyn Iterator<Item = &Arc<Object>>| {
                 let mut short = short.clone();
                 objects.for_each(|object| { short.add(object); });
                 short.is_met()
             };
-            let going = |object: &&Arc<Object>| matches!(of(object), EvictionClass::IfNeeded | EvictionClass::Last);
-            let in_the_end = |object: &&Arc<Object>| of(object) != EvictionClass::Never;
+            let evictable = |object: &&Arc<Object>| matches!(of(object), EvictionClass::IfNeeded | EvictionClass::Last);
+            let evictable_later = |object: &&Arc<Object>| of(object) != EvictionClass::Never;
             match ring.victims(&wanted, |object| of(object)) {
                 Ok(victims) => {
-                    prop_assert!(meets(&wanted.in_all, &mut objects.iter().filter(going)));
-                    prop_assert!(victims.iter().all(|victim| going(&victim)));
+                    prop_assert!(meets(&wanted.in_all, &mut objects.iter().filter(evictable)));
+                    prop_assert!(victims.iter().all(|victim| evictable(&victim)));
                     prop_assert!(meets(&wanted.now, &mut victims.iter()));
                     let mut short = wanted.now;
                     prop_assert!(victims.iter().all(|victim| short.add(victim)));
                 }
                 Err(found) => {
-                    prop_assert!(!meets(&wanted.in_all, &mut objects.iter().filter(going)));
-                    let at_best = meets(&wanted.at_best, &mut objects.iter().filter(in_the_end));
+                    prop_assert!(!meets(&wanted.in_all, &mut objects.iter().filter(evictable)));
+                    let at_best = meets(&wanted.at_best, &mut objects.iter().filter(evictable_later));
                     prop_assert_eq!(found.soon, at_best);
                 }
             }

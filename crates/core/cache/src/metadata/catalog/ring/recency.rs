@@ -1,7 +1,7 @@
 //! Iterates over objects from the least to the most recently used.
 //!
-//! A read takes no lock: it only stamps its object. The queues therefore hold each object under the
-//! stamp that it had when it was queued, and an iteration requeues those that were used since.
+//! A read takes no lock and only updates its object's stamp. The queues therefore hold each object
+//! under the stamp it had when it was queued, and an iteration requeues those that were used since.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,8 +10,9 @@ use std::{
 
 use crate::keys::tenant::Prefix;
 
-/// The most objects that one iteration requeues, because it holds the lock of the ring. Further ones that
-/// were used come last, in their old order.
+/// The maximum number of objects that one iteration requeues, which bounds how long it holds the
+/// ring lock. Any other used objects are visited last, in their old order.
+// RENAME MOST_REQUEUED MAX_REQUEUED
 const MOST_REQUEUED: usize = 50_000;
 
 /// The stamp with which an object was queued, and its slot.
@@ -20,12 +21,12 @@ pub(super) type Position = (u64, u32);
 /// Objects on nodes, least recently used first.
 pub(super) type Queue = BTreeSet<Position>;
 
-/// Which objects an iteration visits.
+/// The set of objects that an iteration visits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Scope<'a> {
-    /// Those in the classes of one level.
+    /// The objects in the classes of one level.
     Level(u8),
-    /// Those of a tenant or a policy; all, if the prefix is empty.
+    /// The objects of a tenant or policy, or all objects if the prefix is empty.
     Prefix(&'a Prefix),
 }
 
@@ -36,11 +37,11 @@ pub(super) struct ColdestFirst {
     skipped: VecDeque<u32>,
 }
 
-/// What the ring is to do with a slot.
+/// The ring's next action on a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Visit(u32),
-    /// Its object was used since it was queued.
+    /// The object was used since it was queued.
     Requeue(u32),
 }
 
@@ -53,7 +54,8 @@ impl ColdestFirst {
         }
     }
 
-    /// Returns the next step through `queues`. `stamp` returns the current stamp of a slot's object.
+    /// Returns the next step through `queues`. `stamp` returns the current stamp of a slot's
+    /// object.
     pub(super) fn next(&mut self, queues: &[Queue], stamp: impl Fn(u32) -> u64) -> Option<Step> {
         loop {
             let heads = queues
@@ -82,7 +84,7 @@ mod tests {
     use super::{Step::*, *};
 
     #[test]
-    fn used_objects_that_cannot_be_requeued_come_last() {
+    fn used_objects_over_the_requeue_limit_come_last() {
         let queues = [Queue::from([(1, 0), (3, 2)]), Queue::from([(2, 1), (4, 3)])];
         let stamps = [9, 2, 8, 4];
         let mut coldest = ColdestFirst {
