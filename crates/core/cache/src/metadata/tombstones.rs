@@ -2,8 +2,7 @@
 //!
 //! A new leader rebuilds the catalog from the chunks on the members, and would resurrect a deleted
 //! value of which k chunks remain. A tombstone tracks those chunks until fewer than k are left, and
-//! only then may a client learn that the key has no value. Tombstones need not survive the leader,
-//! because no client has seen the delete while one exists.
+//! only then may a client learn that the key has no value.
 //!
 //! *Orphans* are chunks that were dropped from a live value but are not freed yet. Recovery would
 //! count them too, so deleting the value must also wait for them.
