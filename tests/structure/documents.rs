@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::modules::{modules, types};
+use crate::modules::{modules, roots, types};
 
 pub(crate) fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -15,7 +15,14 @@ pub(crate) fn root() -> PathBuf {
 /// The documents that tell how things are, by their path in the repository.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let mut paths = vec!["deploy/README.md".to_owned()];
-    for folder in ["", "docs/", "docs/design/adr/"] {
+    for folder in [
+        "",
+        "docs/",
+        "docs/guide/",
+        "docs/reference/",
+        "docs/design/",
+        "docs/design/adr/",
+    ] {
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             // The changelog tells how things were.
@@ -189,5 +196,20 @@ fn each_example_in_rust_is_compiled() {
     for (path, text) in documents() {
         let is_compiled = library.contains(&format!("include_str!(\"../../../../{path}\")"));
         assert!(is_compiled || !text.contains("```rust"), "{path}");
+    }
+}
+
+#[test]
+fn moved_log_targets_exist() {
+    let crates = root().join("crates");
+    let mut known = modules(&crates);
+    known.extend(roots(&crates));
+    let source = fs::read_to_string(crates.join("base/daemon/src/moved_targets.rs")).unwrap();
+    let rows = source.lines().filter(|it| it.starts_with("    (\""));
+    let targets: Vec<_> = rows.filter_map(|it| it.split('"').nth(3)).collect();
+    assert!(!targets.is_empty());
+    for target in targets {
+        let module = target.trim_start_matches("infinicache_");
+        assert!(known.contains_key(module), "{target}");
     }
 }
