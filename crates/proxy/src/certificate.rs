@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Certificate {
     server: Arc<TlsServer>,
-    /// Whether the files are unusable, so that earlier contents are in use.
+    /// True if the files are invalid, so that their last good contents are in use.
     is_stale: Arc<AtomicBool>,
 }
 
@@ -79,7 +79,7 @@ impl Certificate {
             registry.register(name, help, ConstGauge::new(value));
         };
         if let Some(validity) = self.server.validity() {
-            let help = "When the TLS certificate chain expires, in seconds since 1970";
+            let help = "Expiry time of the TLS certificate chain, in seconds since the Unix epoch";
             let expiry = unix_seconds(validity.not_after);
             gauge("expiry_timestamp_seconds", help, expiry);
             let help = "0 if the TLS certificate chain has expired or is not yet valid";
@@ -89,7 +89,7 @@ impl Certificate {
                 (Status::now(validity) == Status::Valid).into(),
             );
         }
-        let help = "1 while the TLS files are unusable and their last good contents are in use";
+        let help = "1 while the TLS files are invalid and their last good contents are in use";
         gauge("stale", help, self.is_stale.load(Relaxed).into());
         exposition::text(&registry)
     }

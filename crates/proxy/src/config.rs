@@ -1,4 +1,4 @@
-//! How a proxy is configured: each flag is an environment variable too.
+//! The proxy's configuration. Every flag can also be set by an environment variable.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -24,28 +24,29 @@ pub use crate::{
     deprecated::DeprecatedOptions, last_good::LastGoodDir, session_options::SessionOptions,
 };
 
-/// A backup holds a whole part of a value, and clients need memory beside it.
-const LEAST_BESIDE_STORE: ByteSize = ByteSize(64 << 20);
+/// The smallest buffer budget with a backing store. A backup buffers a full part of a value, and
+/// clients need memory in addition to that.
+const MIN_BUFFER_WITH_STORE: ByteSize = ByteSize(64 << 20);
 
-/// The pause between attempts to reach the backing store. The longest is also the timeout of each.
+/// The backoff between attempts to reach the backing store. Its maximum is also their timeout.
 const STORE_PROBE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
 /// The configuration of a proxy.
 #[derive(Args, Clone, Debug)]
 pub struct Config {
-    /// Where Redis clients connect
+    /// Address to listen on for Redis clients
     #[arg(long, env = "INFINICACHE_LISTEN", default_value = "127.0.0.1:6378")]
     pub listen: SocketAddr,
 
-    /// Takes the listener for that as its standard input, from the process that has started the proxy
+    /// Use standard input as the Redis listener, inherited from the parent process
     #[arg(long, env = "INFINICACHE_LISTEN_INHERITED", hide = true)]
     pub listen_inherited: bool,
 
-    /// Standard input is a Unix socket on which `up` shares the listeners of the client ports
+    /// Receive the client listeners from `up` over a Unix socket on standard input
     #[arg(long, env = "INFINICACHE_LISTEN_SHARED", hide = true)]
     pub listen_shared: bool,
 
-    /// Where nodes dial in
+    /// Address to listen on for nodes
     #[arg(
         long,
         env = "INFINICACHE_NODE_LISTEN",
@@ -53,12 +54,12 @@ pub struct Config {
     )]
     pub node_listen: SocketAddr,
 
-    /// HOST:PORT that nodes dial, or several, which they try in turn; the address of --node-listen, if
-    /// not given
+    /// HOST:PORT that nodes connect to, or several that they try in order. Default: the address of
+    /// --node-listen
     #[arg(long, env = "INFINICACHE_ADVERTISE")]
     pub advertise: Option<String>,
 
-    /// Where metrics and probes are served over HTTP
+    /// Address of the HTTP admin port, which serves metrics, probes and the status page
     #[arg(
         long,
         env = "INFINICACHE_ADMIN_LISTEN",
@@ -66,15 +67,16 @@ pub struct Config {
     )]
     pub admin_listen: SocketAddr,
 
-    /// The nodes: NAME=URL,NAME=URL,...; CLASS/NAME=URL for one of another class than memory
+    /// Static list of nodes, as NAME=URL,NAME=URL,... Use CLASS/NAME=URL for a class other than
+    /// memory
     #[arg(long, env = "INFINICACHE_NODES", value_delimiter = ',')]
     pub nodes: Vec<NodeAddress>,
 
-    /// Where other nodes are found.
+    /// Discovery of further nodes.
     #[command(flatten)]
     pub discovery: Discovery,
 
-    /// Data chunks of a large object
+    /// Number of data chunks per large object
     #[arg(
         long,
         env = "INFINICACHE_DATA",
@@ -83,7 +85,8 @@ pub struct Config {
     )]
     pub data: usize,
 
-    /// Parity chunks of an object: how many of its nodes may be lost at once
+    /// Number of parity chunks per object, which is how many simultaneous node failures it
+    /// tolerates
     #[arg(
         long,
         env = "INFINICACHE_PARITY",
@@ -92,8 +95,8 @@ pub struct Config {
     )]
     pub parity: usize,
 
-    /// Keep values on as few as this many nodes, but at least parity + 1, while they fit. The code widens
-    /// as the content grows. By default, large values always use data + parity nodes
+    /// Store values on as few as this many nodes (at least parity + 1) while they fit, and widen
+    /// the code as the data grows. By default, large values always use data + parity nodes
     #[arg(long, env = "INFINICACHE_MIN_NODES", value_name = "COUNT")]
     pub min_nodes: Option<usize>,
 
@@ -101,8 +104,8 @@ pub struct Config {
     #[arg(long, env = "INFINICACHE_SCALE_UP_WAIT", default_value = "20s", value_parser = parse_duration)]
     pub scale_up_wait: Duration,
 
-    /// Rate limit for moving chunks to emptier nodes and for re-encoding values, each; client traffic
-    /// counts against it. 0 disables both
+    /// Rate limit for moving chunks to emptier nodes, and separately for re-encoding values. Client
+    /// traffic counts against it; 0 disables both
     #[arg(
         long,
         env = "INFINICACHE_REBALANCE_BYTES_PER_SECOND",
@@ -110,84 +113,88 @@ pub struct Config {
     )]
     pub rebalance_bytes_per_second: ByteSize,
 
-    /// Largest value
+    /// Maximum size of a value
     #[arg(long, env = "INFINICACHE_MAX_OBJECT_BYTES", default_value = "16GiB")]
     pub max_object_bytes: ByteSize,
 
-    /// Memory for values that pass through
+    /// Memory limit for buffering values in transit
     #[arg(long, env = "INFINICACHE_BUFFER_BYTES", default_value = "512MiB")]
     pub buffer_bytes: ByteSize,
 
-    /// Values up to this length are stored in one exchange with their nodes, and kept in the proxy's memory too
+    /// Maximum size of a small value. Small values are written in one round trip to their nodes,
+    /// and are also cached in the proxy's memory
     #[arg(long, env = "INFINICACHE_SMALL_VALUE_MAX", default_value = "16KiB")]
     pub small_value_max: ByteSize,
 
-    /// Memory for such values; 0 keeps none
+    /// Memory limit for caching small values in the proxy; 0 disables this cache
     #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", default_value = "64MiB")]
     pub small_values_bytes: ByteSize,
 
-    /// Memory that a node is taken to have until it has told
+    /// Node capacity to assume until the node reports its own
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", default_value = "256MiB")]
     pub node_memory: ByteSize,
 
-    /// After how long without requests the platform stops a node; nodes with data are kept awake within it
+    /// Idle time after which Knative stops a node. Nodes that hold data are woken again within
+    /// this time
     #[arg(long, env = "INFINICACHE_NODE_IDLE_WINDOW", default_value = "60s", value_parser = parse_duration)]
     pub node_idle_window: Duration,
 
-    /// How long a node may take to answer a wake, and to dial, before it is tried again
+    /// Timeout for a node to respond to a wake request and connect, after which the wake is retried
     #[arg(long, env = "INFINICACHE_WAKE_DEADLINE", default_value = "5s", value_parser = parse_duration)]
     pub wake_deadline: Duration,
 
-    /// A node that was not heard of for this long is lost, if the pool can do without it
+    /// Time after which an unresponsive node is declared lost, if no value would be lost with it
     #[arg(long, env = "INFINICACHE_NODE_LOST_AFTER", default_value = "10s", value_parser = parse_duration)]
     pub node_lost_after: Duration,
 
-    /// A node that was not heard of for this long is lost, whatever is lost with it
+    /// Time after which an unresponsive node is declared lost, even if values are lost with it
     #[arg(long, env = "INFINICACHE_NODE_DEAD_AFTER", default_value = "15m", value_parser = parse_duration)]
     pub node_dead_after: Duration,
 
-    /// How long the proxy may answer after a majority of its members last did; a later run of it waits for the end of that
+    /// Duration of the leader lease: how long the proxy may serve requests after a majority of its
+    /// members last replied. A new leader waits for it to expire
     #[arg(long, env = "INFINICACHE_LEASE", default_value = "5s", value_parser = parse_duration)]
     pub lease: Duration,
 
-    /// What is known of the run of the proxy before this one
+    /// State of the previous leader of this pool
     #[arg(long, env = "INFINICACHE_PREDECESSOR", default_value = "unknown")]
     pub predecessor: Predecessor,
 
-    /// How long a new run waits for members of the one before
+    /// How long a new leader waits for the previous leader's members during recovery
     #[arg(long, env = "INFINICACHE_RECOVERY_DEADLINE", default_value = "20s", value_parser = parse_duration)]
     pub recovery_deadline: Duration,
 
-    /// How long members that were replaced may take to dial a new run; what suits --predecessor, if
-    /// not given
+    /// How long a new leader waits for replaced members to connect. The default depends on
+    /// --predecessor
     #[arg(long, env = "INFINICACHE_STRAGGLER_DEADLINE", value_parser = parse_duration, hide = true)]
     pub straggler_deadline: Option<Duration>,
 
-    /// A node that was not heard of for this long is pinged before it is relied on
+    /// Ping a node before using it if nothing has been received from it for this long
     #[arg(long, env = "INFINICACHE_PREFLIGHT_FRESHNESS", default_value = "2s", value_parser = parse_duration)]
     pub preflight_freshness: Duration,
 
-    /// How long the sessions of nodes last.
+    /// The lifetime of node sessions.
     #[command(flatten)]
     pub sessions: SessionOptions,
 
-    /// A client that neither sends nor takes anything of a value for this long is dropped
+    /// Disconnect a client whose transfer of a value makes no progress for this long
     #[arg(long, env = "INFINICACHE_STALL_TIMEOUT", default_value = "30s", value_parser = parse_duration)]
     pub stall_timeout: Duration,
 
-    /// A client that asks for nothing for this long is dropped, as by Redis's timeout; 0 is never
+    /// Disconnect a client that is idle for this long, like Redis's timeout setting; 0 disables
+    /// this
     #[arg(long, env = "INFINICACHE_IDLE_TIMEOUT", default_value = "0s", value_parser = parse_duration)]
     pub idle_timeout: Duration,
 
-    /// After how long a silence the system asks whether a client is still there; 0 is never
+    /// Idle time before TCP keepalive probes are sent to a client; 0 disables them
     #[arg(long, env = "INFINICACHE_TCP_KEEPALIVE", default_value = "300s", value_parser = parse_duration)]
     pub tcp_keepalive: Duration,
 
-    /// Most client connections; fewer, if the system does not let the process have so many files open
+    /// Maximum number of client connections. Lowered if the limit on open files requires it
     #[arg(long, env = "INFINICACHE_MAX_CONNECTIONS", default_value_t = 10_000)]
     pub max_connections: usize,
 
-    /// Fastest pace of repair, in bytes of values a second; what clients move is taken off it
+    /// Rate limit for repair, in bytes of values per second. Client traffic counts against it
     #[arg(
         long,
         env = "INFINICACHE_REPAIR_BYTES_PER_SECOND",
@@ -195,7 +202,7 @@ pub struct Config {
     )]
     pub repair_bytes_per_second: ByteSize,
 
-    /// Objects that are moved at once off nodes that are about to go
+    /// Number of objects to move concurrently off draining nodes
     #[arg(
         long,
         env = "INFINICACHE_EVACUATIONS",
@@ -204,7 +211,7 @@ pub struct Config {
     )]
     pub evacuations: u64,
 
-    /// Fastest pace of that, in bytes of chunks a second
+    /// Rate limit for moving chunks off draining nodes, in bytes per second
     #[arg(
         long,
         env = "INFINICACHE_EVACUATION_BYTES_PER_SECOND",
@@ -217,11 +224,12 @@ pub struct Config {
     #[command(flatten)]
     pub deprecated: DeprecatedOptions,
 
-    /// An object that there are too few nodes for is written anew with a narrower code after this long
+    /// Re-encode an object with a narrower code after there have been too few nodes for this long
     #[arg(long, env = "INFINICACHE_REENCODE_AFTER", default_value = "60s", value_parser = parse_duration)]
     pub reencode_after: Duration,
 
-    /// Nodes are emptied and let go while the others would be filled no further than this percentage; 0 is never
+    /// Empty and release nodes as long as the remaining ones would be at most this percent full;
+    /// 0 disables this
     #[arg(
         long,
         env = "INFINICACHE_CONSOLIDATE_BELOW",
@@ -230,12 +238,12 @@ pub struct Config {
     )]
     pub consolidate_below: u8,
 
-    /// For how long the pool has to be that empty before a node is let go
+    /// How long usage must stay below --consolidate-below before a node is released
     #[arg(long, env = "INFINICACHE_CONSOLIDATE_AFTER", default_value = "120s", value_parser = parse_duration)]
     pub consolidate_after: Duration,
 
-    /// How fast objects that no client reads are read and verified, in bytes a second; 0 is not at
-    /// all
+    /// Rate at which objects that no client reads are verified in the background, in bytes per
+    /// second; 0 disables scrubbing
     #[arg(
         long,
         env = "INFINICACHE_SCRUB_BYTES_PER_SECOND",
@@ -243,15 +251,15 @@ pub struct Config {
     )]
     pub scrub_bytes_per_second: ByteSize,
 
-    /// What is behind the pool.
+    /// The backing store, origins and policies.
     #[command(flatten)]
     pub tiers: TierOptions,
 
-    /// Where the pool's secret comes from.
+    /// The source of the pool's secret.
     #[command(flatten)]
     pub secret: SecretSource,
 
-    /// Where users and their passwords come from.
+    /// The source of users and passwords.
     #[command(flatten)]
     pub access: AccessOptions,
 
@@ -264,29 +272,29 @@ pub struct Config {
     #[command(flatten)]
     pub tls: TlsOptions,
 
-    /// What to start with if one of the files above is unusable.
+    /// Fallback copies of the files above, for starting while one of them is invalid.
     #[command(flatten)]
     pub last_good: LastGoodDir,
 }
 
-/// What is known of the run of the proxy before this one.
+/// The state of the previous leader of the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Predecessor {
-    /// There was none: nodes hold nothing.
+    /// There was no previous leader, so the nodes hold no data.
     None,
-    /// It has ended: its lease need not be waited for.
+    /// It has exited, so there is no need to wait for its lease to expire.
     Dead,
-    /// It may still run.
+    /// It may still be running.
     Unknown,
 }
 
 impl Config {
-    /// Applies the flags that stand for others: deprecated ones, and `--optional-password-file`.
-    /// Returns a future that completes when the process has to be restarted to apply them again.
+    /// Applies the flags that set other flags: deprecated ones, and `--optional-password-file`.
+    /// Returns a future that completes when the process must restart to apply them again.
     ///
     /// # Errors
     ///
-    /// If it is unknown whether the optional password file exists.
+    /// Fails if the existence of the optional password file cannot be determined.
     pub fn resolve(&mut self) -> anyhow::Result<BoxFuture<'static, ()>> {
         self.reencode_after = self.deprecated.recode_after.unwrap_or(self.reencode_after);
         if let Some(file) = &self.optional_password_file
@@ -297,18 +305,19 @@ impl Config {
         Ok(future::pending().boxed())
     }
 
-    /// Finds out whether a proxy can start with this.
+    /// Validates the configuration.
     ///
     /// # Errors
     ///
-    /// If something makes no sense, or names what cannot be read.
+    /// Fails if a setting is invalid, or names a file that cannot be read.
     pub fn check(&self) -> anyhow::Result<()> {
         let code = self.code()?;
         self.secret.load()?;
         let has_store = self.tiers.bucket()?.is_some();
         anyhow::ensure!(
-            !has_store || self.buffer_bytes >= LEAST_BESIDE_STORE,
-            "a --store needs --buffer-bytes of at least {LEAST_BESIDE_STORE}"
+            !has_store || self.buffer_bytes >= MIN_BUFFER_WITH_STORE,
+            "--store requires --buffer-bytes of at least {MIN_BUFFER_WITH_STORE}, got {}",
+            self.buffer_bytes
         );
         self.last_good.restore(&self.access, &self.tiers, code);
         Policies::load(&self.tiers, code, &TierMetrics::default())?;
@@ -317,12 +326,12 @@ impl Config {
 
     /// Returns a task that reloads the users and policies until it is dropped.
     ///
-    /// A replica runs it while it follows too. Otherwise a term that starts while a file is unusable
-    /// would fall back to the content from the start of the process, and restore deleted users.
+    /// A replica also runs it as a follower. Otherwise a term that starts while a file is invalid
+    /// would fall back to the contents from the start of the process, and restore deleted users.
     ///
     /// # Errors
     ///
-    /// If a file has never been valid.
+    /// Fails if a file has never been valid.
     pub fn follow_files(&self) -> anyhow::Result<impl Future<Output = ()> + Send + use<>> {
         let users = self.access.load()?.follow(|_| ());
         let policies = Policies::load(&self.tiers, self.code()?, &TierMetrics::default())?;
@@ -337,11 +346,12 @@ impl Config {
         })
     }
 
-    /// Returns a future that completes once the backing store has answered, or at once without `--store`.
+    /// Returns a future that completes once the backing store has responded, or immediately without
+    /// `--store`.
     ///
     /// # Errors
     ///
-    /// If `--store` is invalid.
+    /// Fails if `--store` is invalid.
     pub fn reach_store(&self) -> anyhow::Result<impl Future<Output = ()> + Send + use<>> {
         let bucket = self.tiers.bucket()?.filter(|_| self.tiers.store.is_some());
         Ok(async move {
@@ -362,18 +372,18 @@ impl Config {
         })
     }
 
-    /// The code of the pool.
+    /// Returns the pool's erasure code.
     ///
     /// # Errors
     ///
-    /// If there is no such code, or too few nodes for any.
+    /// Fails if the code is invalid, or if there are too few nodes for its parity.
     pub(crate) fn code(&self) -> anyhow::Result<Code> {
         let code = Code::new(self.data, self.parity)?;
         let nodes = self.nodes.iter().filter(|it| it.class.is_memory()).count();
-        // How many are found is not known before they are.
+        // With discovery, the number of nodes is not known yet.
         anyhow::ensure!(
             nodes > code.parity() || self.discovery.is_on(),
-            "{nodes} nodes cannot bear {} losses",
+            "--parity {0} requires more than {0} memory nodes, but --nodes lists {nodes}",
             code.parity()
         );
         Ok(code)
@@ -385,7 +395,7 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct Flags {
         #[command(flatten)]
         config: Config,
     }
@@ -393,11 +403,13 @@ mod tests {
     fn code(line: &str) -> anyhow::Result<Code> {
         let words = ["proxy", "--discover", "kubernetes"];
         let words = words.into_iter().chain(line.split(' '));
-        <Line as clap::Parser>::try_parse_from(words)?.config.code()
+        <Flags as clap::Parser>::try_parse_from(words)?
+            .config
+            .code()
     }
 
     #[test]
-    fn a_code_has_data_and_at_most_255_chunks() {
+    fn code_needs_data_and_at_most_255_chunks() {
         assert_eq!(code("--data 254 --parity 1").unwrap().width(), 255);
         assert_eq!(code("--data 1 --parity 254").unwrap().width(), 255);
         for line in [

@@ -1,21 +1,24 @@
-//! How many clients may be connected, by how many files the system lets the process have open.
+//! Derives the maximum number of clients from the process's limit on open files.
 //!
-//! Each connection is one. Nodes have to get in and probes have to be answered however many
-//! clients there are, so a part is kept for them and for the process itself.
+//! Each connection uses a file descriptor. Nodes must be able to connect and probes must succeed
+//! however many clients there are, so some descriptors are reserved for them and for the process.
 
 use tracing::warn;
 
 use crate::config::Config;
 
-/// Files that are kept besides those of clients: for handshakes of nodes, the admin port, the
-/// Kubernetes API, wakes of nodes that are found later, threads and what they wait with.
+/// Descriptors reserved for node handshakes, the admin port, the Kubernetes API, wakes of
+/// discovered nodes, and the event loops of threads.
+// RENAME KEPT RESERVED
 const KEPT: u64 = 1024;
 
-/// Files for each node that is known beforehand: its link, that of its predecessor, and a wake.
+/// Descriptors reserved for each configured node: its link, its predecessor's link, and a wake.
+// RENAME KEPT_FOR_NODE RESERVED_PER_NODE
 const KEPT_FOR_NODE: u64 = 3;
 
-/// How many clients may be connected, if so many files may be open: as many as are configured, or
-/// fewer, which is said.
+/// Returns the maximum number of clients under a limit of `open_files`. Logs a warning if that is
+/// less than `--max-connections`.
+// RENAME affordable max_connections
 pub(crate) fn affordable(config: &Config, open_files: u64) -> usize {
     let wanted = config.max_connections;
     let affordable = wanted.min(at_most(config.nodes.len(), open_files));
@@ -24,16 +27,17 @@ pub(crate) fn affordable(config: &Config, open_files: u64) -> usize {
             wanted,
             max_connections = affordable,
             open_files,
-            "the limit of open files allows fewer clients than are configured"
+            "lowering --max-connections to fit the limit on open files"
         );
     }
     affordable
 }
 
-/// What is left to clients: at least half, so that a low limit does not shut them out.
+/// Returns the descriptors left for clients: at least half, so that a low limit still admits some.
+// RENAME at_most available_to_clients
 fn at_most(nodes: usize, open_files: u64) -> usize {
-    let kept = KEPT + KEPT_FOR_NODE * nodes as u64;
-    let left = open_files - kept.min(open_files / 2);
+    let reserved = KEPT + KEPT_FOR_NODE * nodes as u64;
+    let left = open_files - reserved.min(open_files / 2);
     usize::try_from(left).unwrap_or(usize::MAX)
 }
 
@@ -42,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_kept_for_nodes_and_probes_whatever_the_limit() {
+    fn descriptors_are_reserved_for_nodes_and_probes() {
         for (nodes, open_files, clients) in [
             (0, 0, 0),
             (0, 1, 1),

@@ -41,7 +41,8 @@ pub(crate) const METRICS: MetricAliases = MetricAliases {
     ],
 };
 
-/// Flags that were renamed. They are separate arguments, because a clap alias has no variable.
+/// Flags that were renamed. They are separate arguments because a clap alias cannot have its own
+/// environment variable.
 #[derive(Clone, Debug)]
 pub struct DeprecatedOptions {
     /// `--recode-after`, unless `--reencode-after` or its variable is set too.

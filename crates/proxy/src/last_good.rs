@@ -1,8 +1,9 @@
-//! Last good copies of the files that a proxy reloads, for the proxy that starts after it.
+//! Keeps the last good copies of the files that a proxy reloads, for the next proxy to start from.
 //!
 //! A running proxy ignores a file that has become invalid. A new process has nothing to fall back
-//! on, so `infinicache up` saves each valid version with a [`LastGoodWriter`]. A proxy that is given
-//! the directory treats its start as a reload: it begins with the copies, and then reads the files.
+//! on, so `infinicache up` saves each valid version with a [`LastGoodWriter`]. A proxy that is
+//! given the directory treats its start as a reload: it begins with the copies, and then reads the
+//! files.
 
 use std::{
     fs::{self, File},
@@ -26,10 +27,10 @@ const POLICIES: &str = "policies";
 /// The copies of [`ServerIdentity::files`], in that order.
 const TLS: [&str; 3] = ["certificate", "key", "client-ca"];
 
-/// The largest file that is copied, in bytes. The proxy accepts none that is larger.
+/// The maximum size of a copied file, in bytes. The proxy rejects larger files too.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Where the copies are.
+/// The location of the last good copies.
 #[derive(Args, Clone, Debug)]
 pub struct LastGoodDir {
     /// Directory with the last good copies of the user, policy and TLS files; `up` maintains it
@@ -41,7 +42,7 @@ impl LastGoodDir {
     /// Loads the copies of the user file and the policy file, so that later loads with the same
     /// options can fall back on them. Clones of the options share that fallback.
     pub(crate) fn restore(&self, access: &AccessOptions, tiers: &TierOptions, code: Code) {
-        // An unusable copy does not matter if the file itself is usable; its load decides.
+        // Errors are ignored: an invalid copy does not matter if the original is valid.
         if let Some(copy) = self.copy(USERS) {
             let mut access = access.clone();
             access.password_file = access.password_file.map(|_| copy.clone());
@@ -55,7 +56,7 @@ impl LastGoodDir {
         }
     }
 
-    /// Loads the TLS files, or their copies if the files are unusable. Returns `None` without TLS.
+    /// Loads the TLS files, or their copies if the files are invalid. Returns `None` without TLS.
     pub(crate) fn tls(&self, options: &TlsOptions) -> anyhow::Result<Option<Arc<TlsServer>>> {
         options.load().or_else(|error| {
             let Some(identity) = options.identity()? else {
@@ -83,7 +84,7 @@ impl LastGoodDir {
     }
 }
 
-/// Keeps the copies up to date. Its methods block on the disk.
+/// The writer that keeps the copies up to date. Its methods block on disk I/O.
 #[derive(Debug)]
 pub struct LastGoodWriter {
     directory: PathBuf,
@@ -103,7 +104,7 @@ struct Group {
     files: Vec<(PathBuf, &'static str)>,
     /// The last good contents.
     contents: Option<Vec<Vec<u8>>>,
-    /// The error that was logged last.
+    /// The most recently logged error.
     error: Option<String>,
 }
 
@@ -115,12 +116,12 @@ enum Kind {
 }
 
 impl LastGoodWriter {
-    /// Creates a writer for the files that the options name. Only its owner may be able to read
-    /// `directory`, because the copies include passwords and the private key.
+    /// Creates a writer for the files that the options name. `directory` must be readable only by
+    /// its owner, because the copies include passwords and the private key.
     ///
     /// # Errors
     ///
-    /// If the TLS options are inconsistent.
+    /// Fails if the TLS options are inconsistent.
     pub fn new(
         directory: PathBuf,
         access: AccessOptions,
@@ -157,7 +158,7 @@ impl LastGoodWriter {
         })
     }
 
-    /// Returns whether the last good users include no default user without a password.
+    /// Returns whether clients must authenticate, according to the last good user file.
     pub fn requires_password(&self) -> bool {
         self.requires_password
     }
@@ -167,7 +168,7 @@ impl LastGoodWriter {
         let mut groups = std::mem::take(&mut self.groups);
         for group in &mut groups {
             let updated = self.update_group(group);
-            // Also after an error: a cleaner of temporary files may have removed the copies.
+            // Write even after an error: a temporary file cleaner may have removed the copies.
             let written = group.write(&self.directory);
             let error = updated.and(written).err().map(|it| format!("{it:#}"));
             // Without an earlier version the proxy does not start, and reports the error itself.
@@ -176,7 +177,7 @@ impl LastGoodWriter {
                     event = "last_good_kept",
                     kind = ?group.kind,
                     error,
-                    "cannot use a changed file; proxies start with its last good version"
+                    "changed file is invalid or cannot be copied; new proxies will start with its last good version"
                 );
             }
             group.error = error;
@@ -190,9 +191,9 @@ impl LastGoodWriter {
             return Ok(());
         }
         self.validate(group.kind)?;
-        // If they have changed again, other contents were validated.
+        // If the files changed again in the meantime, `contents` is not what was validated.
         if group.read()? == contents && group.contents.replace(contents).is_some() {
-            info!(event = "last_good_updated", kind = ?group.kind, "a file has changed");
+            info!(event = "last_good_updated", kind = ?group.kind, "updating the last good copy of a changed file");
         }
         Ok(())
     }

@@ -1,32 +1,25 @@
-//! The proxy: Redis clients and smart clients on one side, nodes on the other.
+//! The proxy process, which assembles the node pool, the cache and the Redis server.
 //!
-//! It owns the metadata and decides everything that is to be decided: which nodes
-//! are members, where chunks go, what the value of a key is. Values are on the nodes,
-//! and pass through it a stripe at a time; the `hot_cache` has copies of small ones.
-//! It knows nothing of Kubernetes beyond a URL to wake each node by; the crate
-//! `discovery` alone does.
+//! The work is done by three crates, each of which depends only on those before it:
 //!
-//! The life of a `GET`:
+//! 1. [`infinicache_pool`] wakes nodes, tracks membership and holds the leader lease;
+//! 2. [`infinicache_cache`] owns the metadata, and stores, recovers and repairs values;
+//! 3. [`infinicache_redis`] serves Redis clients and smart clients.
 //!
-//! 1. `server` accepts a connection and `resp` reads a command off it;
-//! 2. `command` finds the command's file, which asks for the key's value;
-//! 3. `cache` finds the object in the `metadata::catalog`;
-//! 4. [`infinicache_engine::Reader`] asks k of its holders for the first stripe,
-//!    over the links that they have dialled to the `pool`;
-//! 5. what is missing, broken or late is made up for from parity;
-//! 6. `resp` writes each stripe to the client while the next is on its way.
+//! This crate turns flags into their settings, binds the ports, starts their tasks and shuts them
+//! down in order. It implements no command, and does not know how values are encoded or placed.
 //!
-//! What it knows outlives it on the nodes: `infinicache_membership` has the rules by which a later
-//! run finds it again, `recovery` follows them.
+//! [`run`] runs a single proxy. With `--peers`, several proxies serve one cache: each runs
+//! [`replica::run`], and the elected one calls [`lead`] for the duration of its term.
 //!
-//! Behind the pool, `tiers` has a backing store and origins, as the `policies` say.
+//! In reading order:
 //!
-//! Beside it, `relay` and `control` serve smart clients, `upkeep::repair` restores lost chunks,
-//! `upkeep::evacuation` moves those that are about to be (both take what has the least redundancy
-//! off the `upkeep::repair_queue` first), `upkeep::scrub` looks for those that are broken,
-//! `upkeep::scale_down` sees to it that no more nodes are awake than needed,
-//! `upkeep::pool_deletion` lets go of a pool that was deleted, `upkeep::background` tidies up, and
-//! `admin` shows what is going on. `process` is the list of all that is started.
+//! - [`config`], `session_options`, `optional_password` and `deprecated`: the flags;
+//! - `process`: startup and shutdown of the leader;
+//! - [`replica`]: elections, and serving clients as a follower;
+//! - `admin`: the HTTP port for probes, metrics and the status page;
+//! - `certificate` and `last_good`: reloading files, and starting while one is invalid;
+//! - `connection_limit`: fitting the number of clients to the limit on open files.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,4 +1,4 @@
-//! The proxy's process: logs, configuration, signals.
+//! The proxy's entry point: sets up logging, parses the flags and handles signals.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use clap::Parser;
 use infinicache_daemon::{files, signals, telemetry};
 use infinicache_proxy::replica::ReplicaOptions;
 
-/// Buffers of a unit come and go all the time: it recycles them without page faults, and gives back
-/// those that are wanted no longer.
+/// Unit buffers are allocated and freed constantly. jemalloc reuses them without page faults, and
+/// returns unused ones to the operating system.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The proxy of an infinicache pool: serves Redis clients from nodes that it wakes.
+/// The infinicache proxy: serves Redis clients from a pool of nodes that it wakes on demand.
 #[derive(Parser)]
 #[command(name = "infinicache-proxy", version)]
 struct Arguments {
@@ -22,7 +22,7 @@ struct Arguments {
 fn main() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let ended = runtime.block_on(run());
-    // A thread may be stuck in a store on a frozen volume.
+    // A thread may be blocked in the backing store, if that is on a frozen volume.
     runtime.shutdown_timeout(Duration::from_secs(1));
     ended
 }

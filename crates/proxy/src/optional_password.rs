@@ -1,4 +1,5 @@
-//! A password file that applies only if it exists, for manifests that serve both kinds of cache.
+//! A password file that applies only if it exists, so that one set of manifests can deploy a cache
+//! with or without a password.
 //!
 //! `deploy/k8s` cannot know whether the Secret has a password. It must protect a cache that has
 //! one, and start a cache that has none. A missing `--password-file` is an error, so it also sets
@@ -16,18 +17,18 @@ use infinicache_redis::AccessOptions;
 use tokio::time;
 use tracing::warn;
 
-/// How often a missing file is looked for.
+/// How often to check whether a missing file has been created.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes `file` the password file if it exists and `access` names no other file. Returns whether
-/// the cache is open because it is missing.
+/// clients need no password because the file is missing.
 ///
 /// # Errors
 ///
-/// If it is unknown whether the file exists, or its directory is missing too.
+/// Fails if the file's existence cannot be determined, or if its directory is missing too.
 pub(crate) fn apply(file: &Path, access: &mut AccessOptions) -> anyhow::Result<bool> {
     // The manifests pass the same text as `--password-file`, for releases without this flag. Paths
-    // are compared as text, so that a file that somebody else named stays required.
+    // are compared as text, so that a file that the user named differently stays required.
     let named = access.password_file.as_deref().map(Path::as_os_str);
     if named == Some(OsStr::new(file)) {
         access.password_file = None;
@@ -36,7 +37,7 @@ pub(crate) fn apply(file: &Path, access: &mut AccessOptions) -> anyhow::Result<b
         return Ok(false);
     }
     let exists = exists(file)
-        .with_context(|| format!("cannot look for the password file {}", file.display()))?;
+        .with_context(|| format!("cannot check for the password file {}", file.display()))?;
     if exists {
         access.password_file = Some(file.to_owned());
     } else {
@@ -60,7 +61,7 @@ fn exists(file: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(file) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // A volume that is not mounted is no evidence that there is no password.
+            // A missing directory may be an unmounted volume, which could hold a password.
             let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
             fs::metadata(directory.unwrap_or(Path::new("."))).map(|_| false)
         }

@@ -1,4 +1,4 @@
-//! The process: what is started, in order, and how it ends.
+//! Starts the leader's pool, cache and Redis server in order, and shuts them down.
 
 mod ports;
 mod settings;
@@ -34,16 +34,17 @@ pub use self::{
 };
 use crate::{admin, config::Config, connection_limit};
 
-/// How often a replica hears of its term at least.
+/// The maximum interval between reports of a term's status to its replica.
+// RENAME REPORT REPORT_INTERVAL
 const REPORT: Duration = Duration::from_millis(100);
 
-/// Runs a proxy until `shutdown` completes. Both are boxed, so that the proxy is compiled with this
-/// crate, and not again with each program that runs it.
+/// Runs a proxy until `shutdown` completes. Both futures are boxed, so that the proxy is compiled
+/// once with this crate instead of with every program that runs it.
 ///
 /// # Errors
 ///
-/// If the configuration makes no sense or a port cannot be bound; nothing has been started then.
-/// Or if this run of the proxy has to end, because another leads the pool.
+/// Fails before starting anything if the configuration is invalid or a port cannot be bound. Fails
+/// later if the proxy must step down, for example because another one leads the pool.
 pub fn run(
     config: Config,
     shutdown: BoxFuture<'static, ()>,
@@ -56,12 +57,12 @@ pub fn run(
     running.boxed()
 }
 
-/// Runs a proxy for a replica, which keeps the `ports`: clients are served once it leads. The
-/// replica shows what is for operators.
+/// Runs a proxy for one term of a replica, which owns the `ports` and serves the admin port.
+/// Clients are served once the proxy has become the leader.
 ///
 /// # Errors
 ///
-/// As those of [`run`].
+/// Fails in the same cases as [`run`].
 pub fn lead(
     config: Config,
     ports: Ports,
@@ -79,7 +80,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     memory::enable_decay();
     let code = config.code()?;
-    let watched = watch_platform(&config).await?;
+    let watcher = watch_platform(&config).await?;
     let secret = config.secret.load()?;
     config
         .last_good
@@ -97,15 +98,20 @@ async fn serve(
     run_pool(&mut tasks, &nodes, node_listener);
     let inherited = term.as_ref().map(|it| it.inherited.clone());
     let inherited = inherited.unwrap_or_default();
-    discover(&mut tasks, &nodes, watched, &inherited);
-    let (first_look, checkpoint_every) =
+    discover(&mut tasks, &nodes, watcher, &inherited);
+    let (discovery_timeout, checkpoint_every) =
         (settings::first_look(&config), config.tiers.checkpoint_every);
-    let open = cache.spawn_recovery(&mut tasks, first_look, checkpoint_every, inherited.keys);
+    let open = cache.spawn_recovery(
+        &mut tasks,
+        discovery_timeout,
+        checkpoint_every,
+        inherited.keys,
+    );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
-    let shown = shown(&mut tasks, &config, &nodes, &cache, &secret);
-    let (slow_log, metrics) = (shown.slow_log.clone(), shown.redis_metrics.clone());
-    let admin = Admin::start(shown, &ports, term.as_ref());
+    let state = shown(&mut tasks, &config, &nodes, &cache, &secret);
+    let (slow_log, metrics) = (state.slow_log.clone(), state.redis_metrics.clone());
+    let admin = Admin::start(state, &ports, term.as_ref());
 
     let (shutdown, term) = (shutdown.shared(), term.map(Arc::new));
     if let Some(term) = &term
@@ -124,7 +130,7 @@ async fn serve(
         max_connections,
         secret,
         slow_log,
-        beside_others: term.is_some(),
+        has_peers: term.is_some(),
         shedder: term
             .as_ref()
             .map_or_else(Shedder::default, |it| it.shedder.clone()),
@@ -143,16 +149,16 @@ async fn serve(
     Ok(())
 }
 
-/// The watch of what the platform tells of nodes, if discovery is on.
+/// Creates the Kubernetes watcher, if discovery is enabled.
 async fn watch_platform(config: &Config) -> anyhow::Result<Option<ClusterWatcher>> {
     if !config.discovery.is_on() {
         return Ok(None);
     }
-    let watched = ClusterWatcher::new(&config.discovery).await?;
-    Ok(Some(watched))
+    let watcher = ClusterWatcher::new(&config.discovery).await?;
+    Ok(Some(watcher))
 }
 
-/// Binds the port that nodes dial, and makes the cache over their pool.
+/// Binds the node port, and creates the pool and the cache on top of it.
 async fn bind_pool(
     config: &Config,
     code: Code,
@@ -170,8 +176,8 @@ async fn bind_pool(
     Ok((nodes, cache, node_port.listener))
 }
 
-/// Follows the term of a replica, and waits until the cache is `open`; how the run ended, if it did
-/// before that.
+/// Starts reporting the term to its replica, and waits until the cache is `open`. Returns the
+/// term's result if it ends before that.
 async fn begin_term(
     tasks: &mut BackgroundTasks,
     term: &Arc<Term>,
@@ -190,7 +196,7 @@ async fn begin_term(
     }
 }
 
-/// Logs where clients are served, and with what.
+/// Logs the client address, the erasure code and the kernel in use.
 fn log_serving(config: &Config, ports: &Ports, code: Code) -> anyhow::Result<()> {
     let address = ports.redis[0].listener.local_addr()?;
     let (nodes, kernel) = (config.nodes.len(), Kernel::detect());
@@ -198,23 +204,24 @@ fn log_serving(config: &Config, ports: &Ports, code: Code) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Users and the certificate are kept as their files are.
+/// Spawns the tasks that reload the users and the certificate when their files change.
 fn follow_access(
     tasks: &mut BackgroundTasks,
     metrics: Arc<RedisMetrics>,
     access: &Access,
     ports: &Ports,
-    beside_others: bool,
+    has_peers: bool,
 ) {
-    let told = move |is_followed| metrics.users_followed(is_followed);
-    tasks.spawn(access.clone().follow(told));
-    // A replica does so itself, whether it leads or not.
-    if let Some(certificate) = ports.certificate.clone().filter(|_| !beside_others) {
+    let on_reload = move |is_followed| metrics.users_followed(is_followed);
+    tasks.spawn(access.clone().follow(on_reload));
+    // A replica reloads the certificate itself, in any role.
+    if let Some(certificate) = ports.certificate.clone().filter(|_| !has_peers) {
         tasks.spawn(certificate.follow());
     }
 }
 
-/// Tells a replica what becomes of its term, until it resigns.
+/// Reports the term's status to the replica until the leader resigns.
+// RENAME follow_term report_term
 async fn follow_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
     let mut changes = nodes.membership().changes();
     while !nodes.lease().has_resigned() {
@@ -224,7 +231,8 @@ async fn follow_term(term: Arc<Term>, nodes: Nodes, cache: Cache) {
     }
 }
 
-/// Gives up the lead, and all work. Peers hear of it after the members, which would refuse them before.
+/// Resigns leadership and stops the background tasks. Members are notified before peers, because
+/// they would otherwise reject a peer that tries to take over.
 async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Option<&Term>) {
     nodes.resign().await;
     drop(tasks);
@@ -233,7 +241,7 @@ async fn resign(nodes: &Nodes, cache: &Cache, tasks: BackgroundTasks, term: Opti
     }
 }
 
-/// Time passes for nodes, and they may dial.
+/// Spawns the pool's ticker and the task that accepts nodes.
 fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
     tasks.spawn(nodes.clone().live());
     tasks.spawn(infinicache_pool::accept_nodes(
@@ -242,24 +250,25 @@ fn run_pool(tasks: &mut BackgroundTasks, nodes: &Nodes, listener: Listener) {
     ));
 }
 
-/// What the platform tells of nodes is taken in.
+/// Spawns the task that applies Kubernetes observations to the pool, if discovery is enabled.
 fn discover(
     tasks: &mut BackgroundTasks,
     nodes: &Nodes,
-    watched: Option<ClusterWatcher>,
+    watcher: Option<ClusterWatcher>,
     inherited: &PoolSummary,
 ) {
     let (nodes, failing) = (nodes.clone(), nodes.clone());
-    if let Some(watched) = watched {
+    if let Some(watcher) = watcher {
         nodes.observer().inherit(&inherited.nodes);
-        tasks.spawn(watched.run(
+        tasks.spawn(watcher.run(
             move |reason| failing.record_watch_failure(reason),
             move |seen| nodes.observer().observe(seen),
         ));
     }
 }
 
-/// What operators see of the cache.
+/// Creates the state behind the admin pages, and starts sampling throughput.
+// RENAME shown admin_state
 fn shown(
     tasks: &mut BackgroundTasks,
     config: &Config,
@@ -285,19 +294,19 @@ fn shown(
     }
 }
 
-/// The admin port, while this run serves it.
+/// A handle to the admin port's server.
 struct Admin {
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
 impl Admin {
-    /// Serves it, or gives its pages to the replica that does.
-    fn start(mut shown: admin::Admin, ports: &Ports, term: Option<&Term>) -> Self {
+    /// Serves the admin port, or passes its routes to the replica that does.
+    fn start(mut state: admin::Admin, ports: &Ports, term: Option<&Term>) -> Self {
         let (tracker, stop) = (TaskTracker::new(), CancellationToken::new());
-        // A replica serves these metrics itself, whether it leads or not.
-        shown.certificate = ports.certificate.clone().filter(|_| term.is_none());
-        let routes = admin::routes(shown);
+        // A replica exports the certificate's metrics itself, in any role.
+        state.certificate = ports.certificate.clone().filter(|_| term.is_none());
+        let routes = admin::routes(state);
         if let Some(term) = term {
             term.status
                 .send_modify(|status| status.admin = Some(routes));
@@ -309,7 +318,7 @@ impl Admin {
         Self { tracker, stop }
     }
 
-    /// No request is taken any more; those that were are answered.
+    /// Stops accepting requests, and waits for those in progress.
     async fn stop(self) {
         self.stop.cancel();
         self.tracker.close();
@@ -317,7 +326,7 @@ impl Admin {
     }
 }
 
-/// The clients of the Redis port.
+/// Everything needed to serve Redis clients.
 struct Clients<'a> {
     nodes: &'a Nodes,
     cache: &'a Cache,
@@ -326,26 +335,27 @@ struct Clients<'a> {
     max_connections: usize,
     secret: Secret,
     slow_log: Arc<SlowLog>,
-    beside_others: bool,
+    has_peers: bool,
     shedder: Shedder,
 }
 
 impl Clients<'_> {
-    /// Serves them until `shutdown` completes, and is `resigning` once they are answered.
+    /// Serves clients until `shutdown` completes, and runs `resigning` once their pending commands
+    /// have been answered.
     ///
     /// # Errors
     ///
-    /// If this run of the proxy had to end before.
+    /// Fails if the leader had to step down first.
     async fn serve(
         self,
-        entrances: Vec<ClientListener>,
+        listeners: Vec<ClientListener>,
         access: Access,
         shutdown: impl Future<Output = ()>,
         resigning: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let (cache, config) = (self.cache.clone(), self.config);
         let limits = settings::client_limits(config, self.max_connections);
-        let port = entrances[0].listener.local_addr()?.port();
+        let port = listeners[0].listener.local_addr()?.port();
         let observer = RedisObserver::new(cache.clone(), self.metrics.clone(), port, limits);
         let context = ServerContext::new(Keyspace::new(cache.clone()), Arc::new(observer));
         let acl_file = access.acl_file();
@@ -365,14 +375,14 @@ impl Clients<'_> {
             }
             cache.begin_handover();
         };
-        let limits = settings::server(config, self.max_connections, self.beside_others);
+        let limits = settings::server(config, self.max_connections, self.has_peers);
         let answered = async {
             if over.get().is_none() {
                 resigning.await;
             }
         };
         infinicache_redis::serve(
-            entrances,
+            listeners,
             Arc::new(context),
             to_relay,
             limits,

@@ -1,21 +1,22 @@
-//! A replica: a proxy among others of the same pool.
+//! Runs a proxy as one of several replicas that serve the same pool.
 //!
-//! One **leads**: it runs the [proxy](crate), which owns the metadata and answers by the
-//! word of its members. The others **follow**: each serves every Redis client by a
-//! [front](infinicache_front), which passes sessions on to the leader and exchanges long values with
-//! the nodes. Any of them may lead next.
+//! One replica is the **leader**: it runs the [proxy](crate), which owns the metadata and serves
+//! requests under a lease from its members. The others are **followers**: each serves Redis clients
+//! through a [front](infinicache_front), which forwards commands to the leader and transfers large
+//! values directly to and from the nodes. Any follower may become the next leader.
 //!
-//! Who leads is decided by members and witness alone (`infinicache_membership`, `infinicache_witness`):
-//! two replicas that believe to lead harm nothing, as one of them cannot answer. What is here decides
-//! who tries, and when:
+//! Only the members and the witness decide who leads (see [`infinicache_membership`] and
+//! [`infinicache_platform::witness`]). Two replicas that both consider themselves the leader do no
+//! harm, because only one can hold the lease. This module decides only who tries, and when:
 //!
-//! - `options`: the flags; `process`: the life of the process, term after term; `replica`: what it
-//!   is meanwhile;
-//! - `status`: what replicas tell each other; `listener` tells it, `peers` hears it;
-//! - `election`: who tries next, and when: pure;
-//! - `candidacy`: one try, and the term that comes of it;
-//! - `readiness`: whether it gets new clients; `rebalance`: spreads clients over the replicas again;
-//! - `metrics`: what became of leaders; `admin`: pages for operators, whatever the role.
+//! - `options`: the flags;
+//! - `process`: the main loop, and `state`: the state that outlives terms;
+//! - `status`: the message that replicas exchange, which `listener` sends and `peers` receives;
+//! - `election`: a pure state machine that decides when to become a candidate;
+//! - `candidacy`: one attempt to lead, and the resulting term;
+//! - `readiness`: the readiness probe;
+//! - `rebalance`: redistributing clients over the replicas;
+//! - `metrics` and `admin`: failover metrics, and the admin port in any role.
 
 mod admin;
 mod candidacy;

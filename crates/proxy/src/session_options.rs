@@ -1,4 +1,4 @@
-//! How long the sessions of nodes last, as it is configured for what the platform bills.
+//! Flags for the lifetime of node sessions, which can be tuned to the platform's billing.
 
 use std::time::Duration;
 
@@ -7,20 +7,21 @@ use clap::Args;
 use infinicache_daemon::parse_duration;
 use infinicache_wire::wake::Lifetimes;
 
-/// The sessions that wakes begin.
+/// Options for the sessions that wake requests start.
 #[derive(Args, Clone, Debug)]
 pub struct SessionOptions {
-    /// Have nodes hold the response to a wake open until their session is over
+    /// Make nodes hold the response to a wake request open until their session ends
     ///
-    /// For platforms that bill, or keep a process, for as long as a request takes.
+    /// Use this on platforms that bill for a process, or keep it running, only during a request.
     #[arg(long, env = "INFINICACHE_HOLD_WAKES")]
     pub hold_wakes: bool,
 
-    /// What the platform bills as a whole; 0 if it does not: sessions end shortly before the end of one
+    /// The platform's billing granularity. Sessions end shortly before a cycle does; 0 if there is
+    /// no billing cycle
     #[arg(long, env = "INFINICACHE_BILLING_CYCLE", default_value = "0s", value_parser = parse_duration, value_name = "DURATION")]
     pub billing_cycle: Duration,
 
-    /// For how long each request that a node serves is a reason for its session to go on
+    /// How long a session is extended by each request that the node serves
     #[arg(long, env = "INFINICACHE_SESSION_EXTENSION", default_value = "0s", value_parser = parse_duration, value_name = "DURATION")]
     pub session_extension: Duration,
 
@@ -28,17 +29,18 @@ pub struct SessionOptions {
     #[arg(long, env = "INFINICACHE_SESSION_GUARD", default_value = "0s", value_parser = parse_duration, value_name = "DURATION")]
     pub session_guard: Duration,
 
-    /// Longest session: less than the platform lets a request take (Knative's timeoutSeconds, 300 s)
+    /// Maximum session length. Must be less than the platform's request timeout (Knative's
+    /// timeoutSeconds, 300 s)
     #[arg(long, env = "INFINICACHE_SESSION_MAXIMUM", default_value = "270s", value_parser = parse_duration, value_name = "DURATION")]
     pub session_maximum: Duration,
 }
 
 impl SessionOptions {
-    /// What wakes say of it.
+    /// Returns the session lifetimes to send in wake requests.
     ///
     /// # Errors
     ///
-    /// If no session could be like that.
+    /// Fails if a duration is out of range, or inconsistent with another.
     pub(crate) fn lifetimes(&self) -> anyhow::Result<Lifetimes> {
         let millis = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
         let lifetimes = Lifetimes {
@@ -50,7 +52,7 @@ impl SessionOptions {
         };
         lifetimes
             .check()
-            .with_context(|| format!("sessions cannot be like this: {self:?}"))?;
+            .with_context(|| format!("invalid session options: {self:?}"))?;
         Ok(lifetimes)
     }
 }
@@ -73,12 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_unlimited_but_for_their_maximum_unless_it_is_said_otherwise() {
+    fn defaults_limit_only_the_maximum() {
         assert_eq!(lifetimes(&[]).unwrap(), Lifetimes::default());
     }
 
     #[test]
-    fn what_is_configured_is_what_wakes_say() {
+    fn flags_set_the_lifetimes() {
         let flags = [
             "--hold-wakes",
             "--billing-cycle=1m",
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_that_cannot_be_are_refused() {
+    fn invalid_lifetimes_are_rejected() {
         for flag in [
             "--session-maximum=0s",
             "--session-maximum=2h",

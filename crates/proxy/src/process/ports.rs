@@ -1,4 +1,4 @@
-//! The ports of the process.
+//! Binds the proxy's ports.
 
 use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
@@ -7,21 +7,21 @@ use infinicache_socket::{Keepalive, Listener, client_listener::ClientListener, s
 
 use crate::{certificate::Certificate, config::Config};
 
-/// Ports that are bound. They close when the last clone is dropped.
+/// The bound client and admin ports. They close when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Ports {
-    /// Where Redis clients connect: plain, and under TLS.
+    /// The listeners for Redis clients: plaintext first, then TLS.
     pub redis: Vec<ClientListener>,
-    /// Where operators look.
+    /// The listener of the admin port.
     pub admin: Arc<Listener>,
     /// The certificate of the TLS port, if there is one.
     pub certificate: Option<Certificate>,
 }
 
-/// Where nodes dial, while a proxy may lead them.
+/// The port that nodes connect to. It is bound only while the proxy leads or is a candidate.
 pub(super) struct NodePort {
     pub(super) listener: Listener,
-    /// `host:port` that nodes dial.
+    /// The `host:port` that nodes connect to.
     pub(super) advertise: String,
 }
 
@@ -40,11 +40,11 @@ impl NodePort {
 }
 
 impl Ports {
-    /// Binds those of `config`. Peers come in by the plain port, also if no one else may.
+    /// Binds the ports in `config`. Peers use the plaintext port, even with `--tls-only`.
     ///
     /// # Errors
     ///
-    /// If one cannot be bound, or the certificate of the TLS port cannot be used.
+    /// Fails if a port cannot be bound, or if the TLS certificate cannot be loaded.
     pub async fn bind(config: &Config, has_peers: bool) -> anyhow::Result<Self> {
         let tls = config.last_good.tls(&config.tls)?;
         let keepalive = Keepalive::after(config.tcp_keepalive);
@@ -54,34 +54,38 @@ impl Ports {
             let stdin = io::stdin().as_fd().try_clone_to_owned()?;
             let received = shared::receive(stdin, keepalive);
             shared = received
-                .context("no listeners on standard input")?
+                .context("--listen-shared: cannot receive listeners on standard input")?
                 .into_iter();
         }
         let mut redis = Vec::new();
         let is_for_peers = config.tls.tls_only;
         if has_peers || !is_for_peers {
-            let entrance = if !is_for_peers && let Some(entrance) = shared.next() {
-                entrance
+            let listener = if !is_for_peers && let Some(listener) = shared.next() {
+                listener
             } else if config.listen_inherited {
                 let inherited = infinicache_socket::inherit(keepalive);
-                Arc::new(inherited.context("standard input is no listener")?).into()
+                Arc::new(
+                    inherited
+                        .context("--listen-inherited: standard input is not a listening socket")?,
+                )
+                .into()
             } else {
                 Arc::new(bind(config.listen, keepalive).await?).into()
             };
             redis.push(ClientListener {
                 is_for_peers,
-                ..entrance
+                ..listener
             });
         }
         if let Some(port) = config.tls.tls_port {
             let address = SocketAddr::new(config.listen.ip(), port);
-            let entrance = match shared.next() {
-                Some(entrance) => entrance,
+            let listener = match shared.next() {
+                Some(listener) => listener,
                 None => Arc::new(bind(address, keepalive).await?).into(),
             };
             redis.push(ClientListener {
                 tls: tls.clone(),
-                ..entrance
+                ..listener
             });
         }
         let admin = bind(config.admin_listen, Keepalive::INTERNAL).await?;
@@ -96,7 +100,7 @@ impl Ports {
     ///
     /// # Errors
     ///
-    /// If the system cannot report the listener's address.
+    /// Fails if the listener's address cannot be read.
     pub fn tls_port(&self) -> io::Result<Option<u16>> {
         let tls = self.redis.iter().find(|it| it.tls.is_some());
         tls.map(|it| Ok(it.listener.local_addr()?.port()))

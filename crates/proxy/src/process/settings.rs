@@ -1,4 +1,4 @@
-//! What the parts of the process are set to, by its configuration.
+//! Derives the settings of the pool, the cache and the Redis server from the configuration.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,46 +16,54 @@ use infinicache_wire::{RunId, Secret, control::ProxyStatus};
 
 use crate::config::{Config, Predecessor};
 
-/// How much longer than a wake placing a write may take.
+/// The time allowed for placing a write, in addition to the wake deadline.
+// RENAME PLACING PLACEMENT_MARGIN
 const PLACING: Duration = Duration::from_secs(3);
 
-/// How long a new run that knows some nodes waits for the platform to tell of the others.
+/// How long a new leader with configured nodes waits for discovery to report the others.
+// RENAME FIRST_LOOK DISCOVERY_TIMEOUT
 const FIRST_LOOK: Duration = Duration::from_secs(10);
 
-/// How long members that were replaced may take to dial a new run that is where the last one was.
+/// How long replaced members may take to connect to a new leader at the previous one's address.
+// RENAME STRAGGLING STRAGGLER_GRACE
 const STRAGGLING: Duration = Duration::from_secs(1);
 
-/// The same where a name leads to the run: that there is none is believed for some seconds by those
-/// who give out names, and there may be five seconds between one attempt and the next.
+/// How long replaced members may take to connect if they find the leader through DNS. Resolvers
+/// cache a missing name for several seconds, and attempts may be five seconds apart.
+// RENAME STRAGGLING_BY_NAME STRAGGLER_GRACE_WITH_DNS
 const STRAGGLING_BY_NAME: Duration = Duration::from_secs(12);
 
-/// How long a replica that takes over waits for members that values can do without.
+/// How long a replica that takes over waits for members that no value depends on.
+// RENAME FIRST_DEADLINE FAILOVER_RECOVERY_DEADLINE
 const FIRST_DEADLINE: Duration = Duration::from_secs(3);
 
-/// How long clients of a replica may take to finish that hands over.
+/// How long clients may take to finish while a leader hands over to a peer.
+// RENAME HANDING_OVER HANDOVER_DRAIN_TIMEOUT
 const HANDING_OVER: Duration = Duration::from_secs(5);
 
-/// How long a node that is one too many may take to be empty.
+/// How long emptying a surplus node may take.
+// RENAME EMPTYING SCALE_DOWN_DRAIN_TIMEOUT
 const EMPTYING: Duration = Duration::from_secs(300);
 
-/// The epoch of this run, above those of all before it as far as clocks tell.
+/// Returns the epoch for a new leader. It exceeds all previous ones unless the clock is behind.
 pub(super) fn epoch(clock: &PoolClock) -> anyhow::Result<Epoch> {
     if fail_point("distinct_epochs") {
         return Ok(Epoch::new(1, 0));
     }
-    let bits = random::u32().context("no source of random numbers")?;
+    let bits = random::u32().context("cannot generate random numbers")?;
     Ok(Epoch::new(clock.unix_ms(), bits as u16))
 }
 
-/// What tells this process from any other run of the proxy.
+/// Returns a random ID that distinguishes this leader from all others.
+// RENAME run random_run_id
 fn run() -> anyhow::Result<RunId> {
     let mut bits = [0; 16];
-    random::fill(&mut bits).context("no source of random numbers")?;
+    random::fill(&mut bits).context("cannot generate random numbers")?;
     Ok(RunId(u128::from_le_bytes(bits)))
 }
 
-/// How the pool deals with its nodes, which dial `advertise`. Beside other proxies there is a
-/// `witness`.
+/// Returns the pool's settings. Nodes connect to `advertise`. `witness` is set if the proxy has
+/// peers.
 pub(super) fn pool(
     config: &Config,
     code: Code,
@@ -78,24 +86,24 @@ pub(super) fn pool(
     })
 }
 
-/// How the pool deals with its nodes, from what the platform does with them.
+/// Returns the timings of node lifecycles.
 fn timing(config: &Config) -> LifecycleTimings {
     let lost_after = config.node_lost_after;
     LifecycleTimings {
-        // Some may be late, or lost, before the lease is.
+        // Several pings may be late or lost before the lease expires.
         ping_every: (config.lease / 6).min(Duration::from_secs(1)),
         lost_after,
         dead_after: config.node_dead_after.max(lost_after),
-        // There has to be time to ask a silent node before it is lost.
+        // Leave time to ping an unresponsive node before it is declared lost.
         preflight_freshness: config.preflight_freshness.min(lost_after / 2),
         wake_deadline: config.wake_deadline,
         wake_backoff: Duration::from_millis(500),
-        // Three tries before the platform's window ends.
+        // Allow three attempts before Knative stops the node.
         keep_awake_every: config.node_idle_window / 3,
     }
 }
 
-/// How the cache is set up, which tells of all `proxies`.
+/// Returns the cache's settings. `proxies` lists the replicas, for status reports.
 pub(super) fn cache(
     config: &Config,
     code: Code,
@@ -124,9 +132,9 @@ pub(super) fn cache(
     })
 }
 
-/// How long a run before this one is to be reckoned with; `None` if there was none.
-/// Clients of other proxies are waiting, if there are some.
-pub(super) fn prepare_timeouts(config: &Config, beside_others: bool) -> Option<PrepareTimeouts> {
+/// Returns the timeouts of the prepare phase, or `None` if there was no previous leader. With peers
+/// the deadline is shorter, because their clients are waiting.
+pub(super) fn prepare_timeouts(config: &Config, has_peers: bool) -> Option<PrepareTimeouts> {
     let (lease, straggler_grace) = match config.predecessor {
         Predecessor::None => return None,
         Predecessor::Dead => (None, STRAGGLING),
@@ -135,7 +143,7 @@ pub(super) fn prepare_timeouts(config: &Config, beside_others: bool) -> Option<P
     Some(PrepareTimeouts {
         lease: lease.filter(|_| !fail_point("lease_waited_out")),
         straggler_grace: config.straggler_deadline.unwrap_or(straggler_grace),
-        deadline: if beside_others {
+        deadline: if has_peers {
             config.recovery_deadline.min(FIRST_DEADLINE)
         } else {
             config.recovery_deadline
@@ -143,17 +151,18 @@ pub(super) fn prepare_timeouts(config: &Config, beside_others: bool) -> Option<P
         longest_deadline: config.recovery_deadline,
         dead_after: config.node_dead_after.max(config.recovery_deadline),
         leader_lease: config.lease,
-        // If there are none, the witness says so, and nodes are not asked.
-        has_members: beside_others,
+        // If there are no members, the witness says so and the nodes are not queried.
+        has_members: has_peers,
     })
 }
 
-/// For how long the platform is asked first which nodes there are, if it is.
+/// Returns how long recovery waits for the first list of nodes, or `None` without discovery.
+// RENAME first_look discovery_timeout
 pub(super) fn first_look(config: &Config) -> Option<Duration> {
-    // No member can be asked before one is known.
+    // Without any known node there is nothing to query, so wait indefinitely.
     let known = !config.nodes.is_empty();
-    let first_look = if known { FIRST_LOOK } else { Duration::MAX };
-    config.discovery.is_on().then_some(first_look)
+    let timeout = if known { FIRST_LOOK } else { Duration::MAX };
+    config.discovery.is_on().then_some(timeout)
 }
 
 /// Returns the settings of background maintenance.
@@ -173,7 +182,7 @@ pub(super) fn maintenance(config: &Config) -> MaintenanceSettings {
     }
 }
 
-/// How long clients may take.
+/// Returns the timeouts of client connections.
 pub(super) fn timeouts(config: &Config) -> Timeouts {
     Timeouts {
         stall: config.stall_timeout,
@@ -181,23 +190,23 @@ pub(super) fn timeouts(config: &Config) -> Timeouts {
     }
 }
 
-/// What the Redis port allows to so many clients. Those of other proxies wait for the end of them, if
-/// there are some.
-pub(super) fn server(config: &Config, max_connections: usize, beside_others: bool) -> ServerConfig {
-    let usual = ServerConfig::default();
+/// Returns the Redis server's settings. With peers the drain timeout is shorter, because their
+/// clients wait until this leader's have finished.
+pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -> ServerConfig {
+    let defaults = ServerConfig::default();
     ServerConfig {
         max_connections,
         timeouts: timeouts(config),
-        has_peers: beside_others,
-        drain_timeout: if beside_others {
+        has_peers,
+        drain_timeout: if has_peers {
             HANDING_OVER
         } else {
-            usual.drain_timeout
+            defaults.drain_timeout
         },
     }
 }
 
-/// The same, as `INFO` and `CONFIG` tell of it.
+/// Returns the client limits that `INFO` and `CONFIG` report.
 pub(super) fn client_limits(config: &Config, max_connections: usize) -> ClientLimits {
     ClientLimits {
         max_object_bytes: config.max_object_bytes.0,

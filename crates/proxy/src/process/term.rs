@@ -1,4 +1,4 @@
-//! The term of a replica: what it gives to the proxy that it runs while it leads, and hears of it.
+//! The interface between a replica and the proxy that it runs for one term.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,51 +11,52 @@ use infinicache_pool::{NodeAddress, Nodes, StepDown, voters};
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
 
-/// For how long a term goes on at least after a node has followed a later one: a replica that is cut
-/// off, and tries again and again, shall not have the leader change all the time.
+/// The minimum time that a term continues after a node has followed a newer leader. It keeps a
+/// partitioned replica that retries constantly from causing constant failovers.
+// RENAME FENCED FENCED_GRACE
 const FENCED: Duration = Duration::from_secs(10);
 
-/// What a replica gives to a run of the proxy.
+/// The resources that a replica provides to the proxy for one term.
 #[derive(Debug)]
 pub struct Term {
-    /// Who says which replica leads where there are no members.
+    /// The witness, which decides who leads when there are no members.
     pub witness: Arc<dyn Witness>,
-    /// What the replica hears of the run.
+    /// The channel on which the proxy reports its status to the replica.
     pub status: watch::Sender<TermStatus>,
-    /// The replicas that there are.
+    /// The status of all replicas.
     pub proxies: watch::Receiver<Vec<ProxyStatus>>,
-    /// What the replica last heard from a leader.
+    /// The last summary that the replica received from a leader.
     pub inherited: PoolSummary,
     /// The replica's client connections.
     pub shedder: Shedder,
 }
 
-/// What a leader tells the other replicas, so that one of them can take over.
+/// The state that a leader shares with the other replicas, so that one of them can take over.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolSummary {
-    /// The nodes, for when the platform cannot list them.
+    /// The nodes, in case Kubernetes cannot list them.
     pub nodes: Vec<NodeAddress>,
-    /// The number of keys, to count those that vanish with the leader.
+    /// The number of keys, used to count those lost in a failover.
     pub keys: Option<u64>,
 }
 
-/// What becomes of a run.
+/// The status of a term.
 #[derive(Clone, Debug, Default)]
 pub struct TermStatus {
-    /// Later runs have higher ones.
+    /// The term's epoch. Newer leaders have higher epochs.
     pub epoch: u64,
-    /// Whether it leads: it knows what there is, and may answer.
+    /// True if recovery is complete and the proxy may serve requests.
     pub leads: bool,
-    /// Where its voters are woken, which can tell whom they follow.
+    /// The addresses of the voters, which a candidate queries in its pre-vote.
     pub members: Vec<NodeAddress>,
-    /// What its successor inherits.
+    /// The state that the next leader inherits.
     pub pool: PoolSummary,
-    /// The pages for operators.
+    /// The routes of the admin port.
     pub admin: Option<Router>,
 }
 
 impl Term {
-    /// Tells the replica what is so now.
+    /// Publishes the current status to the replica.
     pub(super) fn report(&self, nodes: &Nodes, cache: &Cache) {
         let status = (cache.epoch(), cache.is_open().is_ok());
         // A pre-vote is a wake: it would start a new pod for each node that is about to stop.
@@ -68,19 +69,20 @@ impl Term {
             nodes: nodes.list().for_successor(),
             keys: Some(cache.key_count()),
         };
-        self.status.send_if_modified(|told| {
-            let is_same =
-                (told.epoch, told.leads) == status && told.members == members && told.pool == pool;
-            told.pool = pool;
-            (told.epoch, told.leads) = status;
-            told.members = members;
+        self.status.send_if_modified(|reported| {
+            let is_same = (reported.epoch, reported.leads) == status
+                && reported.members == members
+                && reported.pool == pool;
+            reported.pool = pool;
+            (reported.epoch, reported.leads) = status;
+            reported.members = members;
             !is_same
         });
     }
 }
 
-/// Ends a term that a candidate has fenced without taking over. It could answer on, but never change
-/// its view again; the next one has a higher epoch than both.
+/// Ends a term that a candidate has fenced without taking over. The leader could keep serving, but
+/// could never change its view again. The next term gets a higher epoch than both.
 pub(super) async fn end_when_fenced(nodes: Nodes) {
     while !nodes.lease().is_fenced() {
         time::sleep(FENCED).await;

@@ -1,5 +1,5 @@
-//! Pages for operators, whatever the role: probes, and metrics with those of the term while there is
-//! one.
+//! A replica's admin port. It serves probes and metrics in any role, and adds the leader's pages
+//! and metrics during a term.
 
 use std::sync::Arc;
 
@@ -20,16 +20,16 @@ use tower::ServiceExt;
 use super::{metrics::Metrics, readiness::Readiness, status::Status};
 use crate::Certificate;
 
-/// Largest metrics of a term: some hundred bytes for each node and figure.
+/// The maximum size of a term's metrics, in bytes. Each node adds a few hundred bytes per metric.
 const MAX_METRICS: usize = 16 << 20;
 
-/// What the pages show.
+/// The state that the handlers read.
 #[derive(Clone, Debug)]
 pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) leader: watch::Receiver<Option<LeaderClient>>,
-    /// The pages of the term, while there is one.
+    /// The routes of the current term, if there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
     pub(crate) readiness: Readiness,
     pub(crate) certificate: Option<Certificate>,
@@ -52,7 +52,7 @@ async fn ready(State(admin): State<AdminPages>) -> Response {
     }
 }
 
-/// How the cache is, which the one that leads knows.
+/// Serves the cache report. A follower reports only that it is following.
 async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
     let Some(routes) = admin.term.borrow() else {
         return Json(CacheReport {
@@ -64,7 +64,8 @@ async fn report(State(admin): State<AdminPages>, request: Request) -> Response {
     routes.oneshot(request).await.into_response()
 }
 
-/// The same for people.
+/// Serves the status page.
+// RENAME show status_page
 async fn show(State(admin): State<AdminPages>, request: Request) -> Response {
     match admin.term.borrow() {
         Some(routes) => routes.oneshot(request).await.into_response(),

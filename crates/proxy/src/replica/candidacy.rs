@@ -1,6 +1,6 @@
-//! One try to lead, and the term that comes of it.
+//! One attempt to become the leader, and the resulting term.
 //!
-//! The term is a run of the proxy in a runtime of its own: nothing of it is left when it is over.
+//! Each term runs the proxy in its own runtime, so that none of its tasks outlive it.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -18,22 +18,25 @@ use super::{
 };
 use crate::{NodeAddress, PoolSummary, PreVote, Term, TermStatus, lead, pre_vote};
 
-/// How long members may take to say whether they hear from a leader.
+/// How long members may take to reply to a pre-vote.
+// RENAME ASKING PRE_VOTE_TIMEOUT
 const ASKING: Duration = Duration::from_millis(500);
 
-/// For how long there has to be no leader before one tries that members cannot agree to, as too few
-/// of them answer.
+/// How long there must be no leader before a replica proceeds with too few replies to its pre-vote.
+// RENAME HOPELESS NO_QUORUM_WAIT
 const HOPELESS: Duration = Duration::from_secs(5);
 
-/// For how long there has to be no leader before one tries against a minority. Leases end within a ping
-/// of each other, and a member that refuses its wake is asked again only after a back-off.
+/// How long there must be no leader before a replica overrules a minority. Leases expire within one
+/// ping interval of each other, and a member that rejects a wake is retried only after a backoff.
+// RENAME LAST_LEASES MINORITY_WAIT
 const LAST_LEASES: Duration = Duration::from_secs(1);
 
-/// How long others leave a candidate to find out what there is, besides the time for which there has
-/// been no leader. Candidates that kept displacing each other would never reach `--node-dead-after`.
+/// How long peers let a candidate recover, in addition to the time that there has been no leader.
+/// Candidates that kept displacing each other would never reach `--node-dead-after`.
+// RENAME CANDIDACY CANDIDACY_TIMEOUT
 const CANDIDACY: Duration = Duration::from_secs(60);
 
-/// What a replica knows of the last leader, which may have been itself.
+/// A replica's record of the last leader, which may have been itself.
 #[derive(Debug, Default)]
 pub(crate) struct LastLeader {
     /// Its voters.
@@ -41,14 +44,15 @@ pub(crate) struct LastLeader {
     pub(crate) pool: PoolSummary,
 }
 
-/// A try of a replica.
+/// A replica's attempt to become the leader.
 pub(crate) struct Candidacy<'a> {
     pub(crate) replica: &'a Replica,
 }
 
 impl Candidacy<'_> {
-    /// Whether no other replica can lead, as far as the members of the last leader say. There has been
-    /// none since `vacant`.
+    /// Runs a pre-vote among the last leader's `members`, and returns whether this replica may
+    /// become a candidate. There has been no leader since `vacant`.
+    // RENAME may_stand passes_pre_vote
     pub(crate) async fn may_stand(&self, members: &[NodeAddress], vacant: Instant) -> bool {
         if members.is_empty() || fail_point("pre_vote") {
             return true;
@@ -57,11 +61,11 @@ impl Candidacy<'_> {
         allows(vote, clock::now() - vacant)
     }
 
-    /// Runs a term to its end. `last` is kept up to date while it leads.
+    /// Runs a term until it ends, updating `last` while this replica leads.
     ///
     /// # Errors
     ///
-    /// Why it had to end.
+    /// Returns the reason if the proxy failed or had to step down.
     pub(crate) async fn run(&self, last: &mut LastLeader) -> anyhow::Result<()> {
         let replica = self.replica;
         let Some(ports) = replica.ports() else {
@@ -70,7 +74,7 @@ impl Candidacy<'_> {
         let redis = ports.redis[0].listener.local_addr()?;
         let tls_port = ports.tls_port()?;
         let status = watch::Sender::<TermStatus>::default();
-        let mut told = status.subscribe();
+        let mut term_status = status.subscribe();
         let mut peers = replica.peers.changes();
         let mut own = replica.own.subscribe();
         let proxies = watch::Sender::default();
@@ -88,9 +92,9 @@ impl Candidacy<'_> {
         let turn_ends = clock::now() + CANDIDACY + replica.metrics.vacancy().unwrap_or_default();
         let mut has_led = false;
         loop {
-            told.mark_unchanged();
+            term_status.mark_unchanged();
             peers.mark_unchanged();
-            let now = told.borrow();
+            let now = term_status.borrow();
             has_led |= now.leads;
             if now.leads {
                 last.members.clone_from(&now.members);
@@ -100,27 +104,28 @@ impl Candidacy<'_> {
             self.tell(&now, is_candidate, redis, tls_port);
             own.mark_unchanged();
             proxies.send_replace(self.proxies());
-            // One that goes ends by itself, once its clients have their replies.
+            // A draining leader ends its own term, once its clients have their replies.
             if !replica.stop.is_cancelled()
                 && let Some(other) = self.successor(&now)
             {
                 warn!(
                     epoch = now.epoch,
-                    other, "another replica leads, or is about to"
+                    other, "ending the term: another replica is the leader or a newer candidate"
                 );
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 ended = &mut running => return ended?,
-                _ = told.changed() => {}
+                _ = term_status.changed() => {}
                 _ = peers.changed() => {}
                 _ = own.changed() => {}
             }
         }
     }
 
-    /// Peers, clients and operators hear what becomes of the term.
+    /// Publishes the term's status to peers, the front and the admin port.
+    // RENAME tell publish
     fn tell(
         &self,
         term: &TermStatus,
@@ -143,10 +148,11 @@ impl Candidacy<'_> {
         } else if is_candidate {
             Role::Candidate { epoch: term.epoch }
         } else {
-            // It may not answer: others may try whether they can.
+            // It cannot serve requests, so let other replicas try.
             Role::Follower
         };
-        // Before peers hear that this one leads: their fronts come for its proxy, not for its own front.
+        // Stop the front from accepting before peers learn of the new leader. Their connections
+        // must reach this replica's proxy, not its front.
         replica.accepts.send_if_modified(|accepts| {
             let is_changed = *accepts == term.leads;
             *accepts = !term.leads;
@@ -171,11 +177,11 @@ impl Candidacy<'_> {
         });
     }
 
-    /// All replicas, by where they hear each other.
+    /// Returns the status of all replicas, sorted by peer address.
     fn proxies(&self) -> Vec<ProxyStatus> {
         let own = self.replica.own.borrow();
         let mut all = self.replica.peers.all();
-        // It hears itself if it is among its `--peers`.
+        // A replica that is listed in its own `--peers` would appear twice.
         all.retain(|(_, status)| status.id != own.id);
         let address = self.replica.peers.address(own.id);
         all.push((address.unwrap_or(self.replica.options.peer_listen), own));
@@ -189,24 +195,24 @@ impl Candidacy<'_> {
         all.iter().map(row).collect()
     }
 
-    /// The epoch of a replica that comes before this term, if there is one.
+    /// Returns the epoch of a replica that takes precedence over this term, if any.
     fn successor(&self, term: &TermStatus) -> Option<u64> {
         let peers = self.replica.peers.heard();
-        let comes_before = |status: &Status| match &status.role {
+        let takes_precedence = |status: &Status| match &status.role {
             Role::Leader(leader) if !term.leads || leader.epoch > term.epoch => Some(leader.epoch),
             Role::Candidate { epoch } if !term.leads && *epoch > term.epoch => Some(*epoch),
             _ => None,
         };
-        // One that was silent for that long may have ended.
+        // A peer that has been unresponsive for this long may have exited.
         let silent_since = clock::now().checked_sub(self.replica.options.failover_after);
         let peers = peers.iter().filter(|it| Some(it.heard) > silent_since);
         peers
             .into_iter()
-            .find_map(|peer| comes_before(&peer.status))
+            .find_map(|peer| takes_precedence(&peer.status))
     }
 }
 
-/// Whether a pre-vote lets a replica try that has known no leader for `vacancy`.
+/// Returns whether `vote` lets a replica become a candidate after `vacancy` without a leader.
 fn allows(vote: PreVote, vacancy: Duration) -> bool {
     if vote.is_won() {
         vote.is_unopposed() || vacancy >= LAST_LEASES
@@ -215,7 +221,7 @@ fn allows(vote: PreVote, vacancy: Duration) -> bool {
     }
 }
 
-/// Where a port of this machine is reached from here.
+/// Returns the address at which a local listener can be reached from this host.
 fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -228,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_waits_for_the_last_leases_but_not_for_ever() {
+    fn pre_vote_result_determines_the_wait() {
         let after = |granted, denied| {
             let vote = PreVote {
                 asked: 12,

@@ -1,8 +1,8 @@
-//! Who tries to lead next, and when.
+//! Decides which replica tries to become the leader next, and when.
 //!
-//! A replica that hears from a leader follows it. If none was heard of for a while, or the connection
-//! to it has ended, the replica that was started first tries, and the others a little later each.
-//! That keeps most elections short; that they are safe is not for this to see to.
+//! A replica follows any leader whose status it receives. If the leader is unresponsive or its
+//! connection closes, the oldest replica tries first and the others follow at intervals. This keeps
+//! most elections short. Safety does not depend on it.
 
 use std::time::{Duration, Instant};
 
@@ -11,47 +11,52 @@ use infinicache_wire::RunId;
 
 use super::status::{Role, Status};
 
-/// How much later than the one before it each replica tries.
+/// The delay between the attempts of consecutive replicas.
 const STEP: Duration = Duration::from_millis(250);
 
-/// Over how long the tries of those that are not first are spread.
+/// The maximum jitter added to the attempts of all replicas but the first.
 const SPREAD: Duration = Duration::from_millis(100);
 
-/// How often peers are looked at.
+/// How often the state of peers is checked.
+// RENAME LOOK POLL_INTERVAL
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The pauses after tries that came to nothing.
+/// The backoff after failed attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), LONGEST_PAUSE);
+// RENAME LONGEST_PAUSE MAX_BACKOFF
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// A peer, as it was heard last.
+/// A peer's latest status, and when it was received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) status: Status,
+    // RENAME heard last_seen
     pub(crate) heard: Instant,
 }
 
-/// What is to be done now.
+/// A replica's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// This one leads.
+    /// Follow this leader.
     Follow(RunId),
-    /// It is this replica's turn.
+    /// Try to become the leader.
+    // RENAME Stand Campaign
     Stand,
-    /// There is no leader, and it is not its turn: look again then.
+    /// There is no leader, but it is not this replica's turn. Check again at this time.
     Wait(Instant),
 }
 
-/// What a replica goes by.
+/// The election state of one replica.
 #[derive(Debug)]
 pub(crate) struct Election {
-    /// For how long a leader may be silent.
+    /// How long a leader may be unresponsive.
     failover_after: Duration,
     began: Instant,
+    // RENAME looked last_polled
     looked: Instant,
-    /// Since when there is no leader.
+    /// The time since which there has been no leader.
     vacant: Option<Instant>,
-    /// Not before this does it try again.
+    /// The earliest time of the next attempt.
     not_before: Instant,
     failures: u32,
 }
@@ -68,8 +73,8 @@ impl Election {
         }
     }
 
-    /// What is to be done now by the replica that is `own`. `all_tried`: whether each peer has been
-    /// heard, or could not be reached.
+    /// Returns the next action for the replica with status `own`. `all_tried` is true if every peer
+    /// has either responded or been found unreachable.
     pub(crate) fn next(
         &mut self,
         own: &Status,
@@ -81,7 +86,7 @@ impl Election {
         let paused = now.saturating_duration_since(self.looked);
         self.looked = now;
         if paused > self.failover_after / 2 {
-            // It was this process that was silent: others may have been heard of meanwhile.
+            // This process was paused, so the peers' status is stale. Give them time to resend it.
             self.vacant = None;
             self.not_before = now + self.failover_after;
         }
@@ -113,24 +118,24 @@ impl Election {
         }
     }
 
-    /// Members still hear a leader. The lease of one that froze ends soon, and a partition may last: it
-    /// asks again after an eighth of the time that it has heard none.
+    /// Records that members still have a leader. The next pre-vote is delayed by an eighth of the
+    /// time without a leader: a frozen leader's lease expires soon, but a partition may last.
     pub(crate) fn denied(&mut self, now: Instant) {
         let vacancy = now - self.vacant.unwrap_or(now);
         self.not_before = now + (vacancy / 8).clamp(LOOK, LONGEST_PAUSE);
         self.looked = now;
     }
 
-    /// It tried, and does not lead.
+    /// Records that an attempt has ended, and backs off.
     pub(crate) fn failed(&mut self, random: u32, now: Instant) {
         self.not_before = now + BACKOFF.jittered(self.failures, random);
         self.failures = self.failures.saturating_add(1);
-        // Trying is no silence.
+        // Time spent as a candidate must not be mistaken for a pause of this process.
         self.looked = now;
     }
 }
 
-/// The one that leads, of those that say so: an earlier one has not heard of the later one yet.
+/// Returns the leader with the highest epoch. An older one may not know yet that it was replaced.
 fn leader<'a>(peers: impl Iterator<Item = &'a Peer>) -> Option<RunId> {
     let leading = peers.filter_map(|peer| match &peer.status.role {
         Role::Leader(leader) => Some((leader.epoch, peer.status.id)),
@@ -168,7 +173,7 @@ mod tests {
         })
     }
 
-    /// A replica that looks every 50 ms, until it does something else than wait.
+    /// A replica that polls every 50 ms of simulated time.
     struct Replica {
         election: Election,
         own: Status,
@@ -190,7 +195,7 @@ mod tests {
                 .next(&self.own, peers, true, u32::MAX, self.now)
         }
 
-        /// How long it takes to stand, if peers are as they are.
+        /// Returns the time until the replica becomes a candidate, if `peers` do not change.
         fn stands_after(&mut self, peers: &[Peer]) -> Option<Duration> {
             let began = self.now;
             while self.now < began + 10 * AFTER {
@@ -212,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_was_started_first_stands_at_once_and_the_others_later() {
+    fn oldest_replica_campaigns_first() {
         assert_eq!(Replica::new(1).stands_after(&[]), Some(Duration::ZERO));
         let mut second = Replica::new(2);
         let first = second.peer(1, Role::Follower);
@@ -221,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_followed_until_it_is_silent_and_of_two_the_later_one() {
+    fn newest_leader_is_followed_until_it_times_out() {
         let mut replica = Replica::new(1);
         let leaders = [replica.peer(2, leads(5)), replica.peer(3, leads(6))];
         assert_eq!(replica.next(&leaders), Next::Follow(RunId(3)));
@@ -229,18 +234,18 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_is_left_to_try() {
+    fn candidate_is_not_challenged() {
         let mut replica = Replica::new(1);
         let candidate = replica.peer(2, Role::Candidate { epoch: 1 });
         assert_eq!(
             replica.stands_after(&[candidate]),
             Some(AFTER),
-            "it is silent by then"
+            "the candidate has timed out by then"
         );
     }
 
     #[test]
-    fn who_is_about_to_go_does_not_stand_and_is_not_waited_for() {
+    fn draining_replica_is_excluded_from_elections() {
         let mut replica = Replica::new(2);
         let mut first = replica.peer(1, Role::Follower);
         first.status.is_draining = true;
@@ -250,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_that_were_not_tried_yet_are_waited_for() {
+    fn election_waits_for_untried_peers() {
         let mut replica = Replica::new(1);
         let (own, now) = (replica.own.clone(), replica.now);
         let next = replica.election.next(&own, &[], false, 0, now);
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_paused_does_not_take_others_for_silent() {
+    fn own_pause_does_not_time_out_peers() {
         let mut replica = Replica::new(1);
         let leader = replica.peer(2, leads(5));
         assert_eq!(
@@ -271,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_that_fail_come_ever_later() {
+    fn failed_attempts_back_off() {
         let mut replica = Replica::new(1);
         let mut waits = Vec::new();
         for _ in 0..3 {
@@ -282,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_asked_again_soon_at_first_and_seldom_in_a_long_partition() {
+    fn pre_vote_interval_grows_during_a_partition() {
         let began = Instant::now();
         let mut election = Election::new(Duration::from_secs(1), began);
         election.vacant = Some(began);

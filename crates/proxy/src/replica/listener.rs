@@ -1,4 +1,4 @@
-//! Tells peers what this replica is.
+//! Streams this replica's status to its peers.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -14,34 +14,41 @@ use tracing::debug;
 
 use super::status::Status;
 
-/// How often each peer hears of it.
+/// The maximum interval between status lines.
+// RENAME EVERY STATUS_INTERVAL
 pub(crate) const EVERY: Duration = Duration::from_millis(200);
 
-/// Longest nonce, with its line end.
+/// The maximum length of a nonce in bytes, including a line ending.
 const MAX_NONCE: usize = 65;
 
-/// Peers that may listen at once. Any process in the network may connect.
+/// The maximum number of concurrent connections. Any process on the network can connect.
+// RENAME MOST MAX_CONNECTIONS
 const MOST: usize = 64;
 
-/// How long a peer may take to ask, and to take each line.
+/// How long a peer may take to send its nonce, and to receive each line.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Tells it to all who connect, for ever.
+/// Sends the status to every peer that connects. Never returns.
 pub(crate) async fn serve(listener: Listener, own: watch::Receiver<Status>, secret: Secret) {
     let slots = Arc::new(Semaphore::new(MOST));
     loop {
-        let slot = slots.clone().acquire_owned().await.expect("never closed");
+        let slot = slots
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         let (stream, peer) = infinicache_socket::accept(&listener).await;
         let (own, secret) = (own.clone(), secret.clone());
         task::spawn(async move {
             if let Err(error) = tell(stream, own, &secret).await {
-                debug!(%peer, %error, "a peer is gone");
+                debug!(%peer, %error, "peer disconnected");
             }
             drop(slot);
         });
     }
 }
 
+// RENAME tell stream_status
 async fn tell(
     mut stream: Stream,
     mut own: watch::Receiver<Status>,
@@ -49,9 +56,9 @@ async fn tell(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let nonce = time::timeout(TIMEOUT, read_nonce(&mut stream)).await??;
-    for before in 0.. {
+    for sequence in 0.. {
         own.mark_unchanged();
-        let line = own.borrow().to_line(secret, &nonce, before);
+        let line = own.borrow().to_line(secret, &nonce, sequence);
         time::timeout(TIMEOUT, stream.write_all(line.as_bytes())).await??;
         if let Ok(Err(watch::Closed)) = time::timeout(EVERY, own.changed()).await {
             break;

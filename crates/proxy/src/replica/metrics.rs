@@ -1,4 +1,4 @@
-//! What a replica counts: who leads, how often that changed, and how long it took.
+//! A replica's metrics: its role, and the number and duration of failovers.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -39,36 +39,37 @@ struct ByRole {
     role: &'static str,
 }
 
-/// The leader that was known last.
+/// The most recently known leader.
 #[derive(Debug, Default)]
 struct LastLeader {
     epoch: Option<u64>,
-    /// Since when there is none.
+    /// The time since which there has been no leader.
     lost: Option<Instant>,
-    /// How often another has led, and for how long none was known before this one.
+    /// The number of leader changes.
     failovers: u64,
+    /// The time without a leader before the last change, in milliseconds.
     vacancy_ms: u64,
 }
 
 impl Metrics {
-    /// Those of a replica, and of its front.
+    /// Creates the metrics of a replica, including those of its front.
     pub(crate) fn new(front: Arc<Counters>) -> Self {
         let mut registry = Registry::default();
         front.register(registry.sub_registry_with_prefix("infinicache_front"));
         let own = registry.sub_registry_with_prefix("infinicache_replica");
         let (roles, epoch) = (Family::<ByRole, Gauge>::default(), Gauge::default());
-        let help = "What this replica is to the pool";
+        let help = "1 for the current role of this replica, 0 for the others";
         own.register("role", help, roles.clone());
-        let help = "Epoch of the leader that clients are served from";
+        let help = "Epoch of the leader that serves this replica's clients";
         own.register("leader_epoch", help, epoch.clone());
         let leader_keys = Gauge::<u64, AtomicU64>::default();
         let help = "Keys that the leader had when this replica last followed one";
         own.register("leader_keys", help, leader_keys.clone());
         let elections = Counter::default();
-        let help = "How often this replica tried to lead";
+        let help = "Attempts by this replica to become the leader";
         own.register("elections", help, elections.clone());
         let failovers = Histogram::new(exponential_buckets(0.01, 2.0, 14));
-        let help = "For how long no leader was known before another one led";
+        let help = "Time without a leader during a failover";
         own.register_with_unit("failover", help, Unit::Seconds, failovers.clone());
         Self {
             registry,
@@ -85,12 +86,13 @@ impl Metrics {
         }
     }
 
-    /// Whether a leader has been known.
+    /// Returns whether a leader has ever been known.
     pub(crate) fn has_served(&self) -> bool {
         self.leader().epoch.is_some()
     }
 
-    /// A leader is known.
+    /// Records that the leader with this epoch is known. A change of epoch counts as a failover.
+    // RENAME found leader_found
     pub(crate) fn found(&self, epoch: u64) {
         let mut leader = self.leader();
         let vacant = leader.lost.take().map(|since| clock::now() - since);
@@ -105,17 +107,18 @@ impl Metrics {
         self.epoch.set(epoch as i64);
     }
 
-    /// None is.
+    /// Records that no leader is known.
+    // RENAME lost leader_lost
     pub(crate) fn lost(&self) {
         self.leader().lost.get_or_insert_with(clock::now);
     }
 
-    /// Returns for how long no leader has been known, unless one is.
+    /// Returns how long there has been no known leader, or `None` if there is one.
     pub(crate) fn vacancy(&self) -> Option<Duration> {
         self.leader().lost.map(|since| clock::now() - since)
     }
 
-    /// What peers hear of them.
+    /// Returns the counters that are shared with peers.
     pub(crate) fn counts(&self) -> FailoverCounts {
         let leader = self.leader();
         FailoverCounts {
@@ -127,20 +130,19 @@ impl Metrics {
         }
     }
 
-    /// All of them as text, while the replica has this role.
+    /// Returns all metrics in the Prometheus text format, for a replica in `role`.
     pub(crate) fn render(&self, role: ProxyRole) -> String {
         for other in ProxyRole::ALL {
             let label = ByRole {
                 role: other.as_str(),
             };
-            let is_it = i64::from(role == other);
-            self.roles.get_or_create(&label).set(is_it);
+            let is_current = i64::from(role == other);
+            self.roles.get_or_create(&label).set(is_current);
         }
         exposition::text(&self.registry)
     }
 
     fn leader(&self) -> MutexGuard<'_, LastLeader> {
-        // Each setting is one step.
         self.leader.lock()
     }
 }
@@ -150,13 +152,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_leader_is_a_failover_and_the_first_is_none() {
+    fn only_a_change_of_leader_counts_as_failover() {
         let metrics = Metrics::new(Arc::default());
         metrics.lost();
         assert!(!metrics.has_served());
         metrics.found(1);
         metrics.lost();
-        // It was only not heard for a moment.
+        // The same leader was only briefly unreachable.
         metrics.found(1);
         assert!(metrics.has_served());
         let count = |expected: u64| {

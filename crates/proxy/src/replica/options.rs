@@ -1,4 +1,4 @@
-//! How a replica is configured.
+//! The configuration of a replica.
 
 use std::{net::SocketAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
@@ -12,26 +12,27 @@ use infinicache_platform::{
 
 use crate::{Config, Predecessor};
 
-/// The longest lease beside others: they wait for its end when the leader dies.
+/// The maximum lease for a proxy with peers, which must wait for it to expire if the leader dies.
+// RENAME LEASE MAX_LEASE
 const LEASE: Duration = Duration::from_secs(2);
 
-/// The default of `--rebalance-idle` where one address leads to all proxies.
+/// The default of `--rebalance-idle` when all proxies are behind one address.
 const REBALANCE_IDLE: Duration = Duration::from_secs(5);
 
-/// The flags of a proxy, and those of a replica besides.
+/// The flags of a proxy, plus those for running as a replica.
 #[derive(Args, Clone, Debug)]
 pub struct ReplicaOptions {
-    /// The proxy itself.
+    /// The proxy's configuration.
     #[command(flatten)]
     pub proxy: Config,
 
-    /// Where its traces go.
+    /// Trace export.
     #[command(flatten)]
     pub traces: TraceOptions,
 
-    /// The other proxies of the pool, HOST:PORT of their --peer-listen; a name stands for all of its
-    /// addresses. One proxy leads, the others serve clients as well and take over. --lease is 2s then
-    /// at most
+    /// The --peer-listen addresses of the pool's other proxies. A host name stands for all of its
+    /// addresses. One proxy leads; the others also serve clients, and take over if it fails. Limits
+    /// --lease to 2s
     #[arg(
         long,
         env = "INFINICACHE_PEERS",
@@ -40,7 +41,7 @@ pub struct ReplicaOptions {
     )]
     pub peers: Vec<String>,
 
-    /// Where the other proxies hear who leads
+    /// Address to listen on for other proxies
     #[arg(
         long,
         env = "INFINICACHE_PEER_LISTEN",
@@ -49,30 +50,30 @@ pub struct ReplicaOptions {
     )]
     pub peer_listen: SocketAddr,
 
-    /// What says which proxy leads while no node is awake: file:PATH for proxies of one machine,
-    /// kubernetes:NAME for a Lease beside the nodes
+    /// Witness that decides which proxy leads while no node is awake: file:PATH for proxies on one
+    /// machine, or kubernetes:NAME for a Lease in the nodes' namespace
     #[arg(long, env = "INFINICACHE_WITNESS", value_name = "KIND:NAME")]
     pub witness: Option<WitnessAddress>,
 
-    /// A leader that was not heard of for this long is replaced, if the nodes do not hear it either
+    /// Replace a leader that has been unresponsive for this long, if the nodes have lost it too
     #[arg(long, env = "INFINICACHE_FAILOVER_AFTER", default_value = "1500ms", value_parser = parse_duration)]
     pub failover_after: Duration,
 
-    /// How long a client waits while no proxy leads, before its command is refused
+    /// How long a command waits for a leader before it is rejected
     #[arg(long, env = "INFINICACHE_FAILOVER_WAIT", default_value = "10s", value_parser = parse_duration)]
     pub failover_wait: Duration,
 
-    /// After a proxy was replaced, close surplus client connections that have been idle this long, so
-    /// that clients spread over the proxies again; 0s never does. Default: 5s with
+    /// After a proxy is replaced, close surplus client connections that have been idle for this
+    /// long, to redistribute clients over the proxies; 0s disables this. Default: 5s with
     /// --discover=kubernetes, otherwise 0s
     #[arg(long, env = "INFINICACHE_REBALANCE_IDLE", value_parser = parse_duration)]
     pub rebalance_idle: Option<Duration>,
 }
 
-/// Where a witness is.
+/// The location of a witness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessAddress {
-    /// A file of this machine.
+    /// A local file.
     File(PathBuf),
     /// A `Lease` in the nodes' namespace.
     Kubernetes(String),
@@ -85,13 +86,13 @@ impl FromStr for WitnessAddress {
         match text.split_once(':') {
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
             Some(("kubernetes", name)) if !name.is_empty() => Ok(Self::Kubernetes(name.into())),
-            _ => Err("not of the form file:PATH or kubernetes:LEASE".into()),
+            _ => Err("expected file:PATH or kubernetes:LEASE".into()),
         }
     }
 }
 
 impl ReplicaOptions {
-    /// The proxy that a term runs: one that others wait for.
+    /// Returns the proxy's configuration for a term: a short lease, and an unknown predecessor.
     pub(crate) fn term(&self) -> Config {
         let config = self.proxy.clone();
         Config {
@@ -101,20 +102,22 @@ impl ReplicaOptions {
         }
     }
 
-    /// Returns how long a connection must be idle to be closed for rebalancing, unless that is off.
+    /// Returns how long a connection must be idle to be closed for rebalancing, or `None` if
+    /// rebalancing is disabled.
     pub(crate) fn rebalance_idle(&self) -> Option<Duration> {
         let default = self.proxy.discovery.is_on().then_some(REBALANCE_IDLE);
         self.rebalance_idle.or(default).filter(|it| !it.is_zero())
     }
 
-    /// The witness.
+    /// Opens the witness.
     ///
     /// # Errors
     ///
-    /// If there is none: two proxies could lead an empty pool.
+    /// Fails if none is configured, because two proxies could then lead an empty pool, or if the
+    /// Kubernetes client cannot be created.
     pub(crate) async fn witness(&self) -> anyhow::Result<Arc<dyn Witness>> {
         let witness = self.witness.clone();
-        Ok(match witness.context("--peers needs --witness")? {
+        Ok(match witness.context("--peers requires --witness")? {
             WitnessAddress::File(path) => Arc::new(FileWitness::new(path)),
             WitnessAddress::Kubernetes(name) => Arc::new(
                 ClusterWatcher::new(&self.proxy.discovery)
@@ -124,13 +127,16 @@ impl ReplicaOptions {
         })
     }
 
-    /// Finds out whether a replica can start with this.
+    /// Validates the configuration.
     ///
     /// # Errors
     ///
-    /// If something makes no sense.
+    /// Fails if a setting is invalid.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        ensure!(!self.failover_after.is_zero(), "--failover-after is 0");
+        ensure!(
+            !self.failover_after.is_zero(),
+            "--failover-after must be greater than 0"
+        );
         self.proxy.check()
     }
 }
@@ -140,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_witness_is_a_kind_and_a_name() {
+    fn witness_address_is_parsed() {
         let file = Ok(WitnessAddress::File("/run/leader".into()));
         assert_eq!("file:/run/leader".parse(), file);
         let lease = Ok(WitnessAddress::Kubernetes("media".into()));

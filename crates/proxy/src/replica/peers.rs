@@ -1,4 +1,4 @@
-//! Hears what the other replicas are.
+//! Discovers the other replicas and receives their status.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,22 +25,25 @@ use super::{
     status::{MAX_LINE, Status},
 };
 
-/// How often names are looked up.
+/// How often peer names are resolved.
+// RENAME LOOK_UP RESOLVE_INTERVAL
 const LOOK_UP: Duration = Duration::from_secs(2);
 
-/// How long a look-up, or a connection, may take.
+/// The timeout for resolving a name, and for connecting.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A peer that says nothing for so long is connected to anew.
+/// How long a peer may send nothing before the replica reconnects.
+// RENAME SILENCE READ_TIMEOUT
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Between attempts to reach a peer.
+/// The backoff between attempts to reach a peer.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// Most peers: a name that has more is no set of replicas.
+/// The maximum number of addresses per name. A name with more is not a set of replicas.
+// RENAME MOST MAX_PEERS
 const MOST: usize = 64;
 
-/// The other replicas, as far as they are heard. Clones are handles to the same.
+/// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers(Arc<SharedPeers>);
 
@@ -49,23 +52,23 @@ struct SharedPeers {
     own: RunId,
     secret: Secret,
     names: Vec<String>,
-    known: Mutex<BTreeMap<SocketAddr, Known>>,
-    /// Whether all names were looked up.
+    known: Mutex<BTreeMap<SocketAddr, PeerEntry>>,
+    /// Notified when a peer's status changes.
     changed: watch::Sender<()>,
 }
 
-/// What is known of an address.
+/// The state of one peer address.
 #[derive(Debug)]
-struct Known {
-    /// The last that was heard, while the connection lasts.
+struct PeerEntry {
+    /// The latest status, while the connection is open.
     peer: Option<Peer>,
-    /// Whether something was heard there, or nothing could be.
+    /// True once a status has been received, or a connection has failed.
     is_tried: bool,
     _listening: AbortOnDropHandle<()>,
 }
 
 impl Peers {
-    /// Those behind `names`, each `host:port`, of which `own` may be one.
+    /// Creates the set of peers behind `names`, each a `host:port`. They may include `own`.
     pub(crate) fn new(own: RunId, secret: Secret, names: Vec<String>) -> Self {
         Self(Arc::new(SharedPeers {
             own,
@@ -76,7 +79,7 @@ impl Peers {
         }))
     }
 
-    /// Finds and hears them, for ever.
+    /// Resolves the names periodically and connects to each address. Never returns.
     pub(crate) async fn run(self) {
         loop {
             let mut found = BTreeSet::new();
@@ -84,7 +87,7 @@ impl Peers {
             for name in &self.0.names {
                 match time::timeout(TIMEOUT, infinicache_socket::resolve(name)).await {
                     Ok(Ok(addresses)) => found.extend(addresses.into_iter().take(MOST)),
-                    // A name that has no address for a moment makes no replica the only one.
+                    // A temporary DNS failure must not make a replica think that it is alone.
                     _ => are_all_known = false,
                 }
             }
@@ -93,16 +96,17 @@ impl Peers {
         }
     }
 
-    /// Listens to those that were `found`, and to none besides if that are all.
-    fn follow(&self, found: &BTreeSet<SocketAddr>, are_all: bool) {
+    /// Connects to new addresses in `found`. If the list is complete, drops all other addresses.
+    // RENAME follow update_addresses
+    fn follow(&self, found: &BTreeSet<SocketAddr>, is_complete: bool) {
         let mut known = self.known();
-        if are_all {
+        if is_complete {
             known.retain(|address, _| found.contains(address));
         }
         for address in found {
             known.entry(*address).or_insert_with(|| {
                 let listening = task::spawn(self.clone().listen(*address));
-                Known {
+                PeerEntry {
                     peer: None,
                     is_tried: false,
                     _listening: AbortOnDropHandle::new(listening),
@@ -111,39 +115,41 @@ impl Peers {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Known>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, PeerEntry>> {
         self.0.known.lock()
     }
 
-    /// Those that are heard, but for this replica itself.
+    /// Returns the connected peers, excluding this replica.
+    // RENAME heard connected
     pub(crate) fn heard(&self) -> Vec<Peer> {
         let known = self.known();
         let peers = known.values().filter_map(|it| it.peer.clone());
         peers.filter(|it| it.status.id != self.0.own).collect()
     }
 
-    /// All that are heard, and where: this one too, if it is among its `--peers`.
+    /// Returns the address and status of each connected replica, including this one if it is in its
+    /// own `--peers`.
     pub(crate) fn all(&self) -> Vec<(SocketAddr, Status)> {
         let known = self.known();
-        let heard = |(at, it): (&SocketAddr, &Known)| Some((*at, it.peer.clone()?.status));
-        known.iter().filter_map(heard).collect()
+        let entry = |(at, it): (&SocketAddr, &PeerEntry)| Some((*at, it.peer.clone()?.status));
+        known.iter().filter_map(entry).collect()
     }
 
-    /// Where a replica is heard.
+    /// Returns the peer address of a replica.
     pub(crate) fn address(&self, id: RunId) -> Option<SocketAddr> {
         let known = self.known();
-        let is_it = |it: &Known| it.peer.as_ref().is_some_and(|it| it.status.id == id);
+        let has_id = |it: &PeerEntry| it.peer.as_ref().is_some_and(|it| it.status.id == id);
         let mut known = known.iter();
-        known.find(|(_, it)| is_it(it)).map(|(at, _)| *at)
+        known.find(|(_, it)| has_id(it)).map(|(at, _)| *at)
     }
 
-    /// Whether each address was tried that the names have.
+    /// Returns whether there are addresses, and all of them have been tried.
     pub(crate) fn are_tried(&self) -> bool {
         let known = self.known();
         !known.is_empty() && known.values().all(|it| it.is_tried)
     }
 
-    /// Told whenever something else is heard.
+    /// Returns a receiver that is notified when a peer's status changes.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
     }
@@ -152,7 +158,7 @@ impl Peers {
         let mut failures = 0;
         loop {
             let ended = self.hear(address, &mut failures).await;
-            debug!(%address, ?ended, "a peer is not heard");
+            debug!(%address, ?ended, "connection to peer failed");
             self.note(address, None);
             let random = random::u32().unwrap_or(u32::MAX);
             time::sleep(BACKOFF.jittered(failures, random)).await;
@@ -160,7 +166,8 @@ impl Peers {
         }
     }
 
-    /// What was heard at an address.
+    /// Records the status received from `address`, or `None` if the connection failed.
+    // RENAME note record_status
     fn note(&self, address: SocketAddr, status: Option<Status>) {
         let is_new = {
             let mut known = self.known();
@@ -179,26 +186,27 @@ impl Peers {
         }
     }
 
-    /// Hears a peer until the connection ends.
+    /// Connects to a peer and receives its status until the connection fails.
+    // RENAME hear receive_status
     async fn hear(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
         let connecting = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(()));
         let mut stream = time::timeout(TIMEOUT, connecting).await??;
         let nonce = format!("{:016x}", random::u64().map_err(io::Error::other)?);
-        let asking = format!("{nonce}\n");
-        time::timeout(TIMEOUT, stream.write_all(asking.as_bytes())).await??;
+        let request = format!("{nonce}\n");
+        time::timeout(TIMEOUT, stream.write_all(request.as_bytes())).await??;
         let mut lines = BufReader::new(stream);
         let mut line = String::new();
-        for before in 0.. {
+        for sequence in 0.. {
             line.clear();
             let mut rest = (&mut lines).take(MAX_LINE as u64);
             let read = time::timeout(SILENCE.max(2 * EVERY), rest.read_line(&mut line)).await??;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let status = Status::parse(&line, &self.0.secret, &nonce, before);
+            let status = Status::parse(&line, &self.0.secret, &nonce, sequence);
             let status = status.ok_or(io::ErrorKind::InvalidData)?;
-            if before == 0 && status.id != self.0.own {
-                info!(%address, id = %status.id, "a peer is heard");
+            if sequence == 0 && status.id != self.0.own {
+                info!(%address, id = %status.id, "connected to peer");
             }
             *failures = 0;
             self.note(address, Some(status));

@@ -1,4 +1,4 @@
-//! The life of the process: it follows, and leads when it is its turn.
+//! A replica's main loop: follows the leader, and tries to take over when there is none.
 
 use std::{
     future,
@@ -33,21 +33,23 @@ use super::{
 };
 use crate::{Certificate, Ports};
 
-/// How long clients of a replica that goes may take to finish.
+/// How long the clients of a draining replica may take to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// For how long members have to hear a leader that a replica does not, before that is not ready: longer
-/// than the leases of a leader that has failed, and than a pre-vote that too few members answer.
+/// How long members may report a leader that this replica cannot reach before it becomes unready.
+/// This exceeds both a failed leader's lease and the wait after a pre-vote without a quorum.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(6);
 
-/// How often peers hear new counts of a replica.
+/// How often a replica updates the counters in its status.
+// RENAME COUNTS_EVERY COUNTS_INTERVAL
 const COUNTS_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs a proxy, alone or beside its peers, until `shutdown` completes.
+/// Runs a proxy, alone or with its peers, until `shutdown` completes.
 ///
 /// # Errors
 ///
-/// If the configuration makes no sense or a port cannot be bound; nothing has been started then.
+/// Fails before starting anything if the configuration is invalid or a port cannot be bound. A
+/// proxy without peers also fails if it must step down.
 pub fn run(
     mut options: ReplicaOptions,
     shutdown: BoxFuture<'static, ()>,
@@ -66,11 +68,11 @@ pub fn run(
     .boxed()
 }
 
-/// Runs a proxy beside its peers, with a `witness` of the caller's.
+/// Runs a proxy with its peers, using the caller's `witness`.
 ///
 /// # Errors
 ///
-/// As those of [`run`].
+/// Fails if the configuration is invalid or a port cannot be bound.
 pub async fn beside_peers(
     options: ReplicaOptions,
     witness: Arc<dyn Witness>,
@@ -83,19 +85,19 @@ pub async fn beside_peers(
         .await
         .with_context(|| format!("cannot listen on {}", options.peer_listen))?;
     let admin_port = ports.admin.clone();
-    let entrances = ports.redis.iter().filter(|it| !it.is_for_peers);
-    let entrances = entrances.cloned().collect();
+    let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
+    let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
     let files = options.proxy.follow_files()?;
     let store = options.proxy.reach_store()?;
     let replica = Replica::new(options, ports, secret, witness)?;
 
-    let _telling = in_background(listener::serve(
+    let _status_server = in_background(listener::serve(
         peer_port,
         replica.own.subscribe(),
         replica.secret.clone(),
     ));
-    let _hearing = in_background(replica.peers.clone().run());
+    let _peers = in_background(replica.peers.clone().run());
     let _pages = in_background(show(&replica, admin_port, certificate.clone()));
     let _counts = in_background(publish_counts(&replica));
     let idle = replica.options.rebalance_idle();
@@ -106,13 +108,13 @@ pub async fn beside_peers(
     let has_reached_store = replica.has_reached_store.clone();
     let _store = in_background(store.map(move |()| has_reached_store.store(true, Relaxed)));
     let front = task::spawn(infinicache_front::serve(
-        entrances,
+        listeners,
         LeadingProxy::from(replica.leader.subscribe()),
         front_options(&replica),
         replica.stop.clone().cancelled_owned().boxed(),
     ));
     let id = replica.own.borrow().id;
-    info!(%id, peers = ?replica.options.peers, "a replica begins");
+    info!(%id, peers = ?replica.options.peers, "replica started");
     let drained = CancellationToken::new();
     let ending = async {
         shutdown.await;
@@ -126,12 +128,13 @@ pub async fn beside_peers(
     Ok(())
 }
 
-/// Work that ends with what is returned.
+/// Spawns a task that is aborted when the returned handle is dropped.
 fn in_background(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(task::spawn(work))
 }
 
-/// Shows operators what there is, for ever.
+/// Returns a task that serves the admin port until it is dropped.
+// RENAME show serve_admin
 fn show(
     replica: &Replica,
     port: Arc<Listener>,
@@ -147,12 +150,12 @@ fn show(
     });
     async {
         if let Err(error) = infinicache_daemon::pages::serve(port, pages, future::pending()).await {
-            warn!(%error, "the pages for operators are not served any more");
+            warn!(%error, "admin server failed");
         }
     }
 }
 
-/// Keeps the counts in the status as they are, for ever.
+/// Returns a task that keeps the counters in the replica's status up to date.
 fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let (own, metrics) = (replica.own.clone(), replica.metrics.clone());
     let (readiness, shedder) = (replica.readiness(), replica.shedder.clone());
@@ -170,7 +173,7 @@ fn publish_counts(replica: &Replica) -> impl Future<Output = ()> + use<> {
     }
 }
 
-/// Keeps the secret as its files are, for ever.
+/// Returns a task that reloads the secret when its files change.
 fn follow_secret(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let source = replica.options.proxy.secret.clone();
     source.follow(replica.secret.clone())
@@ -194,13 +197,15 @@ fn front_options(replica: &Replica) -> FrontOptions {
     }
 }
 
-/// Follows the leader, and tries to lead when there is none. A replica that goes follows on until its
-/// front is `drained`: commands that are under way there need the next leader.
+/// Follows the leader, and tries to take over when there is none. A draining replica keeps
+/// following until its front is `drained`, because commands in progress there may need the next
+/// leader.
+// RENAME take_turns follow_or_lead
 async fn take_turns(replica: &Replica, drained: &CancellationToken) {
     let mut election = Election::new(replica.options.failover_after, clock::now());
     let mut changes = replica.peers.changes();
     let mut last = LastLeader::default();
-    // Since when it knows no leader, and since when members say that they hear one.
+    // The times since which there has been no leader, and since which pre-votes have failed.
     let (mut vacant, mut denied) = (None, None);
     while !drained.is_cancelled() {
         changes.mark_unchanged();
@@ -256,13 +261,14 @@ async fn take_turns(replica: &Replica, drained: &CancellationToken) {
     }
 }
 
-/// Tries to lead, and does for as long as it can.
+/// Runs one attempt to lead and the resulting term, then returns to the follower role.
+// RENAME stand campaign
 async fn stand(candidacy: Candidacy<'_>, last: &mut LastLeader) {
     let replica = candidacy.replica;
     replica.metrics.elections.inc();
     match candidacy.run(last).await {
-        Ok(()) => info!("the term is over"),
-        Err(error) => warn!(%error, "the term is over"),
+        Ok(()) => info!("term ended"),
+        Err(error) => warn!(%error, "term ended"),
     }
     replica.own.send_modify(|own| own.role = Role::Follower);
     replica.term_pages.send_replace(None);

@@ -1,4 +1,4 @@
-//! Whether a replica should get new clients.
+//! Decides whether a replica is ready for new clients.
 
 use std::{
     sync::{
@@ -10,32 +10,33 @@ use std::{
 
 use super::metrics::Metrics;
 
-/// What readiness depends on. Peers and nodes reach a replica whether it is ready or not.
+/// The inputs of the readiness probe. Peers and nodes can reach a replica even if it is not ready.
 #[derive(Clone, Debug)]
 pub(crate) struct Readiness {
     pub(crate) metrics: Arc<Metrics>,
-    /// Whether members hear a leader that this replica does not.
+    /// True if members report a leader that this replica cannot reach.
     pub(crate) is_cut_off: Arc<AtomicBool>,
-    /// Whether the backing store has answered since the start, or there is none. Without this, a rolling
-    /// update with wrong keys would replace all proxies by ones that cannot lead.
+    /// True if the backing store has responded since startup, or there is none. Without this, a
+    /// rolling update with wrong credentials would replace all proxies with ones that cannot lead.
     pub(crate) has_reached_store: Arc<AtomicBool>,
     /// How long commands wait for a leader before they get `LOADING`.
     pub(crate) failover_wait: Duration,
 }
 
 impl Readiness {
-    /// Returns why the replica is not ready. It stays ready through a failover for as long as its
-    /// clients see only a pause.
+    /// Returns why the replica is not ready, or `None` if it is. It stays ready during a failover
+    /// as long as its clients see only a delay.
+    // RENAME obstacle unready_reason
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         let is_refusing = |vacancy| vacancy >= self.failover_wait;
         if self.is_cut_off.load(Relaxed) {
-            Some("this proxy does not reach the one that leads")
+            Some("this proxy cannot reach the leader")
         } else if !self.metrics.has_served() {
-            Some("no proxy leads yet")
+            Some("no leader has been elected yet")
         } else if !self.has_reached_store.load(Relaxed) {
             Some("this proxy has not reached the backing store yet")
         } else if self.metrics.vacancy().is_some_and(is_refusing) {
-            Some("no proxy leads, and commands are refused")
+            Some("there is no leader; commands are being rejected")
         } else {
             None
         }
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_is_ready_until_commands_stop_waiting_for_a_leader() {
+    async fn replica_is_ready_until_failover_wait_expires() {
         let metrics = Arc::new(Metrics::new(Arc::default()));
         let readiness = Readiness {
             metrics: metrics.clone(),

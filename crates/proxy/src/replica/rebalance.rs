@@ -1,4 +1,4 @@
-//! Spreads clients over the proxies again after one of them was replaced.
+//! Redistributes clients over the proxies after one of them is replaced.
 //!
 //! The clients of a lost proxy reconnect to those that are left, and would stay there. A TCP
 //! connection cannot be moved, so a proxy with more than its share closes some. It picks only those
@@ -19,35 +19,38 @@ use tracing::info;
 
 use super::state::Replica;
 
-/// How often connections are closed, and how many at most each time.
+/// The interval between rounds of closing connections.
 const ROUND: Duration = Duration::from_secs(1);
+/// The maximum number of connections closed per round.
 const PER_ROUND: usize = 20;
 
-/// How long before this replica notices the loss of a peer its clients may arrive.
+/// How much earlier a lost peer's clients may arrive than this replica detects the loss.
+// RENAME NOTICING DETECTION_DELAY
 const NOTICING: Duration = Duration::from_secs(3);
 
 /// How long a load balancer may take to send connections to a peer that has become ready.
+// RENAME SETTLING LOAD_BALANCER_DELAY
 const SETTLING: Duration = Duration::from_secs(5);
 
-/// For how long after that connections are closed.
+/// How long rebalancing continues once the load balancer uses the new peer.
 const DURATION: Duration = Duration::from_secs(300);
 
-/// The peers that stay, each with its number of clients if it is ready.
+/// The peers that are not draining, each with its number of clients if it is ready.
 type PeerClients = [(RunId, Option<usize>)];
 
-/// Decides how many connections to close: pure.
+/// A pure state machine that decides how many connections to close.
 #[derive(Debug, Default)]
 struct Rebalancer {
     present: BTreeSet<u128>,
     ready: BTreeSet<u128>,
-    /// Since when a peer has been missing.
+    /// The time since which a peer has been missing.
     short_since: Option<Instant>,
-    /// When the connections were accepted that may be closed.
+    /// The period in which a connection must have been accepted to be eligible for closing.
     accepted: Option<RangeInclusive<Instant>>,
 }
 
 impl Rebalancer {
-    /// Notices peers that have left or become ready.
+    /// Records which peers have left or become ready.
     fn observe(&mut self, peers: &PeerClients, now: Instant) {
         let present: BTreeSet<_> = peers.iter().map(|(id, _)| id.0).collect();
         let ready = peers.iter().filter(|(_, clients)| clients.is_some());
@@ -80,7 +83,7 @@ impl Rebalancer {
     }
 }
 
-/// Closes surplus connections that have been `idle` for so long, for ever.
+/// Returns a task that closes surplus connections once they have been idle for `idle`.
 pub(crate) fn run(replica: &Replica, idle: Duration) -> impl Future<Output = ()> + use<> {
     let (peers, shedder) = (replica.peers.clone(), replica.shedder.clone());
     async move {
@@ -88,8 +91,8 @@ pub(crate) fn run(replica: &Replica, idle: Duration) -> impl Future<Output = ()>
         let (mut next_round, mut was_shedding) = (clock::now(), false);
         loop {
             changes.mark_unchanged();
-            let heard = peers.heard().into_iter().map(|it| it.status);
-            let staying = heard.filter(|it| !it.is_draining);
+            let statuses = peers.statuses().into_iter().map(|it| it.status);
+            let staying = statuses.filter(|it| !it.is_draining);
             let clients: Vec<_> = staying.map(|it| (it.id, it.clients)).collect();
             let now = clock::now();
             rebalancer.observe(&clients, now);
@@ -120,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_close_only_after_a_lost_peer_was_replaced_and_at_a_bounded_rate() {
+    fn rebalancing_follows_replacement_at_bounded_rate() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut rebalancer = Rebalancer::default();
@@ -132,15 +135,19 @@ mod tests {
         assert_eq!(step(0, 100, &[(old, Some(0))]), None);
         assert_eq!(step(50, 100, &[(old, Some(0))]), None, "no peer was lost");
         assert_eq!(step(60, 100, &[]), None);
-        assert_eq!(step(70, 100, &[(new, None)]), None, "it is not ready");
-        assert_eq!(step(80, 100, &[(new, Some(0))]), None, "it just got ready");
+        assert_eq!(step(70, 100, &[(new, None)]), None, "the peer is not ready");
+        assert_eq!(
+            step(80, 100, &[(new, Some(0))]),
+            None,
+            "the peer just became ready"
+        );
         let accepted = at(60) - NOTICING..=at(80) + SETTLING;
         let closes = |count| Some((count, accepted.clone()));
         assert_eq!(step(90, 100, &[(new, Some(0))]), closes(PER_ROUND));
         assert_eq!(step(91, 60, &[(new, Some(40))]), closes(10));
         assert_eq!(step(92, 55, &[(new, Some(45))]), None);
         assert_eq!(step(93, 1, &[(new, Some(0))]), None);
-        assert_eq!(step(94, 100, &[]), None, "there is nowhere to go");
+        assert_eq!(step(94, 100, &[]), None, "no other proxy is left");
         assert_eq!(step(500, 100, &[(new, None)]), None);
     }
 }

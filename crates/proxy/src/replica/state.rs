@@ -1,4 +1,4 @@
-//! What a replica is, whatever its role: its ports, its witness, and whom it serves clients of.
+//! The state that a replica keeps in any role: its ports, the witness and the current leader.
 
 use std::{
     net::SocketAddr,
@@ -30,52 +30,54 @@ use super::{
 };
 use crate::Ports;
 
-/// Connections to the leader for what fronts ask besides their clients' commands.
+/// The number of connections to the leader for the front's own requests, as opposed to forwarded
+/// commands.
 const CONNECTIONS: usize = 16;
 
-/// How long such a request may take.
+/// The timeout for the front's own requests to the leader.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long a leader is left alone at most that could not be reached.
+/// The maximum backoff between attempts to reach the leader.
+// RENAME LONGEST_PAUSE MAX_BACKOFF
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
-/// A replica.
+/// The state of a replica.
 pub(crate) struct Replica {
     pub(crate) options: ReplicaOptions,
     pub(crate) secret: Secret,
     pub(crate) witness: Arc<dyn Witness>,
     pub(crate) peers: Peers,
-    /// What its peers hear of it.
+    /// The status that it sends to its peers.
     pub(crate) own: Arc<watch::Sender<Status>>,
-    /// Whom its front serves clients of.
+    /// The leader that its front forwards to.
     pub(crate) leader: watch::Sender<Option<LeaderClient>>,
     /// The TLS port of that leader, if it has announced one.
     pub(crate) leader_tls_port: watch::Sender<Option<u16>>,
-    /// Whether the front accepts any: while this replica leads, its proxy does.
+    /// True if the front accepts connections. While this replica leads, its proxy does instead.
     pub(crate) accepts: watch::Sender<bool>,
-    /// Whether members hear a leader that this replica does not.
+    /// True if members report a leader that this replica cannot reach.
     pub(crate) is_cut_off: Arc<AtomicBool>,
     /// See [`Readiness::has_reached_store`].
     pub(crate) has_reached_store: Arc<AtomicBool>,
     pub(crate) metrics: Arc<Metrics>,
-    /// What happens to the sessions of its front.
+    /// The counters of its front's sessions.
     pub(crate) sessions: Arc<Counters>,
-    /// The connections of its clients, at its front and at its term.
+    /// Its client connections, both at the front and at the proxy.
     pub(crate) shedder: Shedder,
-    /// The pages of its term, while there is one.
+    /// The admin routes of the current term, if there is one.
     pub(crate) term_pages: watch::Sender<Option<axum::Router>>,
-    /// Cancelled when the process shall go.
+    /// Canceled when the process starts to shut down.
     pub(crate) stop: CancellationToken,
-    /// Until then.
+    /// The ports, until shutdown starts.
     ports: Mutex<Option<Ports>>,
     budget: Budget,
 }
 
-/// A proxy that leads, as clients are served from it.
+/// The epoch and addresses of the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KnownLeader {
     pub(crate) epoch: u64,
-    /// Where it serves Redis clients.
+    /// The address of its Redis port.
     pub(crate) redis: SocketAddr,
     pub(crate) tls_port: Option<u16>,
 }
@@ -88,7 +90,7 @@ impl Replica {
         witness: Arc<dyn Witness>,
     ) -> anyhow::Result<Self> {
         let mut id = [0; 16];
-        random::fill(&mut id).context("no source of random numbers")?;
+        random::fill(&mut id).context("cannot generate random numbers")?;
         let id = RunId(u128::from_le_bytes(id));
         let status = Status {
             id,
@@ -130,14 +132,13 @@ impl Replica {
         }
     }
 
-    /// The ports, unless the process is about to go.
+    /// Returns the ports, or `None` once shutdown has started.
     pub(crate) fn ports(&self) -> Option<Ports> {
-        // It is set once.
         let ports = self.ports.lock();
         ports.clone()
     }
 
-    /// The process is about to go: clients find another replica.
+    /// Starts shutting down, and releases the ports so that clients connect to another replica.
     pub(crate) fn drain(&self) {
         self.own.send_modify(|own| own.is_draining = true);
         let mut ports = self.ports.lock();
@@ -145,7 +146,8 @@ impl Replica {
         self.stop.cancel();
     }
 
-    /// Clients are served from this leader from now on, or wait.
+    /// Sets the leader that the front forwards to. With `None`, commands wait for a leader.
+    // RENAME know set_leader
     pub(crate) fn know(&self, leader: Option<KnownLeader>) {
         let address = leader.map(|it| it.redis.to_string());
         let known = self.leader.borrow();
@@ -160,12 +162,13 @@ impl Replica {
         let Some(leader) = leader else {
             return self.metrics.lost();
         };
-        info!(epoch = leader.epoch, address = %leader.redis, "a proxy leads");
+        info!(epoch = leader.epoch, address = %leader.redis, "leader changed");
         self.is_cut_off.store(false, Relaxed);
         self.metrics.found(leader.epoch);
     }
 
-    /// The way to a proxy.
+    /// Creates a client for the leader at `address`.
+    // RENAME proxy leader_client
     fn proxy(&self, address: &str) -> LeaderClient {
         let options = ProxyOptions {
             login: None,
@@ -176,7 +179,9 @@ impl Replica {
             max_backoff: LONGEST_PAUSE,
             secret: Some(self.secret.clone()),
         };
-        let address = address.parse().expect("an address and a port");
+        let address = address
+            .parse()
+            .expect("a socket address is a valid HOST:PORT");
         LeaderClient::new(address, &options, None, self.budget.clone())
     }
 }

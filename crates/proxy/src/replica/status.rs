@@ -1,12 +1,12 @@
-//! What replicas tell each other, several times a second.
+//! The status that replicas send to each other several times per second.
 //!
 //! ```text
 //! follower ── 5f0c...\n ───────────────────────────▶ any other     a nonce
-//!          ◀── proof {"id":"81..","role":...}\n ───                again and again
+//!          ◀── proof {"id":"81..","role":...}\n ───                repeatedly
 //! ```
 //!
-//! The proof covers the nonce and how many lines came before, so that no one without the pool's secret
-//! can say who leads, nor repeat what was said.
+//! The proof covers the nonce and the line's sequence number, so a status cannot be forged or
+//! replayed without the pool's secret.
 
 use infinicache_wire::{
     RunId, Secret,
@@ -16,23 +16,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeAddress, PoolSummary};
 
-/// Most bytes of a line: a leader tells of its members, of which there are hundreds at most.
+/// The maximum length of a line in bytes. A leader lists its members, which number hundreds at
+/// most.
 pub(crate) const MAX_LINE: usize = 256 << 10;
 
-/// What the proofs are for.
+/// The domain separator of the proofs.
 const PURPOSE: &str = "replica";
 
-/// What one replica is.
+/// The status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
-    /// Its process.
+    /// The ID of its process.
     pub(crate) id: RunId,
-    /// When it was started, in milliseconds since 1970, by its own clock.
+    /// Its start time by its own clock, in milliseconds since the Unix epoch.
     pub(crate) started_ms: u64,
-    /// It is about to go.
+    /// True if it is shutting down.
     pub(crate) is_draining: bool,
     pub(crate) role: Role,
-    /// What failovers have cost its clients.
+    /// The impact of failovers on its clients.
     #[serde(default)]
     pub(crate) counts: FailoverCounts,
     /// Its number of client connections, while it is ready. Version 0.1 does not send this.
@@ -40,30 +41,30 @@ pub(crate) struct Status {
     pub(crate) clients: Option<usize>,
 }
 
-/// What it does for the pool.
+/// The role of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     Follower,
-    /// It finds out what there is, and whether it may lead.
+    /// It is recovering the metadata and trying to become the leader.
     Candidate {
         epoch: u64,
     },
     Leader(Leadership),
 }
 
-/// A replica that leads.
+/// The state that a leader announces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leadership {
     pub(crate) epoch: u64,
-    /// Where it serves Redis clients, at the address at which it was reached.
+    /// Its Redis port, on the same IP address as its peer port.
     pub(crate) redis_port: u16,
     /// Its TLS port, if it has one. Version 0.1 does not send this.
     #[serde(default)]
     pub(crate) tls_port: Option<u16>,
-    /// Its members, and where they are woken.
+    /// The names and wake URLs of its voters.
     pub(crate) members: Vec<(String, String)>,
-    /// Its nodes, as `--nodes` takes them. Version 0.1 does not send this.
+    /// Its nodes, in the format of `--nodes`. Version 0.1 does not send this.
     #[serde(default)]
     pub(crate) nodes: Option<Vec<String>>,
     /// Its number of keys. Version 0.1 does not send this.
@@ -72,7 +73,7 @@ pub(crate) struct Leadership {
 }
 
 impl Role {
-    /// Which it is.
+    /// Returns the role without its data.
     pub(crate) fn kind(&self) -> ProxyRole {
         match self {
             Self::Follower => ProxyRole::Follower,
@@ -83,13 +84,13 @@ impl Role {
 }
 
 impl Leadership {
-    /// Where its members are woken: what makes sense of what it says.
+    /// Returns the addresses of the voters, skipping invalid ones.
     pub(crate) fn members(&self) -> Vec<NodeAddress> {
         let address = |(name, url): &(String, String)| format!("{name}={url}").parse().ok();
         self.members.iter().filter_map(address).collect()
     }
 
-    /// Returns what a successor inherits. Of a leader of version 0.1 only the voters are known.
+    /// Returns the state that a successor inherits. A leader of version 0.1 lists only its voters.
     pub(crate) fn pool(&self) -> PoolSummary {
         let parse = |nodes: &Vec<String>| nodes.iter().filter_map(|it| it.parse().ok()).collect();
         PoolSummary {
@@ -100,19 +101,19 @@ impl Leadership {
 }
 
 impl Status {
-    /// The line that tells it, after `before` others.
-    pub(crate) fn to_line(&self, secret: &Secret, nonce: &str, before: u64) -> String {
-        let text = serde_json::to_string(self).expect("plain data has a JSON form");
-        let said: [&[u8]; 3] = [nonce.as_bytes(), &before.to_be_bytes(), text.as_bytes()];
-        let proof = secret.prove(PURPOSE, &said);
+    /// Encodes the status as a signed line. `sequence` is the number of lines sent before it.
+    pub(crate) fn to_line(&self, secret: &Secret, nonce: &str, sequence: u64) -> String {
+        let text = serde_json::to_string(self).expect("a status is serializable");
+        let signed: [&[u8]; 3] = [nonce.as_bytes(), &sequence.to_be_bytes(), text.as_bytes()];
+        let proof = secret.prove(PURPOSE, &signed);
         format!("{proof} {text}\n")
     }
 
-    /// Reads such a line; `None` if it was made without the secret, or is something else.
-    pub(crate) fn parse(line: &str, secret: &Secret, nonce: &str, before: u64) -> Option<Self> {
+    /// Parses a signed line. Returns `None` if it is malformed or its proof is invalid.
+    pub(crate) fn parse(line: &str, secret: &Secret, nonce: &str, sequence: u64) -> Option<Self> {
         let (proof, text) = line.trim_end().split_once(' ')?;
-        let said: [&[u8]; 3] = [nonce.as_bytes(), &before.to_be_bytes(), text.as_bytes()];
-        let is_genuine = secret.verify(PURPOSE, &said, proof);
+        let signed: [&[u8]; 3] = [nonce.as_bytes(), &sequence.to_be_bytes(), text.as_bytes()];
+        let is_genuine = secret.verify(PURPOSE, &signed, proof);
         is_genuine
             .then(|| serde_json::from_str(text).ok())
             .flatten()
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_voters_of_a_leader_of_the_previous_release_are_inherited() {
+    fn voters_are_inherited_from_a_0_1_leader() {
         let text = r#"{"epoch":1,"redis_port":1,"members":[["n","http://n"]]}"#;
         let pool = serde_json::from_str::<Leadership>(text).unwrap().pool();
         assert_eq!(pool.nodes, ["n=http://n".parse().unwrap()]);
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_believed_once_and_only_with_the_secret() {
+    fn forged_and_replayed_lines_are_rejected() {
         let secret = |text: &[u8]| Secret::new(text).unwrap();
         let (ours, other) = (secret(b"0123456789abcdef"), secret(b"fedcba9876543210"));
         let status = Status {
